@@ -24,12 +24,14 @@ class History(Struct, frozen=True):
 
     ``streams`` has the server's time at which each stream was complete. ``unfinished`` are those of calls that were
     interrupted or failed. ``begun`` are those whose names were free when their upload began, which has not ended.
+    ``formers`` has the folder with the copy of each stream whose replacement, by any backup, has not ended.
     """
 
     streams: Mapping[Key, str] = {}
     unfinished: frozenset[Key] = frozenset()
     accounts: frozenset[str] = frozenset()
     begun: frozenset[Key] = frozenset()
+    formers: Mapping[Key, str] = {}
 
     @classmethod
     def read(cls, entries: Iterable[Entry], backup: str) -> History:
@@ -38,8 +40,15 @@ class History(Struct, frozen=True):
         unfinished: set[Key] = set()
         accounts: set[str] = set()
         begun: set[Key] = set()
+        formers: dict[Key, str] = {}
         for entry in entries:
             values = entry.parameters
+            if entry.action == REPLACED and "folder" in values:
+                key = values["account"], values["stream"]
+                if entry.phase == journals.PLANNED:
+                    formers[key] = values["folder"]
+                elif formers.get(key) == values["folder"]:
+                    del formers[key]
             if entry.action == STREAM:
                 (begun.add if entry.phase == journals.PLANNED else begun.discard)((values["account"], values["stream"]))
             if values.get("backup") != backup or entry.phase != journals.DONE:
@@ -52,7 +61,7 @@ class History(Struct, frozen=True):
                 accounts.add(values["account"])
             elif entry.action == RESTORE:
                 unfinished.clear()
-        return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun))
+        return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun), formers)
 
 
 class Recorder:

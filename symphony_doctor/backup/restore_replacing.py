@@ -38,9 +38,15 @@ async def reopen(client: JetStream, name: str) -> None:
         await client.update_stream(reopened(info.config))
 
 
-async def make_way(client: JetStream, step: StreamStep, save: Callable[[], Awaitable[int]]) -> None:
-    """Delete the stream that has the name of the saved one, if that is allowed now. ``save`` returns its last sequence.
+async def make_way(
+    client: JetStream,
+    step: StreamStep,
+    save: Callable[[StreamInfo], Awaitable[int]],
+    check: Callable[[StreamInfo], Awaitable[object]],
+) -> StreamInfo | None:
+    """Delete the stream that has the name of the saved one, if that is allowed now, and return it.
 
+    ``check`` runs while clients still use the stream. ``save`` runs when it is closed, and returns its last sequence.
     Raises ``StreamInTheWay`` or ``RequestFailed``. The stream then accepts messages as before.
     """
     name = step.saved.name
@@ -50,28 +56,29 @@ async def make_way(client: JetStream, step: StreamStep, save: Callable[[], Await
         advice = "Start the nodes that have it, or delete it with `nats stream rm`"
         raise StreamInTheWay(f"it exists, but no server can serve it ({error}). {advice}") from None
     if info is None:
-        return
+        return None
     if restoring(info.config):
         await client.delete_stream(name, info)
-        return
+        return info
     config = reopened(info.config)
     # what a stream without subjects has got since the plan is from its origins
     may_fill = step.action is Action.REPLACE or (step.action is Action.REPLACE_EMPTY and not config.get("subjects"))
     try:
+        await check(info)
         if (may_fill or _is_empty(info)) and is_replacing(closed := for_replacement(info.config)):
             info = await close_stream(client, closed)
         if not (may_fill or _is_empty(info)):
             raise StreamInTheWay(f"a client has written to it since the plan. It has {info.state.messages:,} messages")
-        if info.state.last_seq or info.state.consumer_count:
-            last = await save()
-            now = await client.find_stream(name)
-            # a client that declares its stream gives it its subjects back
-            if now is not None and config.get("subjects") and not config.get("sealed") and _has_grown(now, last):
-                raise RequestFailed("a client has opened the existing stream again. Stop that client")
+        last = await save(info)
+        now = await client.find_stream(name)
+        # a client that declares its stream gives it its subjects back
+        if now is not None and config.get("subjects") and not config.get("sealed") and _has_grown(now, last):
+            raise RequestFailed("a client has opened the existing stream again. Stop that client")
     except (DoctorError, asyncio.CancelledError):
         await reopen(client, name)
         raise
-    await client.delete_stream(name, info)
+    await client.delete_stream(name, now)
+    return info
 
 
 def _is_empty(info: StreamInfo) -> bool:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore_origins import Key
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.jetstream.responses import Config
+from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.safety.preflight import HEADROOM_PERCENT, Change, Verdict, preflight
+from symphony_doctor.safety.preflight import HEADROOM_PERCENT, Change, Shortage, Verdict, preflight
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space, StreamUse
 
 
@@ -63,6 +65,28 @@ def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
             reasons.setdefault(key, refused[key])
 
 
+def load_obstacle(room: Room, saved: SavedStream, ways: Iterable[Config], unpacked: int, consumers: int) -> str:
+    """Return why an archive fits with none of these configurations, once the stream of its name is deleted.
+
+    A server adds the ``unpacked`` bytes of a tar file to the reservations (stream.go, ``RestoreStream``).
+    """
+    room, reason = _without(room, {saved.key}), ""
+    for config in ways:
+        use = StreamUse.from_api(saved.account, config, size=0, nodes=(), consumers=consumers)
+        larger = replace(use, max_bytes=use.max_bytes + unpacked)
+        plain, more = (preflight(room, [Change(each, use.replicas)])[0].needs for each in (use, larger))
+        if not (needs := [*plain, *(each for each in more if each.shortage is not Shortage.MAX_BYTES)]):
+            return ""
+        reason = reason if reason and needs[0].shortage in {Shortage.TIER, Shortage.MAX_BYTES} else needs[0].sentence
+    return reason
+
+
+def has_room_beside(room: Room, saved: SavedStream, replicas: int, size: int) -> bool:
+    """Tell whether a trial can store so many bytes, and a temporary file of them, beside all streams."""
+    use = StreamUse.from_api(saved.account, saved.config, size=2 * size, nodes=())
+    return preflight(room, [Change(replace(use, name="", max_bytes=size + 1), replicas)])[0].fits
+
+
 def _choices(stream: SavedStream, nodes: int) -> list[int]:
     """Return the possible replica counts, the best first."""
     wanted, own = replicas_wanted(nodes), consumer_replicas(stream)
@@ -99,7 +123,8 @@ def _refusals(verdicts: Mapping[Key, Verdict]) -> dict[Key, str]:
 
 
 def _without(room: Room, keys: set[Key]) -> Room:
-    """Return the room after the deletion of some streams."""
+    """Return the room after the deletion of some streams, and of the trial streams of an interrupted restore."""
+    keys = keys | {(account, trial_name(name)) for account, name in keys}
     gone = [room.streams[key] for key in keys if key in room.streams]
 
     def freed(space: Space, own: list[StreamUse]) -> Space:

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import math
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, suppress
 from functools import cached_property, partial
-from itertools import count
 from typing import Final
 
 from msgspec import Struct, field
 
 from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.restore_following import Following
-from symphony_doctor.backup.restore_history import Recorder
+from symphony_doctor.backup.restore_formers import Formers, has_content
+from symphony_doctor.backup.restore_history import History, Recorder
 from symphony_doctor.backup.restore_origins import Key, in_waves
 from symphony_doctor.backup.restore_plan import (
     AccountStep,
+    Action,
     RestorePlan,
     StreamStep,
 )
-from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, reopen, save_replaced
+from symphony_doctor.backup.restore_replacing import StreamInTheWay, reopen
+from symphony_doctor.backup.restore_room import consumer_replicas, saved_replicas
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.temporary_keys import AccountClients
@@ -27,15 +31,18 @@ from symphony_doctor.errors import JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.closing import is_replacing
+from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, Servers
 from symphony_doctor.jetstream.resolvers import push, read_copies
+from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import shell_line
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.ledger import Kind, Record, settings_changed
+from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup
 
 _ACCOUNTS_AT_ONCE: Final = 16
@@ -54,6 +61,10 @@ LOGIN_LASTS: Final = 7 * 24 * 3600.0
 
 _CREATED: Final = 1.0
 """Seconds within which a server has created a stream that is assigned to it."""
+
+
+Connected = Callable[[], Awaitable[JetStream]]
+"""Returns a client of an account: a new one if the connection is lost."""
 
 
 class Result(Struct):
@@ -77,10 +88,10 @@ class Restore(Struct, dict=True):
     system: JetStream
     recorder: Recorder
     progress: Progress
-    begun: set[Key]
-    """the streams whose upload this or an earlier call has begun"""
+    history: History
     result: Result = field(default_factory=Result)
-    _copies: Iterator[int] = field(default_factory=lambda: count(1))
+    _cleared: set[Key] = set()
+    """the streams whose names this call has found or made free"""
     _streams: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_STREAMS_AT_ONCE))
     _large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_LARGE_AT_ONCE))
 
@@ -113,6 +124,11 @@ class Restore(Struct, dict=True):
     def _following(self) -> Following:
         return Following(self.backup.manifest, self.plan, self.clients, self._fail)
 
+    @cached_property
+    def _formers(self) -> Formers:
+        room = Room.of_cluster(self.cluster)
+        return Formers(self.plan, room, self.recorder, dict(self.history.formers), self.result.copies)
+
     @property
     def _servers(self) -> int:
         return sum(node.is_up for node in self.cluster.nodes)
@@ -144,17 +160,85 @@ class Restore(Struct, dict=True):
         account = steps[0].saved.account
         wanted = {each.saved.key: each for each in steps if each.action.changes}
         try:
-            async with self.clients.client(Access(account, SUBJECTS)) as client:
+            async with self.clients.log_in(Access(account, SUBJECTS)) as login, AsyncExitStack() as stack:
+                client = await stack.enter_async_context(self.clients.connect(login))
+
+                async def connected() -> JetStream:
+                    nonlocal client
+                    if client.is_closed:
+                        client = await stack.enter_async_context(self.clients.connect(login))
+                    return client
+
+                trials = {trial_name(each.saved.name) for each in steps if each.existing}
+                await for_each(client.delete_stream, trials and trials.intersection(await client.stream_names()))
                 for step in steps:
                     if not step.action.changes:
                         await reopen(client, step.saved.name)
+                        self._formers.release(step.saved.key)
                 for wave in in_waves(wanted, lambda key: self._following.origins(wanted[key].saved)):
                     for batch in _batches(wanted[key] for key in wave):
-                        await self._batch(client, batch)
+                        await self._batch_or_back(connected, batch)
         except FAILURES as error:
             left = [self.plan.label(key) for key in wanted if key not in self.result.restored]
             for name in left or [self.plan.names[account]]:
                 self._fail(name, self.result.failed.get(name) or error)
+
+    async def _batch_or_back(self, connected: Connected, steps: Sequence[StreamStep]) -> None:
+        """Restore streams, and give each that fails its former state back."""
+        failure: BaseException | None = None
+        try:
+            await self._batch(await connected(), steps)
+        except FAILURES as error:
+            failure = error
+        for key in (each.saved.key for each in steps if each.saved.key not in self.result.restored):
+            label, folder = self.plan.label(key), self._formers.folders.get(key)
+            if label not in self.result.failed and failure is None:
+                continue
+            try:
+                outcome = await self._put_back(connected, key)
+            except FAILURES as error:
+                command = shell_line("symphony-doctor", "backup", "restore", folder or "", "--temporary-keys")
+                outcome = f"The former stream is NOT back: {error}. Then run `{command}`" if folder else str(error)
+            self._fail(label, ". ".join(filter(None, (self.result.failed.get(label) or str(failure), outcome))))
+        if isinstance(failure, JournalError):
+            raise failure
+
+    async def _put_back(self, connected: Connected, key: Key) -> str:
+        """Undo a failed restore of a stream. Return a sentence if the former one had to be loaded."""
+        client, former = await connected(), self._formers.former(key, self.backup)
+        if former is None and key not in self._cleared:
+            return ""
+        info = await client.find_stream(key[1]) if await self._take_stock(client, key[0], key[1:]) else None
+        # a stream that a client has created meanwhile gives way only to former messages
+        is_needed = former is not None and former[1].messages and key in self._cleared
+        if info is not None and not restoring(info.config) and not is_needed:
+            await reopen(client, key[1])
+        elif former is None:
+            if info is not None:
+                await client.delete_stream(key[1], info)
+        else:
+            backup, copy = former
+            # a node can have failed meanwhile
+            counts = [saved_replicas(copy), *[max(1, consumer_replicas(copy))] * (_ATTEMPTS - 1)]
+            for replicas in counts[:-1]:
+                with suppress(*FAILURES):
+                    return await self._load_former(await connected(), backup, copy, replicas)
+            return await self._load_former(await connected(), backup, copy, counts[-1])
+        self._formers.release(key)
+        return ""
+
+    async def _load_former(self, client: JetStream, backup: Backup, copy: SavedStream, replicas: int) -> str:
+        loader = Loader(client.for_new_streams(), backup, self.plan.version, sourced=self._following.sourced)
+        clear = partial(self._formers.clear, loader, StreamStep(copy, Action.REPLACE), is_first=False)
+        await clear()
+        loaded = await loader.load(copy, replicas, clear)
+        ledger = Ledger(client, None if self.system.is_closed else Servers(self.system, self._servers))
+        notes = [
+            each.text for each in await ledger.compare(Record(copy.account, (loaded.expected,)), {}) if each.stream
+        ]
+        notes += await self._open(client, loaded)
+        fewer = f" and {replicas} of {saved_replicas(copy)} replicas" if replicas < saved_replicas(copy) else ""
+        return "; ".join((f"The former stream is back, with {loaded.messages:,} messages{fewer}", *notes))
 
     async def _batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
         """Restore streams, compare every replica, and open them. A closed stream that differs is restored again."""
@@ -162,8 +246,9 @@ class Restore(Struct, dict=True):
         ledger = Ledger(client, Servers(self.system, self._servers))
         left = {each.saved.name: each for each in steps}
         for _ in range(_ATTEMPTS):
-            if not left or client.is_closed:
+            if not left:
                 return
+            self.system.require_open("cannot compare the replicas")
             taken = await self._take_stock(client, account, left)
             loaded = [each for each in await for_each(partial(self._load, client, left, taken), left) if each]
             if not loaded:
@@ -181,7 +266,7 @@ class Restore(Struct, dict=True):
                     result.notes.append(note)
             whole = [each for each in loaded if all(other.stream != each.saved.name for other in differences)]
             self.recorder.journal.append(*map(self._entry, whole))
-            await asyncio.gather(*(self._open(client, each) for each in whole))
+            await asyncio.gather(*(self._finish(client, each) for each in whole))
             for done in whole:
                 del left[done.saved.name]
 
@@ -192,7 +277,9 @@ class Restore(Struct, dict=True):
         ``processStreamAssignmentResults``). Such a name of an earlier upload is freed here.
         """
         taken = set(await client.stream_names()).intersection(names)
-        if suspects := {each for each in taken if (account, each) in self.begun}:
+        if suspects := {
+            each for each in taken if (account, each) in self.history.begun or (account, each) in self._cleared
+        }:
             await asyncio.sleep(_CREATED)
             answers = await Servers(self.system, len(self.cluster.nodes)).streams(account)
             held = {each.name for streams in answers.values() for each in streams}
@@ -210,7 +297,7 @@ class Restore(Struct, dict=True):
             )
 
         self.recorder.journal.append(*map(entry, keys))
-        self.begun.update(keys)
+        self._cleared.update(keys)
 
     def _entry(self, loaded: Loaded) -> journals.Entry:
         account, name = loaded.saved.key
@@ -222,23 +309,18 @@ class Restore(Struct, dict=True):
     async def _load(self, client: JetStream, left: dict[str, StreamStep], taken: set[str], name: str) -> Loaded | None:
         """Restore one stream, closed. After a failure that would repeat, remove it from ``left``."""
         step, label = left[name], self.plan.label(left[name].saved.key)
-
-        async def save() -> int:
-            folder = self.recorder.journal.directory / "replaced" / f"{self.recorder.plan}-{next(self._copies)}"
-            copy = await save_replaced(client, self.backup.manifest, step.saved, folder)
-            self.recorder.write(restore_history.REPLACED, f"Save the existing stream {label}", words=f"in {folder}")
-            self.result.copies.setdefault(step.saved.key, []).append(str(folder))
-            return copy.last_seq
-
         advance = partial(self.progress.advance, step.saved.key, size=upload_size(step.saved))
         loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance, self._following.sourced)
+
+        async def clear() -> None:
+            await self._formers.clear(loader, step, is_first=step.saved.key not in self._cleared)
+            self._begin([step.saved.key])
+
         try:
             async with self._large if step.saved.bytes > _LARGE else self._streams:
-                # the server checks the limits before the name, and would count the existing stream too
                 if name in taken:
-                    await make_way(client, step, save)
-                    self._begin([step.saved.key])
-                return await loader.load(step.saved, step.replicas, lambda: make_way(client, step, save))
+                    await clear()
+                return await loader.load(step.saved, step.replicas, clear)
         except StreamInTheWay as error:
             del left[name]
             if step.saved.method == "definition" and step.existing is None:
@@ -249,22 +331,26 @@ class Restore(Struct, dict=True):
             self._fail(label, error)
         return None
 
-    async def _open(self, client: JetStream, loaded: Loaded) -> None:
+    async def _finish(self, client: JetStream, loaded: Loaded) -> None:
         saved, label = loaded.saved, self.plan.label(loaded.saved.key)
-        notes = list(loaded.notes)
         try:
-            config = await self._following.opening(client, loaded)
-            opened = await client.update_stream(config)
+            notes = await self._open(client, loaded)
         except FAILURES as error:
-            self._fail(label, f"it is restored, but accepts no messages: {error}")
+            self._fail(label, f"cannot give the restored stream its settings: {error}")
             return
-        if changed := settings_changed(config, opened.config):
-            notes.append(f"the server has changed its settings {', '.join(changed)}")
         self.result.failed.pop(label, None)
         self.result.restored[saved.key] = loaded.messages
         self.progress.end(saved.key, upload_size(saved))
-        notes += await self._following.opened(client, loaded)
         self.result.notes += [f"Stream {label}: {each}." for each in notes]
+
+    async def _open(self, client: JetStream, loaded: Loaded) -> list[str]:
+        """Give a loaded stream its own configuration, and return notes on it."""
+        config, notes = await self._following.opening(client, loaded), list(loaded.notes)
+        opened = await client.update_stream(config)
+        self._formers.release(loaded.saved.key)
+        if changed := settings_changed(config, opened.config):
+            notes.append(f"the server has changed its settings {', '.join(changed)}")
+        return notes + await self._following.opened(client, loaded)
 
 
 def upload_size(saved: SavedStream) -> int:
@@ -273,12 +359,25 @@ def upload_size(saved: SavedStream) -> int:
 
 
 def _batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
+    """Yield each replacement alone and first, so that no other stream takes the room that its way back needs."""
     batch: list[StreamStep] = []
-    for step in steps:
+    for step in sorted(steps, key=_growth):
+        if _growth(step) < math.inf:
+            yield [step]
+            continue
         if batch and (
             len(batch) == _BATCH or step.saved.bytes + sum(each.saved.bytes for each in batch) > _BATCH_BYTES
         ):
             yield batch
             batch = []
         batch.append(step)
-    yield batch
+    if batch:
+        yield batch
+
+
+def _growth(step: StreamStep) -> float:
+    """Return the bytes that a replacement adds; infinity if no stream with content is in the way."""
+    live = step.existing
+    if live is None or restoring(live.config) or not has_content(live.config, live.last, len(live.consumers)):
+        return math.inf
+    return step.saved.bytes - live.size

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Final
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import BinaryIO, Final
 
 import msgspec
 from msgspec import Struct
@@ -13,7 +14,9 @@ from symphony_doctor.backup.restore_consumers import restore_consumers
 from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, backup_id
 from symphony_doctor.backup.restore_room import consumer_replicas
 from symphony_doctor.backup.shortfall import require_messages
-from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
+from symphony_doctor.formats.nats.s2 import S2Error
+from symphony_doctor.formats.nats.stream_archive import TAR, Archive
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import for_restore, reopened
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, Code, RequestFailed, ignoring
@@ -27,7 +30,7 @@ from symphony_doctor.sources.backups import Backup, reason_of
 SUBJECTS: Final = ("$JS.API.>", "$JS.SNAPSHOT.>", "$JS.ACK.>", "_symphony_doctor.>")
 """The subjects that a restore publishes to."""
 
-_LIMITS_OF_TIER: Final = NO_ROOM | {Code.NO_TIER, Code.MAX_BYTES_REQUIRED, Code.MAX_BYTES_EXCEEDED}
+LIMITS_OF_TIER: Final = NO_ROOM | {Code.NO_TIER, Code.MAX_BYTES_REQUIRED, Code.MAX_BYTES_EXCEEDED}
 """Errors of an account that has no tier for one replica, or no room in it."""
 
 _ATTEMPTS: Final = 10
@@ -39,6 +42,16 @@ _SETTLED: Final = 3.0
 
 _POLL: Final = 0.05
 _PAUSE: Final = 0.25
+
+
+MakeWay = Callable[[], Awaitable[None]]
+
+
+class Way(Struct, frozen=True):
+    """The closed configuration for an upload, and whether the archive announces no size."""
+
+    config: Config
+    is_unsized: bool = False
 
 
 class Loaded(Struct, frozen=True):
@@ -63,18 +76,10 @@ class Loader(Struct, frozen=True):
     sourced: frozenset[tuple[str, str]] = frozenset()
     """the streams that are a source of another one"""
 
-    async def load(self, saved: SavedStream, replicas: int, make_way: Callable[[], Awaitable[None]]) -> Loaded:
+    async def load(self, saved: SavedStream, replicas: int, make_way: MakeWay) -> Loaded:
         """Restore a stream, closed. ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``."""
         config = {**reopened(saved.config), "num_replicas": replicas}
-        closed = for_restore(config, backup_id(self.backup.manifest))
-        first = self._first_replicas(saved, replicas)
-        try:
-            info = await self._upload_when_free(saved, {**closed, "num_replicas": first}, make_way)
-        except RequestFailed as error:
-            if first == replicas or error.code not in _LIMITS_OF_TIER:
-                raise
-            first = replicas
-            info = await self._upload_when_free(saved, closed, make_way)
+        info, first = await self._upload_somehow(saved, replicas, make_way)
         state, gone = info.state, await require_messages(saved, self.backup, info)
         if first < consumer_replicas(saved):
             await scale(self.client, saved.name, first := replicas)
@@ -112,34 +117,82 @@ class Loader(Struct, frozen=True):
         has_consumers = saved.method == "snapshot" or self.version >= NEW_ARCHIVES
         return replicas if has_consumers and consumer_replicas(saved) > 1 else 1
 
-    async def _upload_when_free(
-        self, saved: SavedStream, config: Config, make_way: Callable[[], Awaitable[None]]
-    ) -> StreamInfo:
+    def ways(self, saved: SavedStream, replicas: int) -> Iterator[Way]:
+        """Yield the ways to upload a stream, the best first. The later ones need less room, or another tier."""
+        consumers = max(len(saved.consumers), self.head(saved).state.get("consumer_count", 0))
+        closed = for_restore(reopened(saved.config), backup_id(self.backup.manifest), consumers)
+        fewest = 1 if saved.archive and consumer_replicas(saved) <= 1 else replicas
+        for count in dict.fromkeys((self._first_replicas(saved, replicas), replicas, fewest)):
+            yield Way(config := {**closed, "num_replicas": count})
+            if not (size := self.unpacked_size(saved)):
+                yield from [Way(config, is_unsized=True)] if saved.archive and not self.replays(saved) else []
+            elif (most := config.get("max_bytes", -1)) > 0:
+                # the server reserves max_bytes and the size of the files
+                yield from (Way({**config, "max_bytes": each}) for each in (-1, size) if each < most)
+
+    def replays(self, saved: SavedStream) -> bool:
+        """Tell whether the messages are published again, because the server cannot read their archive."""
+        return saved.method == "messages" and self.version < NEW_ARCHIVES
+
+    def head(self, saved: SavedStream) -> Head:
+        """Return the backup.json of a stream. Raises ``RequestFailed``."""
+        if saved.meta is None:
+            return Head(saved.config, {})
+        try:
+            return msgspec.json.decode(self.backup.read(saved.meta), type=Head)
+        except msgspec.DecodeError:
+            raise RequestFailed(f"{self.backup.folder / saved.meta.path} is not valid") from None
+
+    def unpacked_size(self, saved: SavedStream) -> int:
+        """Return the bytes of a tar file, which include deleted messages; 0 for another archive."""
+        if saved.archive is None or not saved.archive.path.endswith(TAR):
+            return 0
+        with self.archive(saved.archive) as file:
+            return Archive(file).size
+
+    @contextmanager
+    def archive(self, entry: SavedFile) -> Iterator[BinaryIO]:
+        """Open an archive. A failure to read it in the block becomes ``RequestFailed``."""
+        try:
+            with self.backup.open(entry) as file:
+                yield file
+        except (OSError, S2Error) as error:
+            why = reason_of(error) if isinstance(error, OSError) else error
+            raise RequestFailed(f"cannot read {self.backup.folder / entry.path}: {why}") from None
+
+    async def _upload_somehow(self, saved: SavedStream, replicas: int, make_way: MakeWay) -> tuple[StreamInfo, int]:
+        """Return the stream of the first way that the limits allow, and its replicas."""
+        refusals = []
+        for way in self.ways(saved, replicas):
+            try:
+                return await self._upload_when_free(saved, way, make_way), way.config["num_replicas"]
+            except RequestFailed as error:
+                if error.code not in LIMITS_OF_TIER:
+                    raise
+                refusals.append(error)
+        raise max(refusals, key=lambda each: each.code in NO_ROOM)
+
+    async def _upload_when_free(self, saved: SavedStream, way: Way, make_way: MakeWay) -> StreamInfo:
         async for attempt in poll():
             if attempt.count == _ATTEMPTS:
                 break
             with ignoring(*NAME_TAKEN):
-                return await self._upload(saved, config)
+                return await self._upload(saved, way)
             await make_way()
             attempt.every = _PAUSE * (attempt.count - 1)
-        return await self._upload(saved, config)
+        return await self._upload(saved, way)
 
-    async def _upload(self, saved: SavedStream, config: Config) -> StreamInfo:
+    async def _upload(self, saved: SavedStream, way: Way) -> StreamInfo:
         """Create the stream with its messages, and return its STREAM.INFO."""
-        if saved.archive is None or saved.meta is None:
-            return await self.client.create_stream(config)
-        try:
-            with self.backup.open(saved.archive) as file:
-                if saved.method == "messages" and self.version < NEW_ARCHIVES:
-                    await replay(self.client, config, file)
-                    self.advance(saved.archive.size)
-                    return await self._settled(saved.name, 0)
-                head = msgspec.json.decode(self.backup.read(saved.meta), type=Head)
-                return await upload(self.client, Head(config, head.state), file, self.advance)
-        except OSError as error:
-            raise RequestFailed(f"cannot read {self.backup.folder / saved.archive.path}: {reason_of(error)}") from None
-        except msgspec.DecodeError:
-            raise RequestFailed(f"{self.backup.folder / saved.meta.path} is not valid") from None
+        if saved.archive is None:
+            return await self.client.create_stream({**way.config, "first_seq": saved.config.get("first_seq", 0)})
+        with self.archive(saved.archive) as file:
+            if self.replays(saved):
+                await replay(self.client, way.config, file)
+                self.advance(saved.archive.size)
+                return await self._settled(saved.name, 0)
+            head = Head(way.config, self.head(saved).state)
+            return await upload(self.client, head, file, self.advance, is_unsized=way.is_unsized)
 
     async def _settled(self, name: str, replicas: int) -> StreamInfo:
         """Return STREAM.INFO when the stream has these replicas, or after a short time."""

@@ -14,7 +14,7 @@ from typing import BinaryIO, Final
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import TRIAL, for_restore
 from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.errors import NAME_TAKEN, Code, RequestFailed, failing_as, ignoring
+from symphony_doctor.jetstream.errors import NAME_TAKEN, Code, RequestFailed, ignoring
 from symphony_doctor.jetstream.responses import Config, Page
 from symphony_doctor.jetstream.snapshots import Head, upload
 
@@ -55,7 +55,7 @@ async def try_settings(client: JetStream, config: Config, *, is_clustered: bool)
     """Let the server check the settings for an existing stream, as if that were deleted."""
     name = config["name"]
     # The server checks settings and limits before it finds the name taken. A single one counts both reservations
-    with ignoring(*NAME_TAKEN, *(() if is_clustered else (Code.NO_STORAGE, Code.NO_MEMORY))), failing_as(""):
+    with ignoring(*NAME_TAKEN, *(() if is_clustered else (Code.NO_STORAGE, Code.NO_MEMORY))):
         await client.read(f"$JS.API.STREAM.RESTORE.{name}", object, Head(config, {}))
     for subject in config.get("subjects") or ():
         found = await client.read("$JS.API.STREAM.NAMES", Page[str], {"subject": subject})
@@ -71,7 +71,11 @@ async def try_consumers(client: JetStream, stream: str, configs: Iterable[Config
             "name": trial_name(stream),
             **({"durable_name": trial_name(stream)} if "durable_name" in config else {}),
         }
-        with failing_as(f"consumer {config.get('name') or config.get('durable_name')}"):
+        try:
             await client.update_consumer(stream, {**config, **names, "num_replicas": 0})
+        except RequestFailed as error:
+            raise RequestFailed(
+                f"consumer {config.get('durable_name') or config.get('name')}: {error.reason}"
+            ) from None
 
     await for_each(one, configs)

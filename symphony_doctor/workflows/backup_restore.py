@@ -195,9 +195,9 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
                 plan = _confirmed_part(plan, whole_plan(situation, selection), dialogue)
                 sizes = [upload_size(each.saved) for each in plan.streams if each.action.changes]
                 progress = Progress(len(sizes), sum(sizes), tell=dialogue.warn)
-                future, begun = with_pushed(frame.cluster, plan.accounts), set(situation.history.begun)
+                future = with_pushed(frame.cluster, plan.accounts)
                 async with _system(frame) as system, frame.keys.clients(future, LOGIN_LASTS) as clients:
-                    run = Restore(backup, plan, future, clients, system, recorder, progress, begun)
+                    run = Restore(backup, plan, future, clients, system, recorder, progress, situation.history)
                     result = await run.carry_out()
             dialogue.show(result_lines(plan, result))
         except (Declined, Outdated) as error:

@@ -37,6 +37,10 @@ HARMLESS: Final = (
         "A stream or a consumer stops while it saves its state.",
     ),
     (
+        r"> symphony-doctor-trial-|stream names do not match",
+        "A restore of the doctor tries an archive under another name, and reports the result itself.",
+    ),
+    (
         r"no longer falling behind|Quorum resumed",
         "The server reports that a problem is over.",
     ),

@@ -131,6 +131,7 @@ class Archive:
             length = 0 if kind > _PLAIN else max(0, size - 2 * _HEADER) if kind else uvarint(body)[0]
             self._starts.append(self._starts[-1] + length)
         self._chunk = lru_cache(2)(lambda number: _decoded(file, *places[number]))
+        self.size = self._starts[-1]
         self.is_tar = self._read(0, len(MAGIC)) != MAGIC
         self._marks = [(0, 0)]
         """sequences and their offsets, from which a search can start"""

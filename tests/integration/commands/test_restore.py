@@ -81,6 +81,10 @@ def _doctor(*words: object) -> Done:
     return asyncio.run(commands.run([str(PROGRAM), "backup", *map(str, words)]))
 
 
+async def _nothing(_info) -> int:
+    return 0
+
+
 def _config(name: str) -> dict[str, Any]:
     retention = "workqueue" if name == "QUEUE" else "limits"
     return {"name": name, "subjects": [f"{name}.>"], "num_replicas": 3, "retention": retention}
@@ -184,7 +188,7 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
                 await _put(self.client, "RACED", 1)
             return await self.client.request(subject, *arguments, **options)
 
-    async def never() -> int:
+    async def never(_info) -> int:
         raise AssertionError
 
     async def scenario() -> None:
@@ -192,7 +196,7 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
             await ask(client, "STREAM.PURGE.RACED")
             step = StreamStep(stream_of(saved.backup, "RACED"), Action.REPLACE_EMPTY)
             with pytest.raises(StreamInTheWay):
-                await make_way(JetStream(cast("Client", Racing(client))), step, never)
+                await make_way(JetStream(cast("Client", Racing(client))), step, never, _nothing)
 
     asyncio.run(scenario())
     saved.put("RACED")
@@ -207,11 +211,8 @@ def test_a_bucket_that_is_created_again_meanwhile_gives_way(saved: Saved) -> Non
             async def create() -> None:
                 await ask(client, "STREAM.CREATE.AGAIN", _config("AGAIN"))
 
-            async def nothing() -> int:
-                return 0
-
             async def clear() -> None:
-                await make_way(JetStream(client), step, nothing)
+                await make_way(JetStream(client), step, _nothing, _nothing)
                 calls.append(await JetStream(client).find_stream("AGAIN"))
                 if len(calls) == 1:
                     await create()
