@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,6 +16,9 @@ from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.safety.preflight import HEADROOM_PERCENT, Change, Shortage, Verdict, preflight
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space, StreamUse
+
+_UNPACKS_FREELY: Final = re.compile(r"2\.10\.(1?\d|2[0-6])|2\.11\.0")
+"""The servers that compare no limit with the size of a tar file."""
 
 
 class Fit(Struct, frozen=True):
@@ -39,22 +44,23 @@ def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
     Existing streams of the same names count as deleted. A further replica never takes the room of another stream.
     """
     room = _without(room, {each.key for each in streams})
-    choices = {each.key: _choices(each, len(room.nodes)) for each in streams}
+    choices = {each.key: _with_tiers(room, each.account, _choices(each, len(room.nodes))) for each in streams}
+    former = {each.key: saved_replicas(each) for each in streams}
     reasons = {each.key: why for each in streams if (why := _bound(each, len(room.nodes)))}
     left = [each for each in streams if choices[each.key]]
     while True:
         counts = {each.key: choices[each.key][0] for each in left}
         refused = {key: each.reason for key, each in _verdicts(room, left, counts).items() if not each.fits}
-        lower = [key for key in refused if len(choices[key]) > 1]
+        # a stream may use the headroom for the replicas that it had
+        crowded = _refusals(_verdicts(_without_headroom(room), left, counts)) if refused else {}
+        lower = [key for key in refused if len(choices[key]) > 1 and (counts[key] > former[key] or key in crowded)]
         if refused and not lower:
-            # the last choice may use the headroom, as the stream did when it was saved
             lowest = {key: choices[key][-1] for key in counts}
             final = _refusals(_verdicts(_without_headroom(room), left, lowest))
             if final:
                 reasons |= final
                 left = [each for each in left if each.key not in final]
                 continue
-            crowded = _refusals(_verdicts(_without_headroom(room), left, counts))
             raised = [key for key in counts if len(choices[key]) > 1] if crowded else []
             lower = [key for key in raised if key[0] in {account for account, _ in crowded}] or raised
             refused = dict.fromkeys(lower, "Other streams need the room")
@@ -71,6 +77,7 @@ def load_obstacle(room: Room, saved: SavedStream, ways: Iterable[Config], unpack
     A server adds the ``unpacked`` bytes of a tar file to the reservations (stream.go, ``RestoreStream``).
     """
     room, reason = _without(room, {saved.key}), ""
+    unpacked = 0 if all(_UNPACKS_FREELY.fullmatch(each.version) for each in room.nodes) else unpacked
     for config in ways:
         use = StreamUse.from_api(saved.account, config, size=0, nodes=(), consumers=consumers)
         larger = replace(use, max_bytes=use.max_bytes + unpacked)
@@ -97,6 +104,12 @@ def _choices(stream: SavedStream, nodes: int) -> list[int]:
         return [own] if own <= nodes else []
     counts = {wanted, min(wanted, saved_replicas(stream)), 1}
     return sorted({max(each, own) for each in counts}, reverse=True) if own <= nodes else []
+
+
+def _with_tiers(room: Room, account: str, counts: list[int]) -> list[int]:
+    """Return the best replica count, and the lower ones for which the account has limits."""
+    limits = room.accounts.get(account)
+    return counts[:1] + [each for each in counts[1:] if limits is None or limits.tier(each)]
 
 
 def _bound(stream: SavedStream, nodes: int) -> str:
