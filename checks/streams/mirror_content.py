@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from math import inf
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    SYSTEM_BUCKETS,
     Because,
     Cluster,
     EvidenceEntry,
@@ -22,7 +24,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import gaps_of, node_finding, reported_at, retention, timing
+from symphony_doctor.internal_api import by_key, gaps_of, node_finding, reported_at, retention, timing
 
 from ..common.clocks import is_young
 from ..common.ongoing_complaints import duration
@@ -37,7 +39,7 @@ from ..remedies.mirrors import accept_alike, copy_again, expire_alike, purge_rem
 _EXPIRY = 5.0
 """Seconds by which two streams with the same max_age can remove a message apart."""
 
-
+_SHORTEST_GUARD = len("Nats-Batch-Id:1\r\n")
 _BUCKETS = ("KV_", "OBJ_")
 
 
@@ -61,7 +63,8 @@ def mirror_differs(
     How it is seen: the numbers of messages or the last sequences of both differ in two samples, beyond what is in
     transit (JSZ). A stream does not follow if it lacks a message for behind_seconds and makes no progress. Its leader
     and that of the origin must be older than young_seconds. A mirror with other limits than its origin is an archive
-    or a cache and is not reported, except for a bucket whose keys expire.
+    or a cache and is not reported, except for a bucket whose keys expire. At equal numbers, the mirror of a system
+    bucket is also compared by its bytes and the times of its first and last message.
 
     What else it could be: a backup that keeps purged messages on purpose. Or delete markers that `nats kv compact`
     removed from the origin, which readers do not see.
@@ -73,14 +76,12 @@ def mirror_differs(
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER)
     comparison = _Comparison(cluster, behind_seconds, young_seconds)
-    contents: dict[str | None, set[tuple[int, int]]] = {}
-    for name, state in comparison.links.namesakes():
-        contents.setdefault(name, set()).add((state.messages, state.last_sequence))
+    namesakes = by_key(comparison.links.namesakes())
     for stream in cluster.streams:
         config, own = stream.config, retention.led_state(stream)
         if own is None or (config.mirror is None and not config.sources):
             continue
-        if contents.get(config.mirror) == {(own.messages, own.last_sequence)}:
+        if len(origins := namesakes.get(config.mirror or "", ())) == 1 and _is_like(own, origins[0]):
             continue
         for link in comparison.links.of(stream):
             origin = retention.led_state(link.origin)
@@ -115,7 +116,31 @@ class _Comparison:
             return self._keeps(link, own, origin, count)
         if is_whole and (count := self._surplus(origin, own)) > 0 and not _is_cache(own.config, origin.config):
             return self._with_sizes(link, self._lacks(link, own, origin, count))
+        if self._is_view(link, own, origin) and self._has_other_values(own, origin):
+            detail = "Their bytes or times differ at equal sequences, as after a restore. Readers get outdated keys."
+            return self._finding(link, own, origin, f"has other values than its origin {link.origin.name}", detail)
         return None
+
+    def _is_view(self, link: Link, own: StreamState, origin: StreamState) -> bool:
+        """Tell whether a mirror must have exactly the messages of a system bucket, and has as many."""
+        if link.origin.name not in SYSTEM_BUCKETS or not link.is_mirror or _counts(own) != _counts(origin):
+            return False
+        return not (link.filters or link.has_start or _is_cache(own.config, origin.config) or _is_archive(own, origin))
+
+    def _has_other_values(self, own: StreamState, origin: StreamState) -> bool:
+        key = origin.account, origin.config.name, own.config.storage
+        newer = self._newer.get(key) if own.created_at < origin.created_at else None
+        return _contradicts(own, origin) or bool(newer and own.stored_bytes not in newer)
+
+    @cached_property
+    def _newer(self) -> dict[tuple[str, str, str], list[int]]:
+        """Return the bytes of the views that have never followed a former origin, by origin and storage."""
+        states = ((each, retention.led_state(each.stream), retention.led_state(each.origin)) for each in self.links)
+        return by_key(
+            ((origin.account, origin.config.name, own.config.storage), own.stored_bytes)
+            for link, own, origin in states
+            if own and origin and own.created_at > origin.created_at and self._is_view(link, own, origin)
+        )
 
     def _is_ahead(self, link: Link, own: StreamState, origin: StreamState) -> bool:
         before = self._before.get((own.account, own.config.name))
@@ -256,6 +281,27 @@ class _Comparison:
             "Check the log of its node for errors of this stream", (show("stream", "info", name=link.stream.name),)
         )
         return replace(found, remedies=found.remedies or (check_it,))
+
+
+def _counts(state: StreamState) -> tuple[int, int]:
+    return state.messages, state.last_sequence
+
+
+def _is_like(own: StreamState, origin: StreamState) -> bool:
+    return _counts(own) == _counts(origin) and own.created_at >= origin.created_at and not _contradicts(own, origin)
+
+
+def _contradicts(own: StreamState, origin: StreamState) -> bool:
+    """Tell whether times or bytes rule out that a mirror with the counts of its origin has the same messages.
+
+    On disk a message takes 14 bytes more, or 18 with headers. A mirror drops the headers that guard a write, and gives
+    a sequence that it skips the present time.
+    """
+    if not (own.messages and own.first_at and origin.first_at):
+        return False
+    fewer = origin.stored_bytes - own.stored_bytes - 14 * own.messages * (origin.config.is_file - own.config.is_file)
+    has_other_size = origin.config.is_file and (fewer < 0 or (fewer < _SHORTEST_GUARD and fewer % 4 > 0))
+    return has_other_size or own.first_at != origin.first_at or 0 < own.last_at < origin.last_at
 
 
 def _outlives(own: StreamState, origin: StreamState) -> bool:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, UpstreamState
+from symphony_doctor.api import Cluster, StreamState, UpstreamState
 from symphony_doctor.lab import buckets
 from symphony_doctor.testing import NOW, healthy
 
@@ -101,7 +102,63 @@ def test_js008_fault_a_mirror_without_contact_reports_no_lag() -> None:
     assert finding.remedies[0].lines == ("nats stream cluster step-down COPY -f",)
 
 
+SHARES = "KV_symphony_shares"
+RESTORED = {"created_at": NOW - 350}
+
+
+def view(name: str = "VIEW", config: dict[str, Any] | None = None, *, size: int = 500, **state: Any) -> StreamState:
+    """Return a mirror in memory with five keys of ``size`` bytes in all."""
+    values = {"messages": 5, "stored_bytes": size + 5 * 16} | state
+    made = stream(name, 1, 30, {"mirror": {"name": SHARES}} | (config or {}), **values)
+    return replace(made, config=replace(made.config, storage="memory"))
+
+
+def shares(*views: StreamState, **state: Any) -> Cluster:
+    """Return a system bucket on disk with five keys of 500 bytes in all, and its mirrors."""
+    return having(stream(SHARES, 1, 30, **{"messages": 5, "stored_bytes": 500 + 5 * 30} | state), *views)
+
+
+OTHER_CONTENT = {
+    "another first message": shares(view(first_sequence=2, first_at=NOW - 399)),
+    "an older last message": shares(view(last_at=NOW - 360)),
+    "more bytes": shares(view(size=501)),
+    "fewer bytes than headers explain": shares(view(size=498)),
+    "a newer mirror has other bytes": shares(view(size=400), view("NEW", size=440, created_at=NOW - 99), **RESTORED),
+}
+
+
+@pytest.mark.parametrize("name", OTHER_CONTENT)
+def test_js029_fault_other_content_at_equal_counts(name: str) -> None:
+    """The bucket was restored, and has passed the sequence of its mirror since."""
+    finding = only("JS029", OTHER_CONTENT[name])
+    assert finding.subject.name == "VIEW"
+    assert finding.title.endswith(f"has other values than its origin {SHARES}")
+    assert dict(finding.remedies[0].parameters)["request"] == "recreate-mirror"
+
+
 NEAR_MISSES = {
+    "an equal view": shares(view()),
+    "an equal view of a restored bucket": shares(view(), view("NEW", created_at=NOW - 99), **RESTORED),
+    "three keys with headers": shares(view(size=488)),
+    "a view drops the headers of guarded writes": shares(view(size=443), **RESTORED),
+    "a view behind a writer": shares(view(size=501, last_sequence=29, last_at=NOW - 1), last_at=NOW),
+    "a view that renames": shares(
+        view(size=530, config={"mirror": {"name": SHARES, "subject_transforms": [{"src": ">", "dest": "a.>"}]}})
+    ),
+    "a view with a filter": shares(
+        view(size=501, config={"mirror": {"name": SHARES, "filter_subject": f"{SHARES}.a"}})
+    ),
+    "a view with other limits": shares(view(size=501, config={"max_msgs": 5})),
+    "a newer view that renames": shares(
+        view(),
+        view(
+            "NEW", {"mirror": {"name": SHARES, "subject_transforms": [{"dest": "a.>"}]}}, size=490, created_at=NOW - 99
+        ),
+        **RESTORED,
+    ),
+    "both were purged": shares(view(messages=0, stored_bytes=0, last_at=NOW - 999), messages=0, stored_bytes=0),
+    "a view has skipped a purged last key": shares(view(last_at=NOW - 99)),
+    "no times": shares(view(first_at=0, last_at=0)),
     "in transit": having(stream("LOG", 1, 9, last_at=NOW), stream("COPY", 1, 5, MIRROR, last_at=NOW - 1)),
     "read after its origin": pair((1, 9), (1, 12), last_at=NOW),
     "read after its origin twice": sampled(pair((1, 9), (1, 12)), pair((1, 50), (1, 53))),
