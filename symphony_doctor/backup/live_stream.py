@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from symphony_doctor.backup.restore_sources import positions
 from symphony_doctor.formats.backup_manifest import SavedConsumer
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.responses import ConsumerInfo, Page, StreamInfo
@@ -26,6 +27,7 @@ class LiveStream(Struct, frozen=True):
     info: StreamInfo
     consumers: tuple[ConsumerInfo, ...] = ()
     unanswered: tuple[str, ...] = ()
+    positions: tuple[int, ...] = ()
 
     @property
     def saved_consumers(self) -> tuple[SavedConsumer, ...]:
@@ -51,7 +53,7 @@ class LiveStream(Struct, frozen=True):
         stream from an earlier one of the same name.
         """
         state = [getattr(self.info.state, key) for key in _STATE]
-        parts = self.info.created, self.info.config, state, self.saved_consumers
+        parts = self.info.created, self.info.config, state, self.saved_consumers, *self.positions
         content = msgspec.json.encode(parts, order="sorted")
         return "" if self.unanswered else hashlib.sha256(content).hexdigest()
 
@@ -59,8 +61,9 @@ class LiveStream(Struct, frozen=True):
 async def read_stream(client: JetStream, name: str, seconds: float = ELECTION) -> LiveStream:
     """Query a stream and its consumers. Raises ``RequestFailed``, with the code ``NO_STREAM`` if it does not exist."""
     info = await client.stream(name, seconds)
+    reached = await positions(client, info)
     if not info.state.consumer_count:
-        return LiveStream(info)
+        return LiveStream(info, positions=reached)
     found, unanswered = await client.pages(f"$JS.API.CONSUMER.LIST.{name}", Page[ConsumerInfo], ELECTION)
     durable = {each.name: each for each in found if is_durable(each.config)}
-    return LiveStream(info, tuple(durable[each] for each in sorted(durable)), tuple(unanswered))
+    return LiveStream(info, tuple(durable[each] for each in sorted(durable)), tuple(unanswered), reached)

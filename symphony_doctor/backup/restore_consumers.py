@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
+from symphony_doctor.backup.restore_sources import fill
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.errors import RequestFailed
@@ -39,6 +40,9 @@ async def restore_consumers(
     """
     if not saved.consumers:
         return [], []
+    # a consumer cannot start beyond the end of its stream, but an interest stream keeps nothing without it
+    if saved.method == "definition" and saved.config.get("retention") != "interest":
+        await fill(client, saved.name, max(each.acknowledged for each in saved.consumers))
     names: set[str] = set()
     async for _ in poll(_ASSIGNED, _POLL):
         names = set((await client.pages(f"$JS.API.CONSUMER.NAMES.{saved.name}", Page[str]))[0])
@@ -96,7 +100,7 @@ async def _create_at(client: JetStream, saved: SavedStream, consumer: SavedConsu
     later |= {"deliver_policy": "by_start_sequence", "opt_start_seq": floor + 1}
     ahead = (await client.create_consumer(stream, later)).num_pending
     can_pull = not any(config.get(key) for key in ("deliver_subject", "priority_groups", "pause_until"))
-    is_plain = from_start and can_pull and config.get("replay_policy") != "original" and saved.method != "definition"
+    is_plain = from_start and can_pull and config.get("replay_policy") != "original"
     # without the consumer, an interest stream would drop its messages
     if not is_plain or saved.config.get("retention") == "interest" or floor - saved.first_seq > _MOST_SKIPPED:
         return later

@@ -1,94 +1,110 @@
-"""The part of a restore's plan for what follows a restored stream: mirrors, sources and clients. No input or output."""
+"""The part of a restore's plan for the mirrors and sources that follow a restored stream. No input or output."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 
+import msgspec
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore_origins import Key, OriginIndex
-from symphony_doctor.backup.restore_plan import (
-    NEW_ARCHIVES,
-    Action,
-    Follower,
-    RestorePlan,
-    Selection,
-    Situation,
-    StreamStep,
-    is_original,
-    make_plan,
-)
+from symphony_doctor.backup import restore_plan as plans
+from symphony_doctor.backup.restore_origins import Key, in_waves
+from symphony_doctor.backup.restore_plan import AccountStep, Action, RestorePlan, Selection, Situation, StreamStep
+from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.model.evidence import Seen
-from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 
 
 def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
     """Return the plan for a selection and for all that follows it. Raises ``UsageError``."""
-    plan = make_plan(situation, selection)
-    index = OriginIndex({each.key: each.config for each in situation.manifest.streams})
-    steps = {each.saved.key: each for each in plan.streams}
-    for key in {*_stale_mirrors(situation, index, steps)} & steps.keys():
-        reason = "It has messages that its restored origin lacks, and would skip new ones"
-        steps[key] = replace(steps[key], action=Action.UNCONFIRMED, reason=reason)
-    plan, followers = replace(plan, streams=tuple(steps.values())), tuple(_followers(situation, index, steps))
-    versions = [
-        version_numbers(each.version.value) for each in situation.cluster.nodes if isinstance(each.version, Seen)
-    ]
-    notes = (*plan.notes, *_notes(situation, index, plan, followers))
-    return replace(plan, followers=followers if max(versions, default=()) >= NEW_ARCHIVES else (), notes=notes)
+    plan, index, live = plans.make_plan(situation, selection), situation.index, situation.streams
+    unique = {it.name: it.key for it in situation.cluster.accounts if it.name and it.name not in plan.names.values()}
+    names = {key[0]: key[0] for key in live} | {key: name for name, key in unique.items()} | dict(plan.names)
+    recreated = {each.key: live[each.key].last for each in situation.manifest.streams if _is_other(situation, each)}
+    plan = _with_mirrors(situation, selection, replace(plan, names=names, recreated=recreated, index=index))
+    changed = {each.saved.key for each in plan.streams if each.action.changes}
+    staying = (each for each in live.values() if each.last and not each.is_mirror and each.key not in changed)
+    plan = replace(plan, followers=tuple(each for each in staying if changed.intersection(index.origins(each))))
+    return replace(plan, notes=(*plan.notes, *_notes(plan)))
 
 
-def _stale_mirrors(situation: Situation, index: OriginIndex, steps: Mapping[Key, StreamStep]) -> Iterator[Key]:
-    """Yield the mirrors that stay, and whose sequences will not be those of their restored origin."""
-    for key, mirror in situation.streams.items():
-        if not mirror.is_mirror or not mirror.last or (key in steps and steps[key].action is not Action.KEEP):
-            continue
-        for origin in _restored_origins(index, steps, mirror):
-            other = origin.existing
-            is_other = (
-                other is not None
-                and other.last
-                and not restoring(other.config)
-                and not is_original(origin.saved, other)
-            )
-            if mirror.last > origin.saved.last_seq or is_other:
-                yield key
+def _is_other(situation: Situation, saved: SavedStream) -> bool:
+    """Tell whether a stream was created again, so that its sequences say nothing about the saved one."""
+    live, seen = situation.streams.get(saved.key), situation.cluster.stream(*saved.key)
+    if live is None or plans.is_original(saved, live) or plans.is_restored(situation.history, live):
+        return False
+    return not (
+        restoring(live.config) or (seen and seen.state and 0 < seen.state.first_at < saved.saved_at.timestamp())
+    )
 
 
-def _restored_origins(index: OriginIndex, steps: Mapping[Key, StreamStep], stream: StreamRecord) -> list[StreamStep]:
-    keys = index.origins(stream.account, stream.config)
-    return [steps[key] for key in keys if key in steps and steps[key].action.changes]
+def _with_mirrors(situation: Situation, selection: Selection, plan: RestorePlan) -> RestorePlan:
+    """Add a step for each mirror of a stream that this call restores, or that an unfinished one has restored."""
+    steps, history, cluster = {each.saved.key: each for each in plan.streams}, situation.history, situation.cluster
+    recorded = {key: msgspec.json.decode(each, type=tuple[SavedStream, bool]) for key, each in history.mirrors.items()}
+    every = (
+        *sorted(situation.streams.values(), key=lambda it: (not it.last, it.created)),
+        *(it for it, _ in recorded.values()),
+    )
+    origins = {each.key: plan.index.origins(each)[0] for each in every if each.config.get("mirror")}
+    future, refills, mirrors = plans.with_pushed(cluster, plan.accounts), Origins(cluster), set[Key]()
+    # of an origin that was lost, one view is saved: it has the only copy of the changes since the backup
+    copied = {key for key, each in steps.items() if each.action is Action.REPLACE and key not in plan.recreated}
+    for wave in in_waves(origins, lambda key: [origins[key]]):
+        found, in_step = {}, set()
+        for key in wave:
+            origin, own, live = steps.get(origins[key]), steps.get(key), situation.streams.get(key)
+            (saved, is_allowed), is_open = recorded.get(key, (None, False)), live and not restoring(live.config)
+            is_done = live and is_open and key in history.unfinished and plans.is_restored(history, live)
+            if (own and own.action.changes and own.saved.archive) or (live and not live.is_mirror):
+                continue
+            if live and is_open and origin and origin.action.changes:
+                saved, seen = _definition(live, origin.saved), cluster.stream(*key)
+                is_copy = origin.existing and seen and refills.refill(seen) is Refill.WHOLE
+                is_allowed = bool(is_copy or _is_view(saved) or not any(live.copies.values()))
+                is_older = seen and seen.state and seen.state.last_at < origin.saved.saved_at.timestamp()
+                in_step |= {key} if is_older and live.last <= saved.last_seq else set()
+            elif not saved or origins[key] not in history.unfinished or is_done:
+                continue
+            elif not is_allowed and not (live and plans.is_original(saved, live)):
+                continue  # its owner has deleted it
+            if not is_allowed and selection.confirmed.isdisjoint({plan.label(key), "/".join(key), own and own.word}):
+                reason = "This mirror can have the only copy of messages. If it stays, it skips new ones"
+                found[key] = StreamStep(saved, Action.UNCONFIRMED, live, reason, word=plan.label(key))
+                continue
+            action = Action.REPLACE_EMPTY if _is_view(saved) and origins[key] in copied else Action.REPLACE
+            found[key] = StreamStep(saved, action if is_open else Action.RESTORE, live)
+            copied |= {origins[key]} if _is_view(saved) else set()
+        accounts = [AccountStep(each, Action.KEEP) for each in {key[0] for key in found}]
+        for key, step in plans.possible(situation, accounts, future, found, plan.version).items():
+            # a mirror that has nothing from after the backup continues by itself, only later
+            if step.action.changes or key not in in_step:
+                steps[key] = step
+                mirrors.add(key)
+    return replace(plan, streams=tuple(steps.values()), mirrors=frozenset(mirrors))
 
 
-def _followers(situation: Situation, index: OriginIndex, steps: Mapping[Key, StreamStep]) -> Iterator[Follower]:
-    for key, stream in situation.streams.items():
-        stays = key not in steps or not steps[key].action.changes
-        if stays and stream.last and not stream.is_mirror and (origins := _restored_origins(index, steps, stream)):
-            yield Follower(stream, tuple(origins))
+def _is_view(mirror: SavedStream) -> bool:
+    return is_system_view(mirror.config["mirror"]["name"], mirror.config["storage"])
 
 
-def _notes(situation: Situation, index: OriginIndex, plan: RestorePlan, followers: Sequence[Follower]) -> Iterator[str]:
-    steps = {each.saved.key: each for each in plan.streams}
-    for key in dict.fromkeys(_stale_mirrors(situation, index, steps)):
-        yield (
-            f"Mirror {plan.label(key)} has messages that its restored origin lacks, and will skip new ones. "
-            "Copy what you need, then restore the mirror too."
-        )
-    for follower in followers:
-        label, origins = plan.label(follower.stream.key), ", ".join(each.saved.name for each in follower.origins)
-        if plan.version >= NEW_ARCHIVES:
-            yield f"Stream {label} gets opt_start_seq for {origins}, so that it does not copy messages twice."
-        else:
-            yield f"Stream {label} skips new messages of {origins} up to the sequence that it has copied already."
-    for step in plan.streams:
-        saved = step.saved
-        if step.action.changes and saved.method != "definition" and saved.config.get("mirror"):
-            origins_ = [steps[key] for key in index.origins(saved.account, saved.config) if key in steps]
-            if any(each.action.changes and each.saved.last_seq < saved.last_seq for each in origins_):
-                yield f"Mirror {plan.label(saved.key)} was saved ahead of its origin, and can skip new messages."
-        if step.action.changes and step.existing is not None:
-            own = {each.name for each in saved.consumers}
-            if lost := [each.name for each in step.existing.consumers if each.is_durable and each.name not in own]:
-                yield f"Stream {plan.label(saved.key)} loses consumers that are not in the backup: {', '.join(lost)}."
+def _definition(live: StreamRecord, origin: SavedStream) -> SavedStream:
+    """Return a mirror as it will be when it has copied its restored origin."""
+    last, durable = origin.last_seq, (each for each in live.consumers if each.is_durable)
+    consumers = tuple(SavedConsumer(each.name, each.config, min(each.acknowledged, last), 0) for each in durable)
+    counts = origin.messages, min(live.size, origin.bytes), origin.first_seq, last
+    return SavedStream(*live.key, live.config, *counts, origin.saved_at, "definition", live.created, consumers)
+
+
+def _notes(plan: RestorePlan) -> Iterator[str]:
+    steps = {each.saved.key: each for each in plan.streams if each.action.changes}
+    for each in plan.followers:
+        yield f"Stream {plan.label(each.key)} keeps its position: its source can get a start and equivalent filters."
+    for key, step in steps.items():
+        origin = steps.get(plan.index.find(key[0], step.saved.config.get("mirror") or {}))
+        if step.saved.archive and origin and origin.saved.last_seq < step.saved.last_seq:
+            yield f"Mirror {plan.label(key)} was saved ahead of its origin, and can skip new messages."
+        own, existing = {each.name for each in step.saved.consumers}, step.existing.consumers if step.existing else ()
+        if lost := [each.name for each in existing if each.is_durable and each.name not in own]:
+            yield f"Stream {plan.label(key)} loses consumers that are not in the backup: {', '.join(lost)}."

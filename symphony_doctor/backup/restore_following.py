@@ -2,103 +2,154 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+import asyncio
+import json
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from typing import TYPE_CHECKING
 
-from symphony_doctor.backup.restore_origins import Key, OriginIndex
-from symphony_doctor.backup.restore_plan import (
-    NEW_ARCHIVES,
-    Action,
-    Follower,
-    RestorePlan,
-    is_original,
-)
-from symphony_doctor.backup.restore_sources import last_copied, release_starts, with_starts
+import msgspec
+from msgspec.structs import replace
+
+from symphony_doctor.backup.restore_history import MIRROR
+from symphony_doctor.backup.restore_origins import Key, in_waves
+from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, StreamStep
+from symphony_doctor.backup.restore_sources import fill, last_copied, may_lag, positions, release, renamed, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded
-from symphony_doctor.changes.temporary_keys import AccountClients
-from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
+from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.responses import Config
 from symphony_doctor.model.action import Access
+from symphony_doctor.safety.ledger import settings_changed
+from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.sources.nats.credentials import Credentials
+
+if TYPE_CHECKING:
+    from symphony_doctor.backup.restore_run import Restore
+
+_LOST = "Cannot keep the position of {} in its source: {}"
 
 
 class Following:
-    """Keeps the positions of sources during one restore. ``fail`` gets the label of a stream, and the reason."""
+    """Orders the mirrors of one restore, and keeps the positions of sources. Its requests raise ``RequestFailed``."""
 
-    def __init__(
-        self,
-        manifest: Manifest,
-        plan: RestorePlan,
-        clients: AccountClients,
-        fail: Callable[[str, BaseException | str], None],
-    ) -> None:
-        self.plan, self.clients, self._fail = plan, clients, fail
-        self._index = OriginIndex({each.key: each.config for each in manifest.streams})
-        self._last: dict[Key, int] = {}
-        self._given: dict[Key, dict[int, int]] = {}
-        self.sourced = frozenset(
-            [key for each in manifest.streams if each.config.get("sources") for key in self.origins(each)]
-            + [origin.saved.key for each in plan.followers for origin in each.origins]
-        )
+    def __init__(self, run: Restore) -> None:
+        self._run, self._plan, self._turn, self._logins = run, run.plan, asyncio.Lock(), dict[str, Credentials]()
+        self._last, self._reached = dict[Key, int](), dict[tuple[Key, int], int]()
+        self._wanted = {each.saved.key: each.saved for each in run.plan.streams if each.action.changes}
+        self._given: dict[Key, tuple[Config, dict[int, int]]] = {}
+        every = (each for each in (*run.backup.manifest.streams, *run.plan.followers) if each.config.get("sources"))
+        self.sourced = frozenset(key for each in every for key in run.plan.index.origins(each))
 
-    def origins(self, saved: SavedStream) -> list[Key]:
-        """Return the streams that a saved stream follows."""
-        return self._index.origins(saved.account, saved.config)
+    def log_in(self, account: str) -> AbstractAsyncContextManager[Credentials]:
+        """Log in to an account, unless ``prepare`` has: it can have only one temporary key at a time."""
+        held = self._logins.get(account)
+        return nullcontext(held) if held else self._run.clients.log_in(Access(account, SUBJECTS))
 
-    async def prepare(self) -> set[Key]:
-        """Prepare the streams that stay. Return the streams that must not be restored, because that has failed."""
-        return {key for each in self.plan.followers for key in await self._prepare(each)}
+    async def prepare(self) -> None:
+        """Record the mirrors, which the backup may lack, and log in to the accounts of the streams that stay."""
+        entries, recorder = [], self._run.recorder
+        for step in (each for each in self._plan.streams if each.saved.key in self._plan.mirrors):
+            saved, title = step.saved, f"Record the definition of mirror {self._plan.label(step.saved.key)}"
+            text = msgspec.json.encode((saved, not step.word)).decode()
+            entries.append(recorder.entry(MIRROR, title, account=saved.account, stream=saved.name, definition=text))
+        recorder.journal.append(*entries)
+        for each in self._plan.followers:
+            try:
+                self._logins[each.account] = await self._run.clients.enter_async_context(self.log_in(each.account))
+            except FAILURES as error:
+                for key in self._wanted.keys() & self._plan.index.origins(each):
+                    self._run.result.failed[self._plan.label(key)] = _LOST.format(self._plan.label(each.key), error)
+
+    def rounds(self) -> Iterator[list[StreamStep]]:
+        """Yield the steps, a mirror only after its origin is restored. Each round costs a login to its accounts."""
+        plan, result, depth = self._plan, self._run.result, dict[Key, int]()
+        needs = {key: plan.index.origins(each) for key, each in self._wanted.items()}
+        for key in (each for wave in in_waves(needs, needs.__getitem__) for each in wave):
+            depth[key] = max((depth.get(each, 0) for each in needs[key]), default=0) + (key in plan.mirrors)
+        for level in sorted({0, *depth.values()}):
+            failed = needs.keys() - result.restored.keys()
+            held_back = {key for key in plan.mirrors if failed.intersection(needs.get(key, ()))}
+            held_back |= {key for key in needs if plan.label(key) in result.failed}
+            yield [it for it in plan.streams if depth.get(it.saved.key, 0) == level and it.saved.key not in held_back]
+
+    async def move_sources(self, origin: SavedStream, loaded: Loaded | None = None) -> None:
+        """Set the positions of the streams that stay: before their origin is loaded, and when it is ``loaded``."""
+        for each in (each for each in self._plan.followers if origin.key in self._plan.index.origins(each)):
+            try:
+                async with self._turn, self._run.clients.connect(self._logins[each.account]) as client:
+                    await self._move(client, each.key, origin, loaded)
+            except FAILURES as error:
+                if self._is_wanted(origin):
+                    raise RequestFailed(_LOST.format(self._plan.label(each.key), error)) from None
+                self._run.result.notes.append(_LOST.format(self._plan.label(each.key), error))
+
+    def _is_wanted(self, saved: SavedStream) -> bool:
+        """Tell whether a stream is that of the plan. Nothing may keep a former one from being put back."""
+        return saved is self._wanted.get(saved.key)
+
+    async def _move(self, client: JetStream, key: Key, origin: SavedStream, loaded: Loaded | None) -> None:
+        info, last, starts = await client.stream(key[1]), loaded.last if loaded else origin.last_seq, {}
+        sources, is_new = info.config.get("sources") or [], version_numbers(info.version) >= NEW_ARCHIVES
+        known = await positions(client, info)
+        for at, (stored, is_dated) in enumerate(await last_copied(client, info.name, sources)):
+            if self._plan.index.find(key[0], sources[at]) != origin.key or sources[at].get("consumer"):
+                continue
+            # a queue can have finished later jobs than those that it stores
+            is_last = info.config["retention"] == "limits" or may_lag(info, at)
+            reached = self._reached.setdefault((key, at), known[at] or stored * is_last)
+            is_within = 0 < reached <= last and not (self._is_wanted(origin) and self._plan.recreated.get(origin.key))
+            notices = is_new and (is_dated or not stored)
+            if loaded and not notices and not (is_within and stored <= last):
+                sources[at] = renamed(sources[at], loaded.at)
+            elif loaded or not notices:
+                continue
+            starts[at] = 1 + (reached if is_within else last)
+        if starts:
+            await client.update_stream(with_starts(info.config, starts))
+            if loaded:
+                await release(client, info.config, starts, is_new=is_new)
 
     async def opening(self, client: JetStream, loaded: Loaded) -> Config:
-        """Return the configuration that opens a loaded stream. Raises ``RequestFailed``."""
-        self._given[loaded.saved.key] = starts = await self._starts(client, loaded)
-        return with_starts(loaded.config, starts)
+        """Return the configuration that opens a loaded stream; for a new mirror, when it has its origin's messages."""
+        saved, origins, starts = loaded.saved, self._plan.index.origins(loaded.saved), {}
+        self._last[saved.key], sources = loaded.last, [*(loaded.config.get("sources") or ())]
+        is_new = saved.method == "definition" and self._is_wanted(saved)
+        if is_new and (saved.key in self._plan.mirrors or origins[0] in self._last):
+            self._last[saved.key] = self._last.get(origins[0], saved.last_seq)
+            await fill(client, saved.name, self._last[saved.key])
+        await self.move_sources(saved, replace(loaded, last=self._last[saved.key]))
+        for at, (stored, is_dated) in enumerate(await last_copied(client, saved.name, sources) if sources else ()):
+            origin, reached = origins[at], max((stored, *saved.positions[at : at + 1]))
+            if sources[at].get("consumer") or (origin in self._plan.recreated and origin not in self._last):
+                continue
+            if not reached:
+                sources[at] = self._by_time(saved, sources[at])
+                continue
+            reached = min(reached, self._last.get(origin, reached))
+            is_wrong = stored > reached or (0 < stored < reached and saved.config["retention"] != "limits")
+            if is_wrong and not (is_dated and origin in self._last):
+                sources[at] = renamed(sources[at], loaded.at)
+            if is_wrong or is_dated or not stored:
+                starts[at] = reached + 1
+        self._given[saved.key] = loaded.config | ({"sources": sources} if sources else {}), starts
+        return with_starts(*self._given[saved.key])
+
+    def _by_time(self, saved: SavedStream, source: Config) -> Config:
+        """Let a source without a known position start after the stream's last message, as servers before 2.15 do."""
+        backup = self._run.backup
+        if saved.first_seq <= 1 or "opt_start_seq" in source or not saved.meta or not self._is_wanted(saved):
+            return source
+        note = f"the backup has no position for source {source['name']}. It continues by time, and can skip a backlog"
+        self._run.result.notes.append(f"Stream {self._plan.label(saved.key)}: {note}.")
+        return {**source, "opt_start_time": json.loads(backup.read(saved.meta))["state"].get("last_ts")}
 
     async def opened(self, client: JetStream, loaded: Loaded) -> list[str]:
         """Finish a stream that was opened, and return notes on it."""
-        self._last[loaded.saved.key], starts = loaded.last, self._given[loaded.saved.key]
-        kept = [loaded.config["sources"][at]["name"] for at in starts]
-        if starts:
-            with suppress(RequestFailed):
-                kept = await release_starts(client, loaded.config, starts)
-        return [f"source {each} has opt_start_seq, so that no message is copied twice" for each in kept]
-
-    async def _prepare(self, follower: Follower) -> set[Key]:
-        """Give an existing stream start sequences for its restored sources. Return these sources on failure."""
-        stream, steps = follower.stream, {each.saved.key: each for each in follower.origins}
-        try:
-            async with self.clients.client(Access(stream.account, SUBJECTS)) as client:
-                config = (await client.stream(stream.name)).config
-                sources = config.get("sources") or ()
-                starts = {}
-                for at, copied in enumerate(await last_copied(client, stream.name, sources)):
-                    for key in steps.keys() & self._index.find(stream.account, sources[at]):
-                        saved, existing = steps[key].saved, steps[key].existing
-                        # the sequences of a stream that was created again say nothing about the saved one
-                        is_other = existing is not None and existing.last and not is_original(saved, existing)
-                        starts[at] = 1 + (min(copied, saved.last_seq) if copied and not is_other else saved.last_seq)
-                await client.update_stream(with_starts(config, starts))
-        except FAILURES as error:
-            for key in steps:
-                self._fail(self.plan.label(key), f"{self.plan.label(stream.key)} would copy it twice: {error}")
-            return set(steps)
-        return set()
-
-    async def _starts(self, client: JetStream, loaded: Loaded) -> dict[int, int]:
-        """Return the start sequences that the sources of a restored stream need, by their position."""
-        saved, sources = loaded.saved, loaded.config.get("sources") or ()
-        if not sources or self.plan.version < NEW_ARCHIVES:
-            return {}
-        # an origin that stays in place of the saved one has other messages at these sequences
-        others = {
-            each.saved.key
-            for each in self.plan.streams
-            if each.action is Action.UNCONFIRMED and each.existing and not is_original(each.saved, each.existing)
-        }
-        starts = {}
-        for at, copied in enumerate(await last_copied(client, saved.name, sources)):
-            origins = self._index.find(saved.account, sources[at])
-            if copied and not sources[at].get("consumer") and not (origins and others.issuperset(origins)):
-                starts[at] = 1 + min(copied, max((self._last.get(key, copied) for key in origins), default=copied))
-        return starts
+        config, starts = self._given[loaded.saved.key]
+        now = with_starts(config, starts)
+        with suppress(RequestFailed):
+            now = await release(client, config, starts, is_new=self._plan.version >= NEW_ARCHIVES) if starts else now
+        changes = (settings_changed(loaded.config["sources"][at], now["sources"][at]) for at in starts)
+        return [f"a source keeps its position through {', '.join(each)}" for each in changes if each]

@@ -13,7 +13,7 @@ from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.live_stream import read_stream
 from symphony_doctor.backup.restore_history import Recorder
 from symphony_doctor.backup.restore_origins import Key
-from symphony_doctor.backup.restore_plan import RestorePlan, StreamStep
+from symphony_doctor.backup.restore_plan import Action, RestorePlan, StreamStep
 from symphony_doctor.backup.restore_proof import prove, prove_settings
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, save_replaced
 from symphony_doctor.backup.restore_room import fit_streams, saved_replicas
@@ -61,7 +61,8 @@ class Formers(Struct):
                 await self._prove(loader, step.saved, step.replicas, info, "the backup would not load")
 
         async def save(info: StreamInfo) -> int:
-            if has_content(info.config, info.state.last_seq, info.state.consumer_count):
+            is_promised = key in self.plan.mirrors and step.action is Action.REPLACE and info.state.messages
+            if is_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count):
                 folder = self.recorder.journal.directory / "replaced" / f"{self.recorder.plan}-{next(self._numbers)}"
                 copy = await save_replaced(client, loader.backup.manifest, step.saved, folder)
                 self.copies.setdefault(key, []).append(str(folder))

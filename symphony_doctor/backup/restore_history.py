@@ -16,6 +16,7 @@ RESTORE: Final = "backup.restore"
 STREAM: Final = "backup.restore-stream"
 ACCOUNT: Final = "backup.restore-account"
 REPLACED: Final = "backup.save-replaced"
+MIRROR: Final = "backup.record-mirror"
 NODE: Final = "backup.restore-node"
 
 
@@ -32,15 +33,18 @@ class History(Struct, frozen=True):
     accounts: frozenset[str] = frozenset()
     begun: frozenset[Key] = frozenset()
     formers: Mapping[Key, str] = {}
+    mirrors: Mapping[Key, str] = {}
+    """the definitions of the mirrors that unfinished calls had to rebuild, and whether they were allowed to"""
 
     @classmethod
-    def read(cls, entries: Iterable[Entry], backup: str) -> History:
+    def read(cls, entries: Iterable[Entry], backup: str) -> History:  # noqa: C901 - one branch for each action
         """Collect what the entries of a journal report as done."""
         streams: dict[Key, str] = {}
         unfinished: set[Key] = set()
         accounts: set[str] = set()
         begun: set[Key] = set()
         formers: dict[Key, str] = {}
+        mirrors: dict[Key, str] = {}
         for entry in entries:
             values = entry.parameters
             if entry.action == REPLACED and "folder" in values:
@@ -57,11 +61,14 @@ class History(Struct, frozen=True):
                 key = values["account"], values["stream"]
                 streams[key] = values["complete"]
                 unfinished.add(key)
+            elif entry.action == MIRROR:
+                mirrors[key := (values["account"], values["stream"])] = values["definition"]
+                unfinished.discard(key)
             elif entry.action == ACCOUNT:
                 accounts.add(values["account"])
             elif entry.action == RESTORE:
-                unfinished.clear()
-        return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun), formers)
+                unfinished, mirrors = set(), {}
+        return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun), formers, mirrors)
 
 
 class Recorder:

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+import re
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
+
+from msgspec import Struct
+
+from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.jetstream.server_reports import StreamRecord
 
 Key = tuple[str, str]
 """The public key of an account, and the name of a stream."""
@@ -11,32 +17,31 @@ Key = tuple[str, str]
 T = TypeVar("T", bound=Hashable)
 
 
-class OriginIndex:
-    """The streams of a backup by name, to find those that another stream follows."""
+class OriginIndex(Struct, frozen=True):
+    """Finds the streams that another one follows. ``imports`` are those in the JWT of each account."""
 
-    def __init__(self, configs: Mapping[Key, Mapping[str, Any]]) -> None:
-        self._keys = frozenset(configs)
-        self._originals: dict[str, list[Key]] = {}
-        for key, config in configs.items():
-            if not config.get("mirror"):
-                self._originals.setdefault(key[1], []).append(key)
+    imports: Mapping[str, Sequence[Mapping[str, Any]]] = {}
 
-    def find(self, account: str, origin: Mapping[str, Any]) -> list[Key]:
-        """Return the streams that a ``mirror`` or an entry of ``sources`` can mean.
+    def find(self, account: str, origin: Mapping[str, Any]) -> Key:
+        """Return the stream that a ``mirror`` or an entry of ``sources`` means; without an account if it is remote."""
+        name, api = origin.get("name", ""), (origin.get("external") or {}).get("api", "").rstrip(".")
+        if api in {"", "$JS.API"}:
+            return account, name
+        for each in self.imports.get(account, ()):
+            pattern = re.sub(r"\$\d+", "*", each.get("local_subject") or each.get("subject", ""))
+            tokens = zip(pattern.split("."), f"{api}.CONSUMER.CREATE.{name}".split("."), strict=False)
+            if each.get("type") == "service" and all(one in {"*", ">", other} for one, other in tokens):
+                return each.get("account", ""), name
+        return "", name
 
-        For an origin in another account, these are the streams of that name in all other accounts.
-        """
-        name, api = origin.get("name", ""), (origin.get("external") or {}).get("api", "")
-        if not api:
-            return [(account, name)] if (account, name) in self._keys else []
-        if api.startswith("$JS."):
-            return []  # another JetStream domain
-        return [each for each in self._originals.get(name, ()) if each[0] != account]
+    def origins(self, stream: SavedStream | StreamRecord) -> list[Key]:
+        """Return the origins of a stream, in the order of its sources."""
+        return [self.find(stream.account, each) for each in upstreams(stream.config)]
 
-    def origins(self, account: str, config: Mapping[str, Any]) -> list[Key]:
-        """Return the possible origins of a stream."""
-        every = [config["mirror"]] if config.get("mirror") else config.get("sources") or ()
-        return [key for each in every for key in self.find(account, each)]
+
+def upstreams(config: Mapping[str, Any]) -> Sequence[Mapping[str, Any]]:
+    """Return the ``mirror`` or the ``sources`` of a stream."""
+    return [config["mirror"]] if config.get("mirror") else config.get("sources") or ()
 
 
 def in_waves(items: Iterable[T], needs: Callable[[T], Iterable[T]]) -> list[list[T]]:

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore_history import History
-from symphony_doctor.backup.restore_origins import Key
+from symphony_doctor.backup.restore_origins import Key, OriginIndex
 from symphony_doctor.backup.restore_room import fit_streams
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
@@ -84,13 +84,6 @@ class StreamStep(Struct, frozen=True):
     may_lack: bool = False
 
 
-class Follower(Struct, frozen=True):
-    """An existing stream with a source that is restored. NATS 2.15 would copy that source's messages again."""
-
-    stream: StreamRecord
-    origins: tuple[StreamStep, ...]
-
-
 class OtherCopy(Struct, frozen=True):
     """A stream in a backup that was not taken. With ``is_missing``, the restore is incomplete without it."""
 
@@ -107,11 +100,17 @@ class RestorePlan(Struct, frozen=True):
     names: Mapping[str, str]
     accounts: tuple[AccountStep, ...]
     streams: tuple[StreamStep, ...]
-    followers: tuple[Follower, ...]
+    followers: tuple[StreamRecord, ...]
+    """the streams that stay, and have a restored source"""
     notes: tuple[str, ...]
     version: tuple[int, ...]
     omitted: tuple[Omission, ...] = ()
     others: tuple[OtherCopy, ...] = ()
+    index: OriginIndex = OriginIndex()
+    mirrors: frozenset[Key] = frozenset()
+    """the ``streams`` that are there because their origin is restored"""
+    recreated: Mapping[Key, int] = {}
+    """the last sequence of each existing stream that shares only its name with the saved one"""
 
     @property
     def changes(self) -> bool:
@@ -148,6 +147,7 @@ class Situation(Struct, frozen=True):
     deleted: frozenset[str]
     obstacle: Callable[[str, Cluster], str]
     lacks: Mapping[Key, bool | None] = {}
+    index: OriginIndex = OriginIndex()
 
 
 def backup_id(manifest: Manifest) -> str:
@@ -240,7 +240,7 @@ def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
     steps = _confirmed(steps, names, selection.confirmed, situation.history)
     if not is_in_use and not selection.streams:
         steps |= _recreated(steps, situation.history, is_confirmed=RECREATED in selection.confirmed)
-    steps = _possible(situation, accounts, future, steps, version)
+    steps = possible(situation, accounts, future, steps, version)
     used = {(each.account, name) for each in situation.streams.values() if each.messages for name in (each.name, "")}
     asked = (each for each in manifest.missing if each.account in keys or not selection.accounts)
     omitted = tuple(each for each in asked if not selection.streams and (each.account, each.stream) not in used)
@@ -261,7 +261,7 @@ def is_original(saved: SavedStream, existing: StreamRecord) -> bool:
     return seconds is not None and abs(seconds) <= 1
 
 
-def _is_restored(history: History, existing: StreamRecord) -> bool:
+def is_restored(history: History, existing: StreamRecord) -> bool:
     """Tell whether an earlier call has restored this stream, and nobody has created it again since."""
     seconds = _seconds_between(existing.created, history.streams.get(existing.key, ""))
     return seconds is not None and seconds >= 0
@@ -299,7 +299,7 @@ def _account_step(situation: Situation, selection: Selection, key: str, *, is_in
         if key == system_account(cluster) and not set(held.signing_keys) <= set(jwt.signing_keys):
             return AccountStep(key, Action.KEEP, "The saved JWT lacks a signing key that is in use")
         return AccountStep(key, Action.REPLACE, "", jwt)
-    was_pushed = key in history.accounts and any(_is_restored(history, each) for each in situation.streams.values())
+    was_pushed = key in history.accounts and any(is_restored(history, each) for each in situation.streams.values())
     is_deleted = not is_listed and (key in situation.deleted or is_in_use or was_pushed)
     # a remedy names an account only to identify a stream
     is_wanted = selection.deleted_accounts or (selection.accounts and not selection.streams)
@@ -328,18 +328,20 @@ def _stream_step(situation: Situation, selection: Selection, saved: SavedStream)
     is_known = existing.leader in existing.copies and max(existing.copies.values()) <= existing.last
     has_nothing = is_known and is_empty(existing.config, existing.messages, existing.last)
     was_emptied = selection.streams and has_nothing and saved.messages and saved.key not in situation.history.unfinished
-    is_restored, lacks = _is_restored(situation.history, existing), situation.lacks.get(saved.key, False)
+    was_restored, lacks = is_restored(situation.history, existing), situation.lacks.get(saved.key, False)
     reason = f"It has {existing.messages:,} messages up to sequence {existing.last:,}; "
     reason += f"the backup has {saved.messages:,} up to {saved.last_seq:,}"
     if saved.method == "definition":
         return StreamStep(saved, Action.KEEP, existing)
-    if is_whole and not was_emptied and (is_restored or (is_original(saved, existing) and not selection.streams)):
+    if is_whole and not was_emptied and (was_restored or (is_original(saved, existing) and not selection.streams)):
         durable = {each.name for each in saved.consumers if not each.config.get("inactive_threshold")}
         if lost := sorted(durable - {each.name for each in existing.consumers}):
             reason = f"It lacks consumer {first_few(lost, 3)}, which a client can also create again. {reason}"
         if lacks or lost:
             return StreamStep(saved, Action.UNCONFIRMED, existing, "It lost data. " * bool(lacks) + reason)
-        return StreamStep(saved, Action.KEEP, existing, "It was restored earlier" * is_restored, may_lack=lacks is None)
+        return StreamStep(
+            saved, Action.KEEP, existing, "It was restored earlier" * was_restored, may_lack=lacks is None
+        )
     if has_nothing:
         return StreamStep(saved, Action.REPLACE_EMPTY, existing)
     return StreamStep(saved, Action.UNCONFIRMED, existing, reason)
@@ -363,7 +365,7 @@ def _confirmed(
         word = name if counts[name] <= 1 else f"{names[account]}/{name}"
         is_confirmed = any(each in confirmed for each in (word, f"{names[account]}/{name}", f"{account}/{name}"))
         is_done = step.action is Action.KEEP and (account, name) in history.unfinished
-        is_done = is_done and _is_restored(history, step.existing)
+        is_done = is_done and is_restored(history, step.existing)
         action = Action.REPLACE if is_confirmed and not is_done else step.action
         found[account, name] = replace(step, action=action, word=word)
     return found
@@ -377,11 +379,11 @@ def _recreated(steps: Mapping[Key, StreamStep], history: History, *, is_confirme
         for key, step in steps.items()
         if (live := step.existing) and step.action in {Action.UNCONFIRMED, Action.REPLACE_EMPTY}
         if (owners == {key[0]} and step.saved.is_bucket) or live.config.get("mirror", {}).get("name") in SYSTEM_BUCKETS
-        if not _is_restored(history, live)
+        if not is_restored(history, live)
     }
 
 
-def _possible(
+def possible(
     situation: Situation,
     accounts: Sequence[AccountStep],
     future: Cluster,

@@ -24,7 +24,7 @@ from symphony_doctor.backup.restore_plan import (
 )
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, reopen
 from symphony_doctor.backup.restore_room import consumer_replicas, saved_replicas
-from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded, Loader
+from symphony_doctor.backup.restore_stream import Loaded, Loader
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import JournalError
@@ -37,7 +37,6 @@ from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, Servers
 from symphony_doctor.jetstream.resolvers import push, read_copies
 from symphony_doctor.jetstream.trials import trial_name
-from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.reports.stream_progress import Progress
@@ -101,9 +100,11 @@ class Restore(Struct, dict=True):
         title = f"Restore the backup {self.backup.folder.name}"
         self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
         await for_each(self._push, [each for each in plan.accounts if each.action.changes], _ACCOUNTS_AT_ONCE)
-        held_back = await self._following.prepare()
-        await self._restore([each for each in plan.streams if each.saved.key not in held_back])
-        phase = journals.FAILED if self.result.failed else journals.DONE
+        await self._following.prepare()
+        for steps in self._following.rounds():
+            await self._restore(steps)
+        # the call that rebuilds the remaining mirrors must not replace their origin again
+        phase = journals.FAILED if self.result.failed or plan.mirrors - self.result.restored.keys() else journals.DONE
         self.recorder.write(restore_history.RESTORE, title, phase=phase)
         return self.result
 
@@ -115,14 +116,14 @@ class Restore(Struct, dict=True):
                 by_account.setdefault(step.saved.account, []).append(step)
 
         def exporters(account: str) -> Iterator[str]:
-            return (key[0] for each in by_account[account] for key in self._following.origins(each.saved))
+            return (key[0] for each in by_account[account] for key in self.plan.index.origins(each.saved))
 
         for wave in in_waves(by_account, exporters):
             await for_each(self._account, [by_account[each] for each in wave], _ACCOUNTS_AT_ONCE)
 
     @cached_property
     def _following(self) -> Following:
-        return Following(self.backup.manifest, self.plan, self.clients, self._fail)
+        return Following(self)
 
     @cached_property
     def _formers(self) -> Formers:
@@ -160,7 +161,7 @@ class Restore(Struct, dict=True):
         account = steps[0].saved.account
         wanted = {each.saved.key: each for each in steps if each.action.changes}
         try:
-            async with self.clients.log_in(Access(account, SUBJECTS)) as login, AsyncExitStack() as stack:
+            async with self._following.log_in(account) as login, AsyncExitStack() as stack:
                 client = await stack.enter_async_context(self.clients.connect(login))
 
                 async def connected() -> JetStream:
@@ -175,7 +176,7 @@ class Restore(Struct, dict=True):
                     if not step.action.changes:
                         await reopen(client, step.saved.name)
                         self._formers.release(step.saved.key)
-                for wave in in_waves(wanted, lambda key: self._following.origins(wanted[key].saved)):
+                for wave in in_waves(wanted, lambda key: self.plan.index.origins(wanted[key].saved)):
                     for batch in _batches(wanted[key] for key in wave):
                         await self._batch_or_back(connected, batch)
         except FAILURES as error:
@@ -231,6 +232,7 @@ class Restore(Struct, dict=True):
         loader = Loader(client.for_new_streams(), backup, self.plan.version, sourced=self._following.sourced)
         clear = partial(self._formers.clear, loader, StreamStep(copy, Action.REPLACE), is_first=False)
         await clear()
+        await self._following.move_sources(copy)
         loaded = await loader.load(copy, replicas, clear)
         ledger = Ledger(client, None if self.system.is_closed else Servers(self.system, self._servers))
         notes = [
@@ -320,6 +322,7 @@ class Restore(Struct, dict=True):
             async with self._large if step.saved.bytes > _LARGE else self._streams:
                 if name in taken:
                     await clear()
+                await self._following.move_sources(step.saved)
                 return await loader.load(step.saved, step.replicas, clear)
         except StreamInTheWay as error:
             del left[name]
@@ -336,7 +339,7 @@ class Restore(Struct, dict=True):
         try:
             notes = await self._open(client, loaded)
         except FAILURES as error:
-            self._fail(label, f"cannot give the restored stream its settings: {error}")
+            self._fail(label, f"cannot open the restored stream: {error}")
             return
         self.result.failed.pop(label, None)
         self.result.restored[saved.key] = loaded.messages

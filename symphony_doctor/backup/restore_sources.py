@@ -1,27 +1,32 @@
-"""Start sequences that keep a stream from copying the messages of a restored source twice.
+"""The positions of sources, and the configurations that make a source continue at one.
 
-From NATS 2.15 on, each copied message names its origin by the origin's creation time. A restored origin has a new one,
-so the server takes it for another stream, and copies it from ``opt_start_seq``, or else from its start (stream.go,
-``trySetupSourceConsumer``). The option is needed until the first message of the restored origin has arrived.
+A server continues after the last stored message that names the source. Only without one does it use ``opt_start_seq``,
+or else the time of the stream's last message (stream.go, ``trySetupSourceConsumer``). From NATS 2.15 on, a message also
+names its origin's creation time, so it does not count for a restored origin.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.responses import Config
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.responses import Config, StreamInfo
+from symphony_doctor.model import timing
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.polling import poll
 
 _HEADER: Final = re.compile(rb"(?m)^Nats-Stream-Source: ?([^ ]+) (\d+) ([^ ]+) ([^ \r]+)(?: [^ \r]+( [^ \r]+)?)?\r$")
 _AT_ONCE: Final = 256
 _CONTACT: Final = 10.0
-_POLL: Final = 0.2
+_POLL: Final = 0.1
+_QUIET: Final = 2.0
+"""Seconds without a message after which a mirror or a source has all. Its origin sends a heartbeat every second."""
 
 
 def _index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
@@ -36,50 +41,97 @@ def _index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
     return name, filters, targets
 
 
-async def last_copied(client: JetStream, stream: str, sources: Sequence[Mapping[str, Any]]) -> list[int]:
-    """Return the origin's sequence of the last message of each source; 0 if the server needs no start sequence.
+def _states(info: StreamInfo) -> list[Config]:
+    states = {_index_name(each): each for each in info.sources}
+    return [states.get(_index_name(each), {}) for each in info.config.get("sources") or ()]
+
+
+def _is_idle(state: Mapping[str, Any]) -> bool:
+    return 0 <= state.get("active", -1) < _QUIET * timing.NANOSECONDS and not state.get("lag")
+
+
+def may_lag(info: StreamInfo, at: int) -> bool:
+    """Tell whether messages can wait for a source. A full stream does not report the last two as lag."""
+    return bool(_states(info)[at].get("lag") or (info.config.get("discard") == "new" and info.state.messages))
+
+
+async def positions(client: JetStream, info: StreamInfo) -> tuple[int, ...]:
+    """Return the origin's sequence that each source has reached; 0 if unknown. Only NATS 2.15 reports it."""
+    found = [each.get("seq", 0) for each in _states(info)]
+    for at, state in enumerate(_states(info)):
+        if not found[at] and _is_idle(state) and not state.get("external") and not may_lag(info, at):
+            with suppress(RequestFailed):
+                origin = (await client.stream(state["name"], 0)).state
+                found[at] = origin.last_seq if (origin.last_ts or "") <= (info.state.last_ts or "") else 0
+    return tuple(found)
+
+
+async def last_copied(client: JetStream, stream: str, sources: Sequence[Config]) -> list[tuple[int, bool]]:
+    """Return the origin's sequence of the last stored message of each source, and whether it names a creation time.
 
     Reads the stream backwards until it has seen every source. Raises ``RequestFailed``.
     """
     state = (await client.stream(stream)).state
     names = [_index_name(each) for each in sources]
-    found: dict[tuple[str, ...], int] = {}
+    found: dict[tuple[str, ...], tuple[int, bool]] = {}
     last, first, count = state.last_seq, max(1, state.first_seq), 4
     while last >= first and not found.keys() >= set(names):
         for message in await for_each(partial(client.message, stream), range(last, max(first - 1, last - count), -1)):
             if message and (match := _HEADER.search(message.hdrs)):
                 name = tuple(match[group].decode("utf-8", "replace") for group in (1, 3, 4))
-                # a message of an older server does not name the creation time
-                found.setdefault(name, int(match[2]) if match[5] else 0)
+                found.setdefault(name, (int(match[2]), bool(match[5])))
         last, count = last - count, min(_AT_ONCE, 2 * count)
-    return [found.get(each, 0) for each in names]
+    return [found.get(each, (0, False)) for each in names]
 
 
-def with_starts(config: Mapping[str, Any], starts: Mapping[int, int]) -> Config:
+def renamed(source: Config, now: str) -> Config:
+    """Return a source with other filters for the same subjects, so that no stored message names it, from ``now`` on."""
+    *filters, last = source.get("subject_transforms") or [{"src": source.get("filter_subject")}]
+    subject = last.get("src") or ">"
+    if subject.endswith(">") and not last.get("dest"):
+        filters += [{"src": f"{subject[:-1]}{each}", "dest": ""} for each in ("*", "*.>")]
+    else:
+        filters += [last, {"src": f"_symphony_doctor.{len(filters)}.{subject}", "dest": ""}]
+    kept = {key: value for key, value in source.items() if key not in {"filter_subject", "opt_start_seq"}}
+    return {**kept, "subject_transforms": filters, "opt_start_time": now}
+
+
+def with_starts(config: Config, starts: Mapping[int, int]) -> Config:
     """Return a configuration in which sources, by their position, start at these sequences."""
-    sources = [
-        {**{key: value for key, value in each.items() if key != "opt_start_time"}, "opt_start_seq": starts[at]}
-        if at in starts
-        else each
-        for at, each in enumerate(config.get("sources") or ())
-    ]
-    return {**config, "sources": sources} if starts else dict(config)
+    sources = list(config.get("sources") or ())
+    for at, start in starts.items():
+        sources[at] = {**sources[at], "opt_start_seq": start}
+        sources[at].pop("opt_start_time", None)
+    return {**config, "sources": sources} if starts else config
 
 
-async def release_starts(client: JetStream, config: Mapping[str, Any], starts: Mapping[int, int]) -> list[str]:
-    """Remove each start sequence that is not needed any more. Return the names of the sources that keep theirs."""
-    name, sources = config["name"], config["sources"]
+async def release(client: JetStream, config: Config, starts: Mapping[int, int], *, is_new: bool) -> Config:
+    """Remove each start sequence that is not needed any more, and return the configuration.
+
+    NATS 2.15 needs it until a message arrives. An older server would go back to it whenever the stream is empty.
+    """
     left, was_idle = dict(starts), False
-    async for _ in poll(_CONTACT, _POLL):
-        states = {_index_name(each): each for each in (await client.stream(name)).sources}
-        left = {
-            at: start for at, start in starts.items() if states.get(_index_name(sources[at]), {}).get("seq", 0) < start
-        }
-        waiting = [states.get(_index_name(sources[at]), {}) for at in left]
-        is_idle = all(each.get("active", -1) >= 0 and not each.get("lag") for each in waiting)
+    async for _ in poll(_CONTACT, 2 * _POLL):
+        states = _states(await client.stream(config["name"]))
+        left = {at: starts[at] for at, each in enumerate(states) if each.get("seq", 0) < starts.get(at, 0)}
+        is_idle = all(_is_idle(states[at]) for at in left)
         if not left or (is_idle and was_idle):
             break
         was_idle = is_idle
-    if left != starts:
-        await client.update_stream(with_starts(config, left))
-    return [sources[at]["name"] for at in left]
+    await client.update_stream(config := with_starts(config, left if is_new else {}))
+    return config
+
+
+async def fill(client: JetStream, mirror: str, last: int) -> None:
+    """Wait until a new mirror has a sequence, or all that its origin sends it. Raises ``RequestFailed``."""
+    had, since = -1, 0.0
+    async for attempt in poll(0, _POLL):
+        info = await client.stream(mirror)
+        if info.state.last_seq > had:
+            # a server repeats a lost request to the origin after 35 s
+            attempt.extend(5 * _CONTACT)
+        if info.state.last_seq > had or not _is_idle(info.mirror or {}):
+            had, since = info.state.last_seq, attempt.waited
+        if had >= last or attempt.waited - since > _QUIET:
+            return
+    raise RequestFailed(f"it has copied its origin only up to sequence {had:,} of {last:,}")

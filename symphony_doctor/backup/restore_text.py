@@ -105,12 +105,16 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
     if fewer := [each for each in restored if each.reason]:
         yield f"Give {plural(len(fewer), 'stream')} fewer replicas:"
         yield from _grouped((f"{plan.label(each.saved.key)} ({each.replicas})", each.reason) for each in fewer)
+    if mirrors := [each for each in restored if each.saved.key in plan.mirrors]:
+        yield f"Of these, rebuild {plural(len(mirrors), 'mirror')} from the restored data:"
+        yield names(mirrors)
+    views = {each.saved.key for each in mirrors if each.action is Action.REPLACE_EMPTY}
     for action, title in (
         (Action.REPLACE_EMPTY, "Of these, replace {} without messages:"),
         (Action.REPLACE, "Of these, save and then replace {} with {:,} messages:"),
         (Action.KEEP, "Keep {}:"),
     ):
-        if chosen := [each for each in plan.streams if each.action is action]:
+        if chosen := [each for each in plan.streams if each.action is action and each.saved.key not in views]:
             messages = sum(each.existing.messages for each in chosen if each.existing)
             yield title.format(plural(len(chosen), "existing stream"), messages)
             yield names(chosen)

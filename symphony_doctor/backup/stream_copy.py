@@ -72,6 +72,7 @@ def entry_of(account: str, stream: LiveStream, head: Head | None = None) -> Save
         method="definition",
         created=stream.info.created,
         consumers=stream.saved_consumers,
+        positions=stream.positions,
     )
 
 

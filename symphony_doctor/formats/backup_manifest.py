@@ -96,6 +96,8 @@ class SavedStream(Struct, frozen=True):
     """equal for equal states; empty if the stream changed during its snapshot, so that the counts are not exact"""
     is_linked: bool = False
     """its files are hard links to those of an earlier backup"""
+    positions: tuple[_Count, ...] = ()
+    """the origin's sequence that each source had reached; 0 if unknown"""
 
     @property
     def key(self) -> tuple[str, str]:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.digests import damaged_files
 from symphony_doctor.backup.identity import decrypt_identity
+from symphony_doctor.backup.restore_clients import client_notes, read_imports
 from symphony_doctor.backup.restore_followers import whole_plan
 from symphony_doctor.backup.restore_gaps import lacks_messages, with_other_copies
 from symphony_doctor.backup.restore_history import History, Recorder
@@ -62,6 +63,7 @@ from symphony_doctor.workflows.access_step import (
     needing_keys,
     offer,
     propose_keys,
+    ssh_option,
 )
 
 
@@ -161,7 +163,9 @@ async def _situation(backup: Backup, jwts: dict[str, Jwt], frame: Frame) -> Situ
     history = History.read(frame.journal.entries(), backup_id(backup.manifest))
     live, deleted = {each.key: each for each in streams}, frozenset(deleted_accounts(cluster))
     lacks = {it.key: lacks_messages(backup, it, live[it.key]) for it in backup.manifest.streams if it.key in live}
-    return Situation(backup.manifest, jwts, cluster, live, history, deleted, obstacle, lacks)
+    situation = Situation(backup.manifest, jwts, cluster, live, history, deleted, obstacle, lacks)
+    async with _system(frame) as system:
+        return replace(situation, index=await read_imports(system, situation))
 
 
 async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, frame: Frame) -> int:
@@ -176,6 +180,10 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
         selection = replace(selection, confirmed=selection.confirmed | words)
         plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
         dialogue.show(plan_lines(backup, plan, frame.options.typed))
+    restart = shell_line("symphony-doctor", "restart", *frame.request.options, *ssh_option(frame))
+    async with _system(frame) as system:
+        dialogue.show(readers := await client_notes(system, situation, plan, restart))
+    plan = replace(plan, notes=(*plan.notes, *readers))
     dialogue.show(keys_lines(frame, (each.saved.account for each in plan.streams if each.action.changes)))
     if is_one and not dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
         raise Declined("nothing was changed. To restore only the other streams, add --yes")
@@ -199,6 +207,7 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
                 async with _system(frame) as system, frame.keys.clients(future, LOGIN_LASTS) as clients:
                     run = Restore(backup, plan, future, clients, system, recorder, progress, situation.history)
                     result = await run.carry_out()
+            result.notes += readers if result.restored else ()
             dialogue.show(result_lines(plan, result))
         except (Declined, Outdated) as error:
             dialogue.tell(f"{error}.")

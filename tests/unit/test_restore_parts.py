@@ -78,8 +78,8 @@ def test_origins_come_first_and_a_circle_ends() -> None:
         ("A", "EAST"): {"sources": [{"name": "WEST"}]},
         ("A", "WEST"): {"sources": [{"name": "EAST"}]},
     }
-    index = OriginIndex(configs)
-    waves = in_waves(configs, lambda key: index.origins(key[0], configs[key]))
+    index = OriginIndex({"B": [{"type": "service", "account": "A", "local_subject": "symphony.API.>"}]})
+    waves = in_waves(configs, lambda key: index.origins(stream(key[1], account=key[0], **configs[key])))
     assert [[name for _, name in wave] for wave in waves] == [["LOG"], ["VIEW"], ["SUM"], ["EAST", "WEST"]]
 
 

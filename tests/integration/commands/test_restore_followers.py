@@ -1,0 +1,242 @@
+"""Mirrors, sources and clients of a stream that is restored into a running cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import signal
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+import pytest
+
+from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
+from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.lab import buckets
+from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.sources.backups import open_backup
+from tests.support.backups import PATIENCE, save_words, stream_of
+from tests.support.program import PROGRAM
+from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.untidy import commands
+from tests.untidy.commands import Done
+
+pytestmark = pytest.mark.cluster
+
+T = TypeVar("T")
+KEYS = "--temporary-keys"
+
+
+@dataclass(frozen=True)
+class Site:
+    """A lab, and the backups of one test. Streams are named ``ACCOUNT/STREAM``."""
+
+    lab: Lab
+    backups: Path
+
+    def call(self, stream: str, work: Callable[[JetStream, str], Awaitable[T]]) -> T:
+        async def connected() -> T:
+            async with self.lab.client(account) as client:
+                return await work(JetStream(client).for_new_streams(), name)
+
+        account, name = stream.split("/")
+        return asyncio.run(connected())
+
+    def make(self, stream: str, **config: Any) -> None:
+        subjects = [] if config.keys() & {"mirror", "sources"} else [f"{stream.split('/')[1]}.>"]
+        self.call(
+            stream, lambda it, name: it.create_stream({"subjects": subjects, "num_replicas": 3, **config, "name": name})
+        )
+
+    def delete(self, stream: str) -> None:
+        self.call(stream, JetStream.delete_stream)
+
+    def put(self, stream: str, values: str) -> None:
+        """Publish each letter, under a subject of its own."""
+
+        async def publish(client: JetStream, name: str) -> None:
+            prefix = (await client.stream(name)).config["subjects"][0][:-1]
+            for each in values:
+                await client.deliver(prefix + each.lower(), object, each.encode())
+
+        self.call(stream, publish)
+
+    def values(self, stream: str, end: str = "") -> str:
+        """Return the joined messages of a stream, as soon as they have this end."""
+
+        async def read(client: JetStream, name: str) -> str:
+            async def once() -> bool:
+                last = (await client.stream(name)).state.last_seq
+                found = [await client.message(name, at) for at in range(1, last + 1)]
+                seen.append("".join(each.data.decode() for each in found if each))
+                return seen[-1].endswith(end)
+
+            seen: list[str] = []
+            await until(once, PATIENCE / 2)
+            return seen[-1]
+
+        return self.call(stream, read)
+
+    def finish(self, queue: str, *jobs: int) -> None:
+        for each in jobs:
+            body = {"seq": each, "no_erase": True}
+            self.call(queue, lambda it, name: it.change(f"$JS.API.STREAM.MSG.DELETE.{name}", object, body))  # noqa: B023 - called at once
+
+    def save(self) -> None:
+        assert run([str(PROGRAM), *save_words(self.lab, self.backups, KEYS, "--yes")]).status == 0
+
+    def command(self, stream: str, *more: str) -> list[str]:
+        account, name = stream.split("/")
+        selection = ("--account", account, "--stream", name, "--yes-destructive", name, "--yes", *more)
+        return [str(PROGRAM), "backup", "restore", *save_words(self.lab, self.backups, *selection)[2:]]
+
+    def restore(self, stream: str, *more: str) -> str:
+        done = run(self.command(stream, KEYS, *more))
+        assert done.status == 0
+        return done.output
+
+
+def run(command: list[str]) -> Done:
+    return asyncio.run(commands.run(command))
+
+
+def offered(done: Done) -> list[str]:
+    assert done.status == 1
+    lines = [each for each in done.output.splitlines() if each.startswith("  symphony-doctor backup restore")]
+    return [str(PROGRAM), *shlex.split(lines[-1])[1:]]
+
+
+@pytest.fixture(scope="module", params=[NEWEST, MIDDLE, OLDEST])
+def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    root, server = tmp_path_factory.mktemp("followers"), server_of(request.param)
+    lab = asyncio.run(Lab.create(root / "lab", user_accounts=2, server=server, detached=True))
+    yield lab
+    asyncio.run(lab.stop())
+
+
+@pytest.fixture
+def site(cluster: Lab, tmp_path: Path) -> Site:
+    return Site(cluster, tmp_path / "backups")
+
+
+def test_mirrors_of_all_accounts_have_the_restored_keys(site: Site) -> None:
+    name = "KV_symphony_roles"
+    origin, mirrors = f"symphony/{name}", (f"alice/{name}", f"bob/{name}", "alice/KV_second")
+    site.save()
+    site.make(mirrors[2], mirror={"name": name}, max_msgs_per_subject=1)
+    site.call(mirrors[2], lambda it, name: it.create_consumer(name, {"durable_name": "reader"}))
+    saved = site.values(origin)
+    site.put(origin, "abc")
+    site.values(mirrors[2], "abc")
+
+    async def watched() -> Done:
+        async with site.lab.client("bob") as watcher, site.lab.client("bob"):
+            await watcher.jetstream().subscribe("$KV.symphony_roles.>", stream=name, ordered_consumer=True)
+            return await commands.run(site.command(origin, KEYS))
+
+    done = asyncio.run(watched())
+    assert done.status == 0
+    assert [site.values(each) for each in mirrors] == [saved] * 3
+    # the watcher, and not the other client; in the plan and in the result
+    assert done.output.count("\n  bob: ") == done.output.count("\n  symphony-doctor restart ") == 2
+    assert [each.name for each in site.call(mirrors[2], JetStream.consumers)] == ["reader"]
+    site.put(origin, "d")
+    assert [site.values(each, "d") for each in mirrors] == [f"{saved}d"] * 3
+
+
+def test_mirrors_without_a_login_are_rebuilt_by_the_offered_command(site: Site) -> None:
+    origin, view = "symphony/KV_symphony_shares", "bob/KV_symphony_shares"
+    site.save()
+    saved = site.values(origin)
+    site.put(origin, "ab")
+    site.values(view, "ab")
+    site.delete(origin)
+    command = offered(run(site.command(origin)))
+    site.put(origin, "c")
+    done = run([*command, "--json"])
+    assert done.status == 0
+    assert site.values(view, "c") == site.values(origin) == f"{saved}c"
+    assert done.output.count("/replaced/") >= 1
+
+
+def test_mirrors_that_a_kill_has_left_are_rebuilt_by_the_same_command(site: Site) -> None:
+    origin, late = "symphony/KV_symphony_usage", "alice/KV_late"
+    site.save()
+    site.make(late, **buckets.mirror_config("KV_symphony_usage", site.lab.keys.users[0].key, 3))
+    saved = site.values(origin)
+    site.put(origin, "ab")
+
+    async def killed() -> Done:
+        async with site.lab.client("alice") as client:
+            requests = await client.subscribe("$JS.API.STREAM.DELETE.KV_late")
+            await client.flush()
+            return await commands.run(site.command(origin, KEYS), stop_when=lambda: requests.next_msg(timeout=None))
+
+    assert asyncio.run(killed()).status == -signal.SIGKILL
+    site.put(origin, "c")
+    site.restore(origin)
+    assert {site.values(each, "c") for each in (origin, late, "bob/KV_symphony_usage")} == {f"{saved}c"}
+
+
+def test_mirrors_with_the_only_copy_are_confirmed_and_saved(site: Site) -> None:
+    site.make("alice/LOG")
+    site.make("alice/ARCHIVE", mirror={"name": "LOG"})
+    site.put("alice/LOG", "ab")
+    site.save()
+    site.put("alice/LOG", "cd")
+    site.values("alice/ARCHIVE", "d")
+    site.delete("alice/LOG")
+    site.make("alice/LOG")
+    command = offered(run(site.command("alice/LOG", KEYS)))
+    assert site.values("alice/ARCHIVE") == "abcd"
+    done = run(command)
+    assert (done.status, site.values("alice/ARCHIVE")) == (0, "ab")
+    folder = next(each for each in done.output.split() if "/replaced/" in each)
+    assert stream_of(open_backup(Path(folder)), "ARCHIVE").messages == 4
+
+
+@pytest.mark.parametrize("kind", ["DRAINED", "UNORDERED", "UNRECORDED"])
+def test_sources_of_a_restored_queue_repeat_no_job(site: Site, kind: str) -> None:
+    origin, queue, left = f"bob/{kind}", f"bob/{kind}_JOBS", "a" if kind == "UNORDERED" else ""
+    site.make(origin)
+    site.make(queue, sources=[{"name": kind}], retention="workqueue")
+    site.put(origin, "abc")
+    site.values(queue, "c")
+    site.finish(queue, *range(1 + len(left), 4))
+    site.save()
+    backup = open_backup(site.backups)
+    assert stream_of(backup, f"{kind}_JOBS").positions == (3,)
+    if kind == "UNRECORDED":
+        manifest = json.loads((backup.folder / MANIFEST).read_bytes())
+        for each in manifest["streams"]:
+            each.pop("positions", None)
+        (backup.folder / MANIFEST).write_bytes(content := json.dumps(manifest).encode())
+        (backup.folder / CHECKSUM).write_bytes(checksum_of(content))
+    site.delete(queue)
+    site.put(origin, "d")
+    assert ("has no position" in site.restore(queue)) == (kind == "UNRECORDED")
+    assert site.values(queue, "d") == f"{left}d"
+
+
+def test_sources_of_streams_that_stay_skip_and_repeat_nothing(site: Site) -> None:
+    origin, queue, log, part = "symphony/ORDERS", "symphony/JOBS", "alice/ALL", "symphony/PART"
+    site.make(origin)
+    site.make(queue, sources=[{"name": "ORDERS"}], retention="workqueue")
+    site.make(part, sources=[{"name": "ORDERS", "filter_subject": "ORDERS.*"}])
+    site.make(log, sources=[buckets.mirror_config("ORDERS", site.lab.keys.users[0].key, 1)["mirror"]])
+    site.put(origin, "ab")
+    site.save()
+    site.put(origin, "cde")
+    assert [site.values(each, "e") for each in (queue, log, part)] == ["abcde"] * 3
+    site.finish(queue, 1, 2, 3, 4, 5)
+    site.restore(origin)
+    site.put(origin, "f")
+    assert [site.values(each, "f") for each in (queue, log, part)] == ["f", "abcdef", "abcdef"]
+    site.finish(queue, 6)
+    for node in commands.NODES:
+        asyncio.run(site.lab.restart_node(node))
+    site.put(origin, "g")
+    assert [site.values(each, "g") for each in (queue, log, part)] == ["g", "abcdefg", "abcdefg"]
