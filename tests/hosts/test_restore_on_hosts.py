@@ -7,16 +7,20 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.backup.restore_plan import RECREATED
 from symphony_doctor.lab import buckets
+from symphony_doctor.model.policy import SYSTEM_BUCKETS
+from tests.support.documented import user_commands
 from tests.support.how_to import Documented
+from tests.support.terminal import on_terminal
 
 from .clients import BUCKET, restart_all, stored, writing
 from .lab import HostLab, lab_of_hosts, roots
+from .machine import Machine
 
 pytestmark = pytest.mark.cluster
 
-_BACKUPS = "/var/backups/symphony"
-_SECRET = "--passphrase-file /root/passphrase"
+_SECRET = "--passphrase-file /root/backup-passphrase"
 
 
 async def _delete(lab: HostLab) -> None:
@@ -24,16 +28,31 @@ async def _delete(lab: HostLab) -> None:
         await buckets.request(client, f"STREAM.DELETE.KV_{BUCKET}", within=90, attempt=20)
 
 
+async def _start_as_symphony(lab: HostLab) -> None:
+    """Create the system buckets with a first record each, as Symphony does on new nodes."""
+    async with lab.client("symphony") as client:
+        for name in SYSTEM_BUCKETS:
+            await buckets.request(client, f"STREAM.CREATE.{name}", buckets.bucket_config(name, 3), within=90)
+            await buckets.put_records(client, name, 1)
+
+
+def _in_terminal(machine: Machine, command: str, question: str, answer: str) -> None:
+    """Run a command that must succeed after one answer."""
+    with on_terminal(*machine.command("sh", "-c", command)) as terminal:
+        terminal.wait(lambda: question in terminal.text, 120)
+        terminal.press(f"{answer}\n".encode())
+        assert terminal.end(150) == 0, terminal.text
+        print(terminal.text)  # noqa: T201
+
+
 def test_a_backup_and_its_passphrase_bring_the_cluster_back(tmp_path: Path, documented: Documented) -> None:
     with lab_of_hosts(tmp_path) as lab:
         node1 = lab["node1"]
-        node1.write("/root/passphrase", "correct horse battery staple\n")
-        with lab.following():
-            assert node1.doctor("credentials --yes").status == 0
-        asyncio.run(lab.wait_healthy())
-        with writing(lab) as acknowledged:
+        node1.write("/root/backup-passphrase", "correct horse battery staple\n")
+        (first,) = (each for each in user_commands() if "backup save" in each and _SECRET in each)
+        with writing(lab) as acknowledged, lab.following():
             before = asyncio.run(stored(lab)) | set(acknowledged)
-            assert node1.doctor(f"backup save {_BACKUPS} --ssh --temporary-keys --yes {_SECRET}").status == 0
+            _in_terminal(node1, first, "[y/N]", "y")
 
         for machine in lab.machines.values():
             machine.sh(
@@ -43,8 +62,11 @@ def test_a_backup_and_its_passphrase_bring_the_cluster_back(tmp_path: Path, docu
             node1.sh(f"{documented.take(f'restore-node .* {name} ')} --yes {_SECRET}")
         for machine in lab.machines.values():
             machine.sh("systemctl start symphony")
+        node1.doctor("run --select QU --wait 60s")
+        lab.follow_services()
+        asyncio.run(_start_as_symphony(lab))
         with lab.following():
-            print(node1.sh(f"{documented.take('restore [^ ]+ --temporary-keys')} --yes").out)  # noqa: T201
+            _in_terminal(node1, documented.take("restore [^ ]+ --temporary-keys"), f"Type {RECREATED}", RECREATED)
         asyncio.run(_delete(lab))
         node1.sh(f"{documented.take('--stream', {'ORDERS': f'KV_{BUCKET}'})} --yes")
 
