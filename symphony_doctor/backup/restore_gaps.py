@@ -58,8 +58,8 @@ def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, s
         is_newer = other.manifest.started_at > backup.manifest.started_at
         for copy in (each for each in other.manifest.streams if each.files and (each.key, is_newer) not in found):
             step, live = steps.get(copy.key), situation.streams.get(copy.key)
-            if step is None:
-                is_better = not selection.streams and (not selection.accounts or copy.account in accounts)
+            if step is None or copy.key in plan.mirrors:
+                is_better = not (step or selection.streams) and (not selection.accounts or copy.account in accounts)
             else:
                 is_better = 0 < copy.last_seq != step.saved.last_seq if is_newer else is_fuller(copy, step.saved)
             is_lost = is_better and (not live or live.last < copy.last_seq or lacks_messages(other, copy, live))

@@ -339,9 +339,8 @@ def _stream_step(situation: Situation, selection: Selection, saved: SavedStream)
             reason = f"It lacks consumer {first_few(lost, 3)}, which a client can also create again. {reason}"
         if lacks or lost:
             return StreamStep(saved, Action.UNCONFIRMED, existing, "It lost data. " * bool(lacks) + reason)
-        return StreamStep(
-            saved, Action.KEEP, existing, "It was restored earlier" * was_restored, may_lack=lacks is None
-        )
+        reason = "It was restored earlier" if was_restored else ""
+        return StreamStep(saved, Action.KEEP, existing, reason, may_lack=lacks is None)
     if has_nothing:
         return StreamStep(saved, Action.REPLACE_EMPTY, existing)
     return StreamStep(saved, Action.UNCONFIRMED, existing, reason)

@@ -73,11 +73,12 @@ def _choice_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> It
         yield f"Only counts and sequences were compared for {first_few((plan.label(it.key) for it in unsure), 2)}."
         yield "They do not show what was deleted." + " To compare the keys, run:" * any(it.is_bucket for it in unsure)
         yield from commands([each for each in unsure if each.is_bucket], backup.folder, verb="diff")
-    for folder, is_newer in dict.fromkeys((each.folder, each.is_newer) for each in plan.others):
+    for folder, is_newer in [*dict.fromkeys((each.folder, each.is_newer) for each in plan.others)][:_FEW]:
         copies = [each.saved for each in plan.others if each.folder == folder]
         counts = first_few((f"{each.name} with {each.messages:,} messages" for each in copies), 2)
         yield f"{'A newer' if is_newer else 'An older'} backup has {counts}. To use it, run:"
         yield from commands(copies, folder)
+    yield from ["Further backups have other streams: see --json."] * (len({it.folder for it in plan.others}) > _FEW)
     if skipped := [each for each in plan.streams if each.action is Action.UNCONFIRMED]:
         yield f"Skip {plural(len(skipped), 'existing stream')}:"
         count = sum(each.existing.messages for each in skipped if each.existing and each.word == RECREATED)
@@ -88,9 +89,9 @@ def _choice_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> It
         yield "To bring back only deleted keys (or, with --keys PATTERN, changed ones), run:"
         yield from commands(kept, backup.folder, "--missing")
     if skipped:
-        words = (confirmation(it.word) for it in plan.streams if it.action in {Action.UNCONFIRMED, Action.REPLACE})
+        words = (it.word for it in plan.streams if it.word and it.action in {Action.UNCONFIRMED, Action.REPLACE})
         yield f"To save and then replace the whole stream{'s' * (len(skipped) > 1)}, run:"
-        yield f"  {retyped(typed, backup, backup.folder)} {' '.join(dict.fromkeys(words))}"
+        yield f"  {retyped(typed, backup, backup.folder)} {' '.join(map(confirmation, dict.fromkeys(words)))}"
 
 
 def _stream_lines(plan: RestorePlan) -> Iterator[str]:
