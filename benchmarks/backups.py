@@ -1,14 +1,15 @@
 """``backup save`` and ``backup restore`` against the nats command line, side by side on one cluster.
 
-Run: python -m benchmarks.backups [ROUNDS] [ACCOUNTS] [STREAMS_OF_AN_ACCOUNT] [MEGABYTES]
+Run: python -m benchmarks.backups [ROUNDS] [ACCOUNTS] [STREAMS_OF_AN_ACCOUNT] [MEGABYTES] [MEGABYTES_OF_A_BUCKET]
 
 0 accounts or 0 megabytes leave out that part. Both sides get the credentials of every account. Without `nats` on the
-path, only the doctor is timed.
+path, only the doctor is timed. The bucket is as large as the stream by default.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import shlex
 import shutil
@@ -16,7 +17,8 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from nats.aio.client import Client
@@ -154,8 +156,8 @@ async def many(folder: Path, rounds: int, accounts: int, streams: int) -> None:
         print_ratio("nats / restore", ratios(seconds["nats restore"], seconds["restore"]), least=3)
 
 
-async def large(folder: Path, rounds: int, megabytes: int) -> None:
-    """Compare on one node with one stream of random messages, so that no side waits for replicas."""
+@asynccontextmanager
+async def _one_node(folder: Path, megabytes: int) -> AsyncIterator[Lab]:
     async with Lab.running(folder / "lab", nodes=1, user_accounts=0) as lab:
         config = lab.nodes[0].directory / layout.NATS_CONFIG
         config.write_text(config.read_text().replace("max_file: 1GB", f"max_file: {3 * megabytes + 1000}MB"))
@@ -164,6 +166,12 @@ async def large(folder: Path, rounds: int, megabytes: int) -> None:
         lab.add_account("bench")
         async with lab.system_client() as system:
             await control.push_account(system, lab.keys.users[-1].jwt, expect=1)
+        yield lab
+
+
+async def large(folder: Path, rounds: int, megabytes: int) -> None:
+    """Compare on one node with one stream of random messages, so that no side waits for replicas."""
+    async with _one_node(folder, megabytes) as lab:
         async with lab.client("bench") as client:
             await buckets.create_streams(client, [{"name": "LARGE", "subjects": ["large.>"]}])
             for _ in range(max(1, megabytes * 1_000_000 // _MESSAGE // _TOGETHER)):
@@ -177,14 +185,56 @@ async def large(folder: Path, rounds: int, megabytes: int) -> None:
         print_ratio("restore / nats", ratios(seconds["restore"], seconds["nats restore"]), most=1.2)
 
 
-async def main(rounds: int, accounts: int, streams: int, megabytes: int) -> None:
-    """Run both comparisons, each on a new cluster."""
+def _document(size: int) -> bytes:
+    """Return JSON of about this size, which compresses as real records do."""
+    ids = (os.urandom(8) for _ in range(size // 76))
+    states = ("finished", "running", "waiting")
+    rows = [{"id": it.hex(), "state": states[it[0] % 3], "owner": f"u{it[1]}", "try": it[2] % 5} for it in ids]
+    return json.dumps(rows).encode()
+
+
+async def one_key(folder: Path, rounds: int, megabytes: int, kind: str) -> None:
+    """Compare the restore of one key with that of its whole bucket, over the existing one and after its deletion."""
+    value, seconds, most = _document if kind == "JSON" else os.urandom, defaultdict[str, list[float]](list), 0.0
+    batches = max(1, megabytes * 1_000_000 // _MESSAGE // _TOGETHER)
+    async with _one_node(folder, megabytes) as lab, lab.client("bench") as client:
+        bucket = await client.jetstream(timeout=_PATIENCE).create_key_value(bucket="large")
+        for batch in range(batches):
+            for at in range(_TOGETHER - 1):
+                await client.publish(f"$KV.large.{batch}.{at}", value(_MESSAGE))
+            await bucket.put(f"{batch}.last", value(_MESSAGE))
+        saved = (await bucket.get(key := f"{batches // 2}.7")).value
+        commands = _commands(lab, ["bench"], folder / "backups")
+        await asyncio.to_thread(usage, commands["save"])
+        print(f"One bucket of {megabytes:,} MB with {kind} values:")
+        ways = {"one key": ["--keys", key], "replaced bucket": ["--yes-destructive", "KV_large"], "deleted bucket": []}
+        for name, words in [*ways.items()] * rounds:
+            await (bucket.delete(key) if words else _delete(client))
+            began = time.perf_counter()
+            _, size = await asyncio.to_thread(usage, [*commands["restore"], "--stream", "KV_large", *words])
+            seconds[name].append(time.perf_counter() - began)
+            most = max(most, size) if name == "one key" else most
+            print(f"    {name}: {seconds[name][-1]:.1f} s, {size:.0f} MB")
+            if (await bucket.get(key)).value != saved:
+                raise SystemExit(f"{name} did not bring back the key")
+            shutil.rmtree(folder / "backups" / "journal")
+    print_ratio("memory for one key in MB", (most, most, most), most=MOST_MEMORY)
+    for name in [*ways][1:]:
+        print_ratio(f"one key / {name}", ratios(seconds["one key"], seconds[name]), most=1)
+
+
+async def main(rounds: int, accounts: int, streams: int, megabytes: int, bucket: int | None = None) -> None:
+    """Run all comparisons, each on a new cluster."""
     if accounts:
         with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as folder:
             await many(Path(folder), rounds, accounts, streams)
     if megabytes:
         with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as folder:
             await large(Path(folder), rounds, megabytes)
+    bucket = megabytes if bucket is None else bucket
+    for kind in ("random", "JSON") if bucket else ():
+        with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as folder:
+            await one_key(Path(folder), rounds, bucket, kind)
 
 
 if __name__ == "__main__":

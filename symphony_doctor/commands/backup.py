@@ -60,6 +60,7 @@ def command() -> None:
     """  # noqa: D301 - \b keeps click from joining lines
 
 
+command.add_command(backup_restore.diff)
 command.add_command(backup_restore.restore)
 command.add_command(backup_restore.restore_node)
 

@@ -6,7 +6,7 @@ import os
 import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -28,6 +28,10 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 
+if TYPE_CHECKING:
+    from symphony_doctor.changes.frame import Frame
+    from symphony_doctor.sources.backups import Backup
+
 
 def _last_second(text: str) -> datetime:
     """Read a time or an age. A day or a minute means its end, so that it includes the backups that began in it."""
@@ -48,6 +52,7 @@ ACCOUNTS: Final = Option(
     "--account", "accounts", multiple=True, metavar="NAME", help="Only this account, by name or key (repeatable)."
 )
 STREAMS: Final = Option("--stream", "streams", multiple=True, metavar="NAME", help="Only this stream (repeatable).")
+_KEYS: Final = Option("--keys", multiple=True, metavar="PATTERN", help="Only these keys or objects; '>' is all.")
 PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPath())
 
 
@@ -56,6 +61,8 @@ PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPa
 @AT
 @ACCOUNTS
 @STREAMS
+@_KEYS
+@click.option("--missing", is_flag=True, help="Only the keys or objects that were deleted since the backup.")
 @click.option("--deleted-accounts", is_flag=True, help="Also restore accounts that were deleted after the backup.")
 @change_options(
     DRY_RUN,
@@ -72,6 +79,8 @@ def restore(
     at: datetime | None,
     accounts: tuple[str, ...],
     streams: tuple[str, ...],
+    keys: tuple[str, ...],
+    missing: bool,
     deleted_accounts: bool,
     is_json: bool,
     target: Target,
@@ -87,18 +96,48 @@ def restore(
     Examples:
       symphony-doctor backup restore /var/backups/symphony --temporary-keys
       symphony-doctor backup restore --account alice --stream ORDERS --dry-run
+      symphony-doctor backup restore --account alice --stream KV_users --keys 'eu.>' --missing
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.backup.restore_plan import Selection
-    from symphony_doctor.sources.backups import open_backup
     from symphony_doctor.workflows import backup_restore as workflow
+    from symphony_doctor.workflows.backup_keys import KeyCommand
+
+    if (keys or missing) and (options.confirmed or deleted_accounts):
+        raise UsageError("--keys and --missing cannot be used with --yes-destructive or --deleted-accounts")
+    frame, backup = _open(directory, at, target, options, is_json)
+    selection = Selection(accounts, streams, options.confirmed, deleted_accounts)
+    if keys or missing:
+        return run_interruptible(KeyCommand(frame, backup, keys, missing).run(selection))
+    return run_interruptible(workflow.restore(backup, selection, frame))
+
+
+@click.command("diff", cls=GroupedCommand)
+@click.argument("directory", metavar="[DIR]", type=UserPath(), required=False)
+@AT
+@ACCOUNTS
+@STREAMS
+@_KEYS
+@change_options(DRY_RUN, YES, *ACCOUNT_ACCESS, SYSTEM_KEY, SERVICE)
+@RUNNING_CLUSTER
+@JSON
+def diff(accounts: tuple[str, ...], streams: tuple[str, ...], keys: tuple[str, ...], **others: Any) -> int:  # noqa: ANN401
+    """List the keys and objects that were added, changed or deleted since a backup, without their values."""
+    from symphony_doctor.backup.restore_plan import Selection
+    from symphony_doctor.workflows.backup_keys import KeyCommand
+
+    return run_interruptible(KeyCommand(*_open(**others), keys, is_diff=True).run(Selection(accounts, streams)))
+
+
+def _open(
+    directory: Path | None, at: datetime | None, target: Target, options: RepairOptions, is_json: bool
+) -> tuple[Frame, Backup]:
+    from symphony_doctor.sources.backups import open_backup
     from symphony_doctor.workflows.frames import open_frame
 
     request = request_of(target)
     if (directory := directory or request.backups) is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
-    selection = Selection(accounts, streams, options.confirmed, deleted_accounts)
-    backup = open_backup(directory, at)
-    return run_interruptible(workflow.restore(backup, selection, open_frame(request, options, is_json=is_json)))
+    return open_frame(request, options, is_json=is_json), open_backup(directory, at)
 
 
 @click.command("restore-node")

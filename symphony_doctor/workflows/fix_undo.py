@@ -7,6 +7,7 @@ from itertools import groupby
 
 import click
 
+from symphony_doctor.backup import key_writing
 from symphony_doctor.changes import system_key
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.frame import Frame
@@ -23,6 +24,7 @@ from symphony_doctor.remedies.history import (
     remote_folders_of,
 )
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows import backup_keys
 from symphony_doctor.workflows.check_selection import load_checks, providers
 from symphony_doctor.workflows.fix import all_actions, executor_of
 from symphony_doctor.workflows.frames import with_absolute_paths
@@ -62,7 +64,12 @@ async def undo(frame: Frame, wanted: str | None, request_of: Callable[[], Reques
                 dialogue.tell(f"{each.step}: {each.words}" if len(steps) > 1 else each.words)
         left += [each.words for each in results if each.has_failed]
         # streams do not depend on each other, but files and nodes can
-        if groups and group[0].last.access is None and results[0].has_failed:
+        if (
+            groups
+            and group[0].last.access is None
+            and group[0].last.action != key_writing.ACTION
+            and results[0].has_failed
+        ):
             names = ", ".join(each.last.step for rest in groups for each in rest)
             left.append(
                 f"Earlier steps were skipped: {names}. To undo one of them, run `symphony-doctor fix undo STEP`"
@@ -111,6 +118,8 @@ async def _undo_group(
     frame.checks = load_checks((), frame.request.judging).checks
     await frame.observe()
     async with frame.change("", nodes=()) as change:
+        if last.action == key_writing.ACTION:
+            return [Undone(last.step, await backup_keys.undo(frame, last))]
         if last.action != system_key.ACTION:
             return await executor_of(change, frame.access, actions).undo(entries)
         key = await system_key.find(frame.access, frame.cluster, frame.request.seconds, last.parameters["node"])

@@ -120,17 +120,17 @@ def flaw_of(file: BinaryIO, name: str) -> str:
 class Archive:
     """The messages in an archive of either kind, read one block at a time. Everything raises ``S2Error``.
 
-    ``first`` is the first sequence of the stream at the start of its snapshot.
+    ``first`` is the first sequence of the stream at the start of its snapshot. ``file`` can be opened anew.
     """
 
     def __init__(self, file: BinaryIO, first: int = 0) -> None:
-        self._first, self._starts, places = first, [0], list(_places(file))
+        self.file, self._first, self._starts, places = file, first, [0], list(_places(file))
         for at, size in places:
             file.seek(at)
             kind, body = file.read(2 * _HEADER)[0], file.read(5) + END
             length = 0 if kind > _PLAIN else max(0, size - 2 * _HEADER) if kind else uvarint(body)[0]
             self._starts.append(self._starts[-1] + length)
-        self._chunk = lru_cache(2)(lambda number: _decoded(file, *places[number]))
+        self._chunk = lru_cache(2)(lambda number: _decoded(self.file, *places[number]))
         self.size = self._starts[-1]
         self.is_tar = self._read(0, len(MAGIC)) != MAGIC
         self._marks = [(0, 0)]
