@@ -11,6 +11,7 @@ import shutil
 from contextlib import suppress
 
 import pytest
+from msgspec.structs import replace
 from nats.js.errors import NotFoundError
 
 from symphony_doctor.backup.key_comparison import Comparison
@@ -23,6 +24,7 @@ from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import PATIENCE, ask, save_words, signing_keys, stream_of
 from tests.support.program import PROGRAM
 from tests.support.servers import server_of
+from tests.support.terminal import on_terminal
 from tests.untidy import commands
 
 pytestmark = pytest.mark.cluster
@@ -46,7 +48,7 @@ async def _followed(js, wanted):
 async def _fill(lab):
     async with lab.client("alice") as client:
         js = client.jetstream(timeout=30)
-        for name in ("cfg", "raced", "guarded", "full", "small", "gone", "memory", "many", "late"):
+        for name in ("cfg", "raced", "guarded", "full", "small", "gone", "memory", "many", "late", "asked", "offered"):
             storage, history = ("memory", 5) if name == "memory" else ("file", 1)
             await js.create_key_value(bucket=name, replicas=3, storage=storage, history=history)
             for value in (b"older", b"saved-value"):
@@ -278,6 +280,53 @@ async def test_a_backup_from_after_the_loss_points_to_the_fuller_one(lab, client
     shutil.rmtree(open_backup(lab.root / "backups").folder)
     assert (done.status, (await follow(done)).status) == (1, 0)
     assert await values(js, "late") == dict.fromkeys(KEYS, b"saved-value")
+
+
+@with_client
+async def test_a_terminal_asks_for_the_key_and_for_the_plan(lab, client, js):
+    def answer(*answers):
+        words = "backup", "restore", lab.root / "backups", "--stream", "KV_asked", "--missing", *access(lab)[:-3]
+        with on_terminal(PROGRAM, *words) as terminal:
+            for question, typed in zip(("compare the keys?", "Apply this plan?"), answers, strict=True):
+                terminal.wait(lambda question=question: question in "".join(terminal.lines))
+                terminal.press(typed)
+            return terminal.end()
+
+    spoiled, keys = await spoil(js, "asked"), await signing_keys(lab)
+    assert (answer(b"y\n", b"n\n"), await values(js, "asked"), await signing_keys(lab)) == (1, spoiled, keys)
+    assert (answer(b"y\n", b"y\n"), await values(js, "asked")) == (0, dict.fromkeys(KEYS, b"saved-value") | spoiled)
+
+
+@with_client
+async def test_a_plain_restore_offers_the_missing_keys_first(lab, client, js):
+    spoiled, saved = await spoil(js, "offered"), open_backup(lab.root / "backups")
+    aged = Comparison(saved, replace(stream_of(saved, "KV_offered"), config={"max_age": 1}), ["eu.>"])
+    assert [each.state for each in await aged.compare(JetStream(client))] == ["expired", "expired"]
+    lines = (await backup(lab, "restore", "--stream", "KV_offered")).output.splitlines()
+    first = next(each for each in lines if each.startswith("  symphony-doctor backup restore"))
+    assert (await follow(commands.Done(1, first))).status == 0
+    assert await values(js, "offered") == dict.fromkeys(KEYS, b"saved-value") | spoiled
+
+
+def test_a_purged_system_bucket_comes_back_with_the_seed_of_one_node(lab):
+    async def scenario():
+        saved = open_backup(lab.root / "backups").manifest
+        roles = next(each for each in saved.streams if each.is_bucket and "roles" in each.name)
+        owner = next(each.name for each in saved.accounts if each.id == roles.account)
+        async with lab.client(owner) as client, lab.client("alice") as user:
+            await ask(client, f"STREAM.PURGE.{roles.name}")
+            words = "--account", owner, "--missing", "--yes", "--node", lab.nodes[0].directory
+            command = PROGRAM, "backup", "restore", lab.root / "backups", *words, "--journal", lab.root / "journal"
+            assert (await commands.run([*map(str, command)])).status == 0
+            assert (await state(client, roles.name))["messages"] == roles.messages > 0
+
+            async def behind():
+                last = (await state(user, roles.name))["last_seq"]
+                return None if last == roles.last_seq + roles.messages else f"the mirror is at {last}"
+
+            await control.until(behind, within=PATIENCE)
+
+    asyncio.run(scenario())
 
 
 def test_a_killed_restore_is_undone_or_continued_beside_a_writer_and_survives_restarts(lab):
