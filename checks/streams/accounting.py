@@ -309,8 +309,8 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
     What it means: the client never gets these messages, and gets no error. It is stopped or too slow for the stream's
     max_msgs, max_bytes or max_age. Or a stream with interest retention has no consumer, and keeps nothing.
 
-    How it is seen: the stream's first sequence is beyond the next one of a durable consumer, and the stream has
-    max_age or is full (JSZ). A consumer with a filter is reported if its share of the remaining messages suggests a
+    How it is seen: the stream's first sequence is beyond the next one of a durable consumer, and the stream is older
+    than max_age or full (JSZ). A consumer with a filter is reported if its share of the remaining messages suggests a
     loss. A slow consumer without a filter is reported if it passes more sequences than it delivers between two
     samples. Streams that replace older values of a subject, such as buckets, are not reported. An interest stream is
     reported if it got a message within recent_seconds.
@@ -335,7 +335,7 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
         removed = state.first_sequence - 1 - each.delivery.sequence
         skipped = _skipped(cluster, each, earlier.get(consumer_key(each.consumer)))
         key = _removing_limit(state) if max(removed, skipped) > 0 and each.consumer.is_durable else None
-        if key is None:
+        if key is None or (key == "max_age" and not _has_aged(state, reported_at(cluster))):
             continue
         is_exact = selects_all(each.delivery.filters, links.subjects(each.stream))
         # a filter passes sequences by design
@@ -383,6 +383,14 @@ def _removing_limit(state: StreamState) -> str | None:
         return None
     reached = None if retention.refuses_when_full(config) else retention.reached_limit(state)
     return reached or ("max_age" if retention.setting(config, "max_age") else None)
+
+
+def _has_aged(state: StreamState, now: float) -> bool:
+    """Tell whether the times of a stream point to max_age. Clients, schedules and TTLs remove messages too."""
+    age = retention.limit(state.config, "max_age") / timing.NANOSECONDS
+    if state.messages and any(retention.setting(state.config, it) for it in ("allow_msg_schedules", "allow_msg_ttl")):
+        return now - state.first_at >= age / 2 and now - state.created_at >= age
+    return now - (state.created_at if state.messages else state.last_at) >= age
 
 
 def _removed(

@@ -237,3 +237,19 @@ def test_co007_near_miss_an_interest_stream_that_is_read_or_idle() -> None:
     assert silent("CO007", having(stream("EVENTS", 41, 40, INTEREST)))
     assert silent("CO007", having(written, consumer("EVENTS", Delivery(40))))
     assert silent("CO007", having(written, stream("ALL", 1, 40, {"sources": [{"name": "EVENTS"}]})))
+
+
+@pytest.mark.parametrize(
+    ("config", "first"),
+    [
+        ({"max_age": 86400 * SECOND}, 401),
+        ({"max_age": 600 * SECOND}, 501),
+        ({"max_age": 1800 * SECOND, "allow_msg_schedules": True}, 401),
+    ],
+    ids=["the stream is younger", "the last message was younger", "schedules have fired"],
+)
+def test_co007_absent_if_the_times_do_not_point_to_max_age(config: dict[str, Any], first: int) -> None:
+    """Clients and schedules remove messages too."""
+    assert silent(
+        "CO007", having(stream("LOG", first, 500, config), consumer("LOG", Delivery(20), waiting=501 - first))
+    )
