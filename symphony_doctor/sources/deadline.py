@@ -143,6 +143,8 @@ async def run_in_thread(work: Callable[[], T], deadline: Deadline) -> T:
 
     The thread is a daemon: a file system that never answers does not keep the doctor from ending.
     """
+    if not deadline.remaining:
+        raise TimeoutError
     return await asyncio.wait_for(asyncio.wrap_future(_DaemonThreads(1).submit(work)), deadline.remaining)
 
 

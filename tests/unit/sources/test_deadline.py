@@ -18,6 +18,12 @@ def test_what_is_left_is_never_negative() -> None:
     assert Deadline(100, clock=lambda: 40).remaining == 60
 
 
+def test_no_work_starts_after_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(threading.Thread, "start", lambda _: pytest.fail("a thread was started"))
+    with pytest.raises(TimeoutError):
+        asyncio.run(run_in_thread(int, Deadline.after(0)))
+
+
 def test_work_and_its_errors_come_back() -> None:
     def fail() -> None:
         raise LookupError("x")
