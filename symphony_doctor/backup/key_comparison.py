@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from typing import Any, Final, Literal
 
 from msgspec import Struct
 
 from symphony_doctor.backup.restore_plan import account_names
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedStream
-from symphony_doctor.formats.nats.buckets import Bucket, ObjectInfo, lifetime
+from symphony_doctor.formats.nats.buckets import Bucket, ObjectInfo
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import Archive
 from symphony_doctor.jetstream.client import JetStream
@@ -115,11 +115,11 @@ class Comparison:
         self.matched = len(self.keys)
 
     def _saved_keys(self, archive: Archive) -> list[Key]:
-        bucket, found, age = self.bucket, dict[str, Key](), self.saved.config.get("max_age", 0)
+        bucket, found, now = self.bucket, dict[str, Key](), datetime.now(UTC)
         for each in archive.messages(bool if bucket.has_objects else self._matches):
             subject, size = each.name.decode(errors="replace"), len(each.headers) + len(each.data)
             if self._matches(each.name):
-                is_old = 0 < lifetime(each.headers, age) <= time.time_ns() - each.time
+                is_old = each.is_expired(self.saved.config, now)
                 digest = bucket.digest(each.headers, each.data)
                 found[subject] = Key(subject, each.sequence, digest, size, is_old, bucket.info(each.data))
             elif subject.startswith(start := bucket.prefix("C")):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
@@ -12,8 +12,9 @@ from msgspec import Struct
 
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
-from symphony_doctor.formats.backup_manifest import NodeFile, SavedNode, safe_name
+from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, NodeFile, SavedNode, safe_name
 from symphony_doctor.formats.nats.config import Map, Scalar, parse
+from symphony_doctor.formats.nats.config.option_kinds import duration
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Seen
@@ -104,3 +105,17 @@ def save_node(root: Path, files: NodeFiles, redact: Callable[[str], str]) -> Sav
         saved.append(NodeFile(role, path, member, redacted))
     version = node.version.value if isinstance(node.version, Seen) else ""
     return SavedNode(node.name, version, tuple(saved), files.directory, files.resolver)
+
+
+def server_limits(nodes: Sequence[Node]) -> dict[str, int]:
+    """Return the limits that a restore meets: the lowest of any server, and the largest store."""
+    texts = [pair for it in nodes if isinstance(it.server, Seen) for pair in it.server.value.settings]
+    settings = [each for it in nodes if isinstance(it.nats_config, Seen) for each in it.nats_config.value.settings]
+    texts += [(each.path[-1], each.shown) for each in settings if each.key.startswith("jetstream.limits.")]
+    found = [(key, int(text) if text.isdecimal() else int(1000 * (duration(text) or 0))) for key, text in texts]
+    limits = {
+        key: it for key, it in sorted(found, reverse=True) if it > 0 and key in {"max_payload", *JETSTREAM_LIMITS}
+    }
+    views = [it.jetstream.value for it in nodes if isinstance(it.jetstream, Seen)]
+    stores = sorted(pair for it in views for pair in (("max_file", it.max_storage), ("max_mem", it.max_memory)))
+    return limits | {key: each for key, each in stores if each > 0}

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 from symphony_doctor.backup.memory_streams import replay
+from symphony_doctor.backup.obstacles import obstacle
 from symphony_doctor.backup.restore_room import has_room_beside, load_obstacle
 from symphony_doctor.backup.restore_stream import LIMITS_OF_TIER, Loader
 from symphony_doctor.formats.backup_manifest import SavedStream
@@ -17,7 +19,7 @@ from symphony_doctor.safety.room import Room
 _FOR_CONSUMERS: Final = ("retention", "consumer_limits")
 """The settings of a stream that decide which consumers it can have."""
 
-_FOR_REPLAY: Final = ("max_bytes", "allow_rollup_hdrs", "allow_msg_ttl", "allow_msg_counter", "allow_msg_schedules")
+_FOR_REPLAY: Final = ("max_bytes", "max_age", "allow_msg_ttl", "allow_msg_counter")
 
 
 async def prove_settings(loader: Loader, saved: SavedStream, replicas: int, room: Room) -> Config:
@@ -61,4 +63,7 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
             else:
                 await try_archive(client, {**config, "num_replicas": count}, file, head.state)
             return True
+    payload = client.max_payload if loader.replays(saved) else client.server_payload
+    if reason := (await asyncio.to_thread(obstacle, loader.backup, saved, payload))[0]:
+        raise RequestFailed(reason)
     return False

@@ -75,6 +75,7 @@ class Result(Struct):
     copies: dict[Key, list[str]] = {}
     """the folders with the streams that were replaced"""
     notes: list[str] = []
+    has_expired: bool = False
 
 
 class Restore(Struct, dict=True):
@@ -343,6 +344,7 @@ class Restore(Struct, dict=True):
             return
         self.result.failed.pop(label, None)
         self.result.restored[saved.key] = loaded.messages
+        self.result.has_expired |= loaded.has_expired
         self.progress.end(saved.key, upload_size(saved))
         self.result.notes += [f"Stream {label}: {each}." for each in notes]
 

@@ -64,6 +64,7 @@ class Loaded(Struct, frozen=True):
     last: int
     at: str
     notes: tuple[str, ...]
+    has_expired: bool = False
 
 
 class Loader(Struct, frozen=True):
@@ -80,7 +81,7 @@ class Loader(Struct, frozen=True):
         """Restore a stream, closed. ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``."""
         config = {**reopened(saved.config), "num_replicas": replicas}
         info, first = await self._upload_somehow(saved, replicas, make_way)
-        state, gone = info.state, await require_messages(saved, self.backup, info)
+        state, (count, gone) = info.state, await require_messages(saved, self.backup, info)
         if first < consumer_replicas(saved):
             await scale(self.client, saved.name, first := replicas)
         info = await self._settled(saved.name, first)
@@ -99,7 +100,7 @@ class Loader(Struct, frozen=True):
         stored = {**info.config, "num_replicas": replicas}
         messages, start = counts.messages, counts.first_seq
         expected = StreamCopy(saved.name, stored, "", messages, start, counts.last_seq, "", (), {}, tuple(consumers))
-        return Loaded(saved, config, expected, state.messages, last, info.ts or info.created, (*gone, *notes))
+        return Loaded(saved, config, expected, count, last, info.ts or info.created, (*gone, *notes), bool(gone))
 
     def _first_replicas(self, saved: SavedStream, replicas: int) -> int:
         """Return the replicas with which an archive is uploaded.

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
 from symphony_doctor.backup.restore_plan import RECREATED, Action, RestorePlan, StreamStep
 from symphony_doctor.backup.restore_run import Result
+from symphony_doctor.backup.shortfall import has_expired
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.model.command import confirmation, shell_line
 from symphony_doctor.model.sizes import size_words
@@ -47,6 +49,10 @@ def plan_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> Itera
             yield f"{verb} {plural(len(chosen), 'account')}: {names}"
             yield from _grouped((plan.names[each.key], each.reason) for each in chosen if each.reason)
     yield from _stream_lines(plan)
+    saved = {plan.label(each.saved.key): each.saved for each in plan.streams if each.action.changes}
+    if late := [name for name, each in saved.items() if has_expired(each, backup, datetime.now(UTC))]:
+        yield f"Saved messages expire at once (max_age or TTL) in {first_few(late, _FEW)}."
+    yield from (f"When {name} was saved: {each.warning}." for name, each in saved.items() if each.warning)
     yield from plan.notes
     if not backup.manifest.is_whole:
         yield "The backup is incomplete. `symphony-doctor backup inspect` lists what it lacks."
@@ -133,7 +139,8 @@ def result_lines(plan: RestorePlan, result: Result) -> Iterator[str]:
         yield from _grouped(result.failed.items())
     done = f"Restored {plural(len(result.restored), 'stream')} with {sum(result.restored.values()):,} messages"
     done += f", and {plural(len(result.accounts), 'account')}." if result.accounts else "."
-    yield done + (" Every replica matches the backup." if result.restored else "")
+    verdict = " Expired messages are not restored." if result.has_expired else " Every replica matches the backup."
+    yield done + (verdict if result.restored else "")
     if result.failed:
         yield f"The restore is incomplete: {len(result.failed)} failed. Run the same command again to continue."
     elif not plan.is_complete:

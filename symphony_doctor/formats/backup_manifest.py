@@ -16,6 +16,7 @@ from symphony_doctor.errors import InputError
 KIND: Final = "symphony-doctor backup"
 FORMAT: Final = 1
 CONSISTENCY: Final = "Each stream is consistent in itself. The streams are not consistent with each other."
+JETSTREAM_LIMITS: Final = ("max_ack_pending", "max_request_batch", "default_max_consumers", "duplicate_window")
 
 MANIFEST: Final = "manifest.json"
 CHECKSUM: Final = "manifest.sha256"
@@ -98,6 +99,7 @@ class SavedStream(Struct, frozen=True):
     """its files are hard links to those of an earlier backup"""
     positions: tuple[_Count, ...] = ()
     """the origin's sequence that each source had reached; 0 if unknown"""
+    warning: str = ""
 
     @property
     def key(self) -> tuple[str, str]:
@@ -178,6 +180,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     nodes: tuple[SavedNode, ...] = ()
     accounts: tuple[SavedAccount, ...] = ()
     streams: tuple[SavedStream, ...] = ()
+    limits: dict[str, _Count] = {}
+    """the servers' limits, by their names in nats.config; durations are milliseconds"""
 
     @property
     def is_whole(self) -> bool:

@@ -56,6 +56,11 @@ class Connection(Struct, frozen=True):
         """Return the bytes that a message may have: the lowest limit of the server, the account and the user."""
         return self.nats.max_payload
 
+    @property
+    def server_payload(self) -> int:
+        """Return the payload limit of the server alone."""
+        return int(self.nats._server_info["max_payload"])  # noqa: SLF001
+
     async def request(self, subject: str, payload: bytes, headers: bytes = b"", seconds: float = 0.0) -> bytes:
         """Send one request, and return the response. ``headers`` is a whole block, as a stream stores it."""
         try:

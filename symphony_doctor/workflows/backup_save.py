@@ -18,7 +18,8 @@ from msgspec.structs import replace
 from symphony_doctor import __version__
 from symphony_doctor.backup import folder as folders
 from symphony_doctor.backup.identity import Encryption, encrypt_identity
-from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node
+from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node, server_limits
+from symphony_doctor.backup.obstacles import examined
 from symphony_doctor.backup.save_plan import SavePlan, plan_save
 from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_lines, summary, warning_lines
 from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accounts, usable_space
@@ -247,22 +248,22 @@ async def _write(
     if wanted.encryption is not None and originals:
         file = write_file(folder.path, "identity.age", encrypt_identity(originals, wanted.encryption))
         identity = SavedIdentity(file, wanted.encryption.recipients)
-    return folder.finish(
-        Manifest(
-            doctor_version=__version__,
-            started_at=started_at,
-            finished_at=datetime.now(UTC),
-            cluster=cluster.name,
-            operators=_operators(cluster),
-            system_account=system,
-            identity=identity,
-            missing=(*plan.missing, *missing, *(saver.missing[key] for key in sorted(saver.missing))),
-            warnings=tuple(warnings),
-            nodes=tuple(save_node(folder.path, each, known.redact) for each in prepared.nodes),
-            accounts=tuple(accounts),
-            streams=tuple(saver.saved[key] for key in sorted(saver.saved)),
-        )
+    manifest = Manifest(
+        doctor_version=__version__,
+        started_at=started_at,
+        finished_at=datetime.now(UTC),
+        cluster=cluster.name,
+        operators=_operators(cluster),
+        system_account=system,
+        identity=identity,
+        missing=(*plan.missing, *missing, *(saver.missing[key] for key in sorted(saver.missing))),
+        warnings=tuple(warnings),
+        nodes=tuple(save_node(folder.path, each, known.redact) for each in prepared.nodes),
+        accounts=tuple(accounts),
+        streams=tuple(saver.saved[key] for key in sorted(saver.saved)),
+        limits=server_limits(cluster.nodes),
     )
+    return folder.finish(examined(Backup(folder.path, manifest), folders.latest_backups(wanted.directory)[:1]))
 
 
 @asynccontextmanager

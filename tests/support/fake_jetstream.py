@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import nats.errors
 
-from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Entry, chunks_of, entries_of
+from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, Entry, chunks_of
 from symphony_doctor.polling import now
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.testing.parts import NOW, USER
@@ -37,7 +37,7 @@ def refusal(code):
 
 def read_archive(file):
     """Return the messages and the consumers in a snapshot of the fake."""
-    return json.loads(next(entries_of(file)).data)
+    return json.loads(next(Archive(file).entries()).data)
 
 
 def _time():

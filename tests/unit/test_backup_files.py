@@ -24,7 +24,7 @@ from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats import backup_manifest
 from symphony_doctor.formats.backup_manifest import BadBackupError, Omission, SavedIdentity, is_safe_path, safe_name
-from symphony_doctor.formats.nats.stream_archive import ENTRIES, S2_HEAD, TAR, chunks_of, entries_of, flaw_of
+from symphony_doctor.formats.nats.stream_archive import ENTRIES, S2_HEAD, TAR, Archive, chunks_of, flaw_of
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.sources.backups import Backup, folders_in, open_backup
 from tests.support.program import call
@@ -55,7 +55,7 @@ def test_the_sample_of_each_format_is_read() -> None:
     orders, sessions = backup.manifest.streams[-2:]
     assert (orders.name, orders.last_seq, orders.consumers[0].acknowledged) == ("orders", 5, 1)
     with backup.open(sessions.files[1]) as archive:
-        assert [each.data for each in entries_of(archive) if each.sequence] == [b"0", b"1", b"2", b"3", b"4"]
+        assert [each.data for each in Archive(archive).entries() if each.sequence] == [b"0", b"1", b"2", b"3", b"4"]
     shown = call("backup", "inspect", SAMPLE)
     assert (shown.returncode, shown.stdout.splitlines()[-1]) == (0, "The backup is complete.")
     assert max(len(line) for line in shown.stdout.splitlines() if str(SAMPLE) not in line) < 80

@@ -12,8 +12,6 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from symphony_doctor.formats.nats.config.option_kinds import duration
-
 _MARKER: Final = re.compile(rb"\r\n(KV-Operation: *(DEL|PURGE)\r|Nats-Marker-Reason:)")
 _DIRECTIVE: Final = re.compile(rb"Nats-(?!TTL:)")
 MARK: Final = b"Restored-By: "
@@ -91,10 +89,3 @@ class Bucket(Struct, frozen=True):
 def edited(data: bytes, **fields: object) -> bytes:
     """Return the description of an object with other fields."""
     return msgspec.json.encode(msgspec.json.decode(data) | fields, order="sorted")
-
-
-def lifetime(headers: bytes, max_age: int) -> float:
-    """Return the nanoseconds after which a message expires; 0 for never."""
-    ttl = found[1].decode() if (found := re.search(rb"\r\nNats-TTL: *([\w.]{1,40})", headers)) else "0"
-    own = 1e9 * (duration(f"{ttl}s" if ttl.isdecimal() else ttl) or 0)
-    return 0 if ttl == "never" else min(filter(None, (own, max_age)), default=0)

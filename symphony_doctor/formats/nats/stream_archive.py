@@ -5,17 +5,20 @@ nats-server: stream_backup.go and archive/archive.go; for tar, streamSnapshot in
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime
 from functools import cached_property, lru_cache
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 from msgspec import Struct
 
 from symphony_doctor.formats.nats import block_index
+from symphony_doctor.formats.nats.config.option_kinds import duration
 from symphony_doctor.formats.nats.message_block import CHECKSUM, MessageBlock
 from symphony_doctor.formats.nats.s2 import S2Error, checksum, decode_stream, uvarint, varint
 
@@ -36,7 +39,7 @@ _HEADER: Final = 4
 _RECORD: Final = 512
 _TAR_END: Final = 2 * _RECORD
 _TAR_ERROR: Final = b"errors.txt\0"
-_TAR_HEAD: Final = re.compile(rb"(?s)(?=msgs/(\d+\.blk|index\.db)\0|).{124}([0-7]{11})")
+_TAR_HEAD: Final = re.compile(rb"(?s)(?=(?:msgs|obs)/(\d+\.blk|index\.db|[^/\0]+/o\.dat)\0|).{124}([0-7]{11})")
 _ENTRY_HEAD: Final = re.compile(rb"([\x80-\xff]{0,9}[\x00-\x7f])" * len(END))
 _LARGEST_PART: Final = 256 * 1024 * 1024
 """Bytes of the largest message, block or index."""
@@ -53,6 +56,23 @@ class Entry(Struct, frozen=True):
     sequence: int
     headers: bytes
     data: bytes
+
+    @property
+    def ttl(self) -> float | None:
+        """Return the seconds of its ``Nats-TTL``: 0 without one, ``None`` if a server cannot parse it."""
+        text = self.header(b"Nats-TTL").decode("ascii", "replace")
+        if (seconds := duration(text)) is not None:
+            return seconds // 1 if seconds >= 1 else None
+        return math.inf if text.lower() == "never" else float(text) if text.isdecimal() else None if text else 0
+
+    def header(self, name: bytes) -> bytes:
+        """Return the first value of a header, as a server reads it."""
+        return self.headers.partition(b"\r\n%b:" % name)[2].partition(b"\r\n")[0].lstrip(b" ")
+
+    def is_expired(self, config: Mapping[str, Any], now: datetime) -> bool:
+        """Tell whether it is too old for a stream with this configuration."""
+        age, ttl = now.timestamp() - self.time / 1e9, (config.get("allow_msg_ttl") and self.ttl) or 0
+        return ttl != math.inf and (0 < ttl <= age or 0 < config.get("max_age", 0) <= age * 1e9)
 
     def encode(self) -> bytes:
         """Return the entry as it is in an archive."""
@@ -174,6 +194,13 @@ class Archive:
                 start = end
             at += start
 
+    def delivered(self, consumer: str) -> int:
+        """Return the stream sequence of a consumer in a tar file, where it is newer than the messages; otherwise 0."""
+        place = self.is_tar and self._files.get(f"{consumer}/o.dat".encode())
+        # the fourth number after two bytes (store.go, encodeConsumerState)
+        numbers = place and _ENTRY_HEAD.match(self._read(*place), 2)
+        return uvarint(numbers[4])[0] if numbers else 0
+
     def _mark(self, sequence: int, at: int) -> None:
         if sequence > self._marks[-1][0]:
             self._marks.append((sequence, at))
@@ -188,7 +215,7 @@ class Archive:
 
     @cached_property
     def _files(self) -> dict[bytes, tuple[int, int]]:
-        """Offset and size of the blocks and the index in a tar file."""
+        """Offset and size of the blocks, the index and the states of consumers in a tar file."""
         found, at = {}, 0
         while any(record := self._read(at, _RECORD)):
             if not (head := _TAR_HEAD.match(record)):
@@ -232,8 +259,3 @@ class Archive:
         return lambda it: bool(
             tombstones.get(it // 1024, 0) >> it % 1024 & 1 or (index and it not in kept and index.is_deleted(it))
         )
-
-
-def entries_of(file: BinaryIO) -> Iterator[Entry]:
-    """Yield the entries of a stream.arc.s2. Raises ``S2Error``."""
-    yield from Archive(file).entries()

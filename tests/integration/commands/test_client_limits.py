@@ -74,6 +74,7 @@ def test_limits_and_reasons(version, start):
         await limit_account(lab, payload=4096, conn=2)
         async with log_in(lab, 8192) as wide, log_in(lab, 1024, deny_publish=["Denied"]) as narrow:
             assert (wide.max_payload, narrow.max_payload) == (4096, 1024)
+            assert narrow.server_payload >= 2**20
             with pytest.raises(RepairRefused, match="maximum account active connections exceeded"):
                 await log_in(lab).__aenter__()
             with pytest.raises(RequestFailed, match="payload limit of 1,024 bytes"):
