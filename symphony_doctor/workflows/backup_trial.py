@@ -2,28 +2,29 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import secrets
 import shutil
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from symphony_doctor.backup.obstacles import account_limits
 from symphony_doctor.backup.restore_origins import Key
 from symphony_doctor.backup.restore_plan import account_names, needs_new_server
-from symphony_doctor.backup.restore_room import consumer_replicas
-from symphony_doctor.backup.restore_stream import Loader
+from symphony_doctor.backup.restore_room import consumer_replicas, saved_replicas
+from symphony_doctor.backup.restore_stream import Loaded, Loader
 from symphony_doctor.errors import InputError
-from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, SavedStream
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.connection import RESPONSE
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import ACCOUNT_INFO, Ledger, Servers
@@ -42,12 +43,11 @@ from symphony_doctor.sources.nats.credentials import Credentials
 
 _STARTS: Final = 120.0
 _MOST_SERVERS: Final = 5
-_ACCOUNTS: Final = tuple(f"A{each}" for each in range(8))
-"""Each restores one stream at a time, so that equal names of several tenants do not meet."""
-
 _SYSTEM: Final = "SYS"
 _SMALL: Final = 16 * 1024 * 1024
 _UNLIMITED: Final = 2**60
+_MOST_PAYLOAD: Final = 64 * 1024 * 1024
+_OF_ACCOUNTS: Final = ("max_ack_pending", "max_bytes_required", "mem_max_stream_bytes", "disk_max_stream_bytes")
 
 
 class Trial(Struct, frozen=True):
@@ -58,10 +58,13 @@ class Trial(Struct, frozen=True):
     messages: int
     consumers: int
     failed: dict[Key, str]
+    notes: list[str]
+    not_tested: list[str]
 
     def lines(self, backup: Backup) -> Iterator[str]:
         """Yield the result as text. The verdict comes last."""
         names = account_names(backup.manifest)
+        yield from map(one_line, (*self.notes, *(f"Not tested: {each}." for each in self.not_tested)))
         yield from (one_line(f"{names[account]}/{name}: {why}") for (account, name), why in sorted(self.failed.items()))
         if self.failed:
             yield f"The restore test on NATS {self.server_version} failed for {plural(len(self.failed), 'stream')}."
@@ -82,41 +85,53 @@ async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _
 
     Raises ``InputError`` if the test cannot run here.
     """
-    streams = [each for each in backup.manifest.streams if each.archive is not None]
+    manifest, failed, passed = backup.manifest, dict[Key, str](), list[Loaded]()
+    # each stream has an account of its own, so that equal names do not meet, and none copies from another
+    streams = {f"A{at}": each for at, each in enumerate(manifest.streams) if each.archive is not None}
+    accounts = {key: _account(account_limits(backup, each.account), each) for key, each in streams.items()}
     # a consumer can demand replicas, and with them more than one server
-    count = min(_MOST_SERVERS, max((1, *map(consumer_replicas, streams))))
-    failed: dict[Key, str] = {}
-    counts = [0, 0]
+    count = min(_MOST_SERVERS, max((1, *map(consumer_replicas, streams.values()))))
     with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as name:
-        _require_space(Path(name), streams)
-        async with _servers(Path(name), count) as clients:
-            servers = Servers(clients.pop(_SYSTEM), count)
-            found = servers.system.nats.connected_server_version
-            version = (found.major or 0, found.minor or 0)
-            text = f"{found.major}.{found.minor}.{found.patch}"
-            if any(needs_new_server(each, version) for each in streams):
+        _require_space(Path(name), [*streams.values()])
+        async with _servers(Path(name), count, manifest.limits, accounts) as log_in, log_in(user=_SYSTEM) as system:
+            found = system.nats.connected_server_version
+            version, text = (found.major or 0, found.minor or 0), f"{found.major}.{found.minor}.{found.patch}"
+            if any(needs_new_server(each, version) for each in streams.values()):
                 raise InputError(f"the backup needs nats-server 2.15 or later for the restore test; found {text}")
 
-            async def work(account: str, waiting: list[SavedStream]) -> None:
-                while waiting:
-                    saved = waiting.pop()
-                    try:
-                        messages = await _try(
-                            Loader(clients[account].for_new_streams(), backup, version, advance),
-                            saved,
-                            account,
-                            servers,
-                        )
-                    except FAILURES as error:
-                        failed[saved.key] = str(error)
-                    else:
-                        counts[0] += messages
-                        counts[1] += len(saved.consumers)
+            async def work(account: str) -> None:
+                try:
+                    async with log_in(user=account) as client:
+                        await client.read(ACCOUNT_INFO, object, patience=_STARTS)
+                        loader = Loader(client.for_new_streams(), backup, version, advance)
+                        passed.append(await _try(loader, streams[account], account, Servers(system, count)))
+                except FAILURES as error:
+                    failed[streams[account].key] = str(error)
 
-            small = [each for each in streams if each.bytes <= _SMALL]
-            await asyncio.gather(*(work(account, small) for account in clients))
-            await work(_ACCOUNTS[0], [each for each in streams if each.bytes > _SMALL])
-    return Trial(text, len(streams) - len(failed), counts[0], counts[1], failed)
+            await for_each(work, (key for key, each in streams.items() if each.bytes <= _SMALL), at_once=8)
+            await for_each(work, (key for key, each in streams.items() if each.bytes > _SMALL), at_once=1)
+    names, versions = account_names(manifest), {each.version for each in manifest.nodes} - {text, ""}
+    notes = sorted(f"{names[it.saved.account]}/{it.saved.name}: {note}." for it in passed for note in it.notes)
+    gaps = {
+        "replicas, placement, and the room for all streams together": True,
+        f"the cluster's version of NATS, {', '.join(sorted(versions))}": versions,
+        "the servers' limits, which this backup lacks": not manifest.limits,
+        "jetstream.limits, because no nats.config was read": not any(each.files for each in manifest.nodes),
+        "the limits of accounts without a saved JWT": any("limits" not in each for each in accounts.values()),
+    }
+    counts = len(passed), sum(each.messages for each in passed), sum(len(each.saved.consumers) for each in passed)
+    return Trial(text, *counts, failed, notes, [each for each in gaps if gaps[each]])
+
+
+def _account(limits: dict[str, Any], saved: SavedStream) -> dict[str, object]:
+    """Return the settings of an account with the limits of a JWT, in the tier of a stream."""
+    tiers = limits.get("tiered_limits") or {}
+    tier = tiers.get(f"R{saved_replicas(saved)}") or next(iter(tiers.values()), None) or limits
+    # the storage of a tier counts one replica
+    copies = max(1, consumer_replicas(saved)) if tiers else 1
+    own = {key: max(-1, (tier.get(f"{key}_storage") or 0) * copies) for key in ("mem", "disk")}
+    own |= {key: tier[key] for key in _OF_ACCOUNTS if tier.get(key)} | {"consumers": tier.get("consumer") or -1}
+    return {"jetstream": own, "limits": {"max_payload": limits.get("payload") or -1}} if limits else {"jetstream": True}
 
 
 def _require_space(folder: Path, streams: Sequence[SavedStream]) -> None:
@@ -128,8 +143,8 @@ def _require_space(folder: Path, streams: Sequence[SavedStream]) -> None:
         )
 
 
-async def _try(loader: Loader, saved: SavedStream, account: str, servers: Servers) -> int:
-    """Restore one stream, and return its messages. Raises one of ``FAILURES``."""
+async def _try(loader: Loader, saved: SavedStream, account: str, servers: Servers) -> Loaded:
+    """Restore one stream, open it, and delete it. Raises one of ``FAILURES``."""
     # the temporary servers have no tags
     saved = replace(saved, config={key: value for key, value in saved.config.items() if key != "placement"})
     remove = partial(loader.client.delete_stream, saved.name)
@@ -139,39 +154,47 @@ async def _try(loader: Loader, saved: SavedStream, account: str, servers: Server
         differences = await ledger.compare(Record(account, (loaded.expected,)), {})
         if differences := [each for each in differences if each.kind is not Kind.FULL]:
             raise InputError(differences[0].text)
+        await loader.client.update_stream(loaded.config)
     finally:
         await remove()
-    return loaded.messages
+    return loaded
 
 
 @asynccontextmanager
-async def _servers(root: Path, count: int) -> AsyncIterator[dict[str, JetStream]]:
-    """Start servers that only this process can log in to. Yield a client of each account."""
+async def _servers(
+    root: Path, count: int, limits: dict[str, int], accounts: dict[str, dict[str, object]]
+) -> AsyncIterator[Callable[..., AbstractAsyncContextManager[JetStream]]]:
+    """Start servers that only this process can log in to. Yield a function that logs in the ``user`` of an account."""
     password, started = secrets.token_hex(16), []
-    async with AsyncExitStack() as stack:
-        try:
-            binary = find_server()
-            with Reservation(2 * count) as reservation:
-                ports = reservation.ports
-            for at in range(count):
-                path = root / f"server{at}.conf"
-                path.write_text(json.dumps(_config(root / str(at), at, ports, password), indent=1))
-                command = (str(binary), "-c", str(path))
-                started.append(processes.start(command, directory=root, output=root / "output", detached=False))
-            clients = {
-                each: await _connect(stack, ports[0], started, user=each, password=password)
-                for each in (*_ACCOUNTS, _SYSTEM)
-            }
-            await clients[_ACCOUNTS[0]].read(ACCOUNT_INFO, object, patience=_STARTS)
-            yield clients
-        except LabError as error:
-            raise InputError(f"cannot start a temporary server for the restore test: {error}") from None
-        finally:
-            await stack.aclose()
-            processes.kill(started)
+    users = {
+        key: {**it, "users": [{"user": key, "password": password}]} for key, it in {**accounts, _SYSTEM: {}}.items()
+    }
+    try:
+        binary = find_server()
+        with Reservation(2 * count) as reservation:
+            ports = reservation.ports
+        for at in range(count):
+            path, config = root / f"server{at}.conf", _config(root / str(at), at, ports, password, limits)
+            path.write_text(json.dumps({**config, "accounts": users}, indent=1))
+            command = (str(binary), "-c", str(path))
+            started.append(processes.start(command, directory=root, output=root / "output", detached=False))
+        log_in = partial(connect, [Endpoint(f"{HOST}:{ports[0]}")], Credentials(), RESPONSE, password=password)
+        async for attempt in poll(every=0.05):
+            if attempt.waited > _STARTS or not all(each.alive for each in started):
+                raise InputError("the temporary server for the restore test has exited, or does not respond")
+            with suppress(RepairRefused):
+                async with log_in(user=_SYSTEM):
+                    break
+        yield log_in
+    except LabError as error:
+        raise InputError(f"cannot start a temporary server for the restore test: {error}") from None
+    finally:
+        processes.kill(started)
 
 
-def _config(store: Path, at: int, ports: Sequence[int], password: str) -> dict[str, object]:
+def _config(store: Path, at: int, ports: Sequence[int], password: str, limits: dict[str, int]) -> dict[str, object]:
+    stores = {key: limits.get(key, _UNLIMITED) for key in ("max_file", "max_mem")}
+    more = {key: f"{it}ms" if key == "duplicate_window" else it for key in JETSTREAM_LIMITS if (it := limits.get(key))}
     routes = ports[len(ports) // 2 :]
     cluster = {
         "name": "restore-test",
@@ -182,27 +205,8 @@ def _config(store: Path, at: int, ports: Sequence[int], password: str) -> dict[s
     return {
         "server_name": f"restore-test-{at}",
         "listen": f"{HOST}:{ports[at]}",
-        "max_payload": 64 * 1024 * 1024,
-        "jetstream": {"store_dir": str(store), "max_file": _UNLIMITED, "max_mem": _UNLIMITED},
+        "max_payload": min(limits.get("max_payload", _MOST_PAYLOAD), _MOST_PAYLOAD),
+        "jetstream": {"store_dir": str(store), **stores, "limits": more},
         "system_account": _SYSTEM,
-        "accounts": {
-            each: {"jetstream": each != _SYSTEM, "users": [{"user": each, "password": password}]}
-            for each in (*_ACCOUNTS, _SYSTEM)
-        },
         **({"cluster": cluster} if len(routes) > 1 else {}),
     }
-
-
-async def _connect(stack: AsyncExitStack, port: int, servers: list[processes.Process], **user: str) -> JetStream:
-    """Connect when the server has started. Raises ``LabError``."""
-    reason = ""
-    async for _ in poll(_STARTS, every=0.05):
-        if not all(each.alive for each in servers):
-            raise LabError("nats-server has exited")
-        try:
-            return await stack.enter_async_context(
-                connect([Endpoint(f"{HOST}:{port}")], Credentials(), RESPONSE, **user)
-            )
-        except RepairRefused as error:
-            reason = str(error)
-    raise LabError(reason)
