@@ -338,7 +338,8 @@ def _stream_step(situation: Situation, selection: Selection, saved: SavedStream)
         if lost := sorted(durable - {each.name for each in existing.consumers}):
             reason = f"It lacks consumer {first_few(lost, 3)}, which a client can also create again. {reason}"
         if lacks or lost:
-            return StreamStep(saved, Action.UNCONFIRMED, existing, "It lost data. " * bool(lacks) + reason)
+            reason = f"It lost data. {reason}" if lacks else reason
+            return StreamStep(saved, Action.UNCONFIRMED, existing, reason, may_lack=lacks is not False)
         reason = "It was restored earlier" if was_restored else ""
         return StreamStep(saved, Action.KEEP, existing, reason, may_lack=lacks is None)
     if has_nothing:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, nullcontext, suppress
 from itertools import chain
 from pathlib import Path
 
@@ -14,11 +14,13 @@ from msgspec.structs import replace
 from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.digests import damaged_files
 from symphony_doctor.backup.identity import decrypt_identity
+from symphony_doctor.backup.key_comparison import MISSING, Comparison
 from symphony_doctor.backup.restore_clients import client_notes, read_imports
 from symphony_doctor.backup.restore_followers import whole_plan
 from symphony_doctor.backup.restore_gaps import lacks_messages, with_other_copies
 from symphony_doctor.backup.restore_history import History, Recorder
 from symphony_doctor.backup.restore_nodes import FileStep, State, plan_files, saved_node, write_files
+from symphony_doctor.backup.restore_origins import Key
 from symphony_doctor.backup.restore_plan import (
     RECREATED,
     Action,
@@ -43,11 +45,11 @@ from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, 
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.server_reports import read_all_streams, read_state
 from symphony_doctor.model import timing
-from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation, shell_line
 from symphony_doctor.model.keys import has_seed, trusted_signers
@@ -65,6 +67,9 @@ from symphony_doctor.workflows.access_step import (
     propose_keys,
     ssh_option,
 )
+
+_KEYS, _BYTES = 50_000, 32 * 2**20
+_READING = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*")
 
 
 def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
@@ -168,9 +173,30 @@ async def _situation(backup: Backup, jwts: dict[str, Jwt], frame: Frame) -> Situ
         return replace(situation, index=await read_imports(system, situation))
 
 
+async def _compare_keys(backup: Backup, plan: RestorePlan, frame: Frame) -> dict[Key, bool | None]:
+    """Tell which small buckets in doubt lack saved keys. In the counts, a deletion looks like a new value."""
+    found: dict[Key, bool | None] = {}
+    unsure = (each.saved for each in plan.streams if each.may_lack and not each.action.changes)
+    small = [each for each in unsure if each.is_bucket and each.messages <= _KEYS and each.bytes <= _BYTES]
+    accounts = {each.account for each in small if frame.access.can(each.account, frame.cluster)}
+    # nobody has confirmed a temporary key yet
+    accounts -= set() if frame.options.yes and not frame.options.dry_run else needing_keys(frame, accounts)
+    frame.dialogue.show(pushes := keys_lines(frame, accounts))
+    async with frame.locks.held() if pushes else nullcontext(), frame.keys.clients(frame.cluster, LOGIN_LASTS) as every:
+        for account in accounts:
+            with suppress(*FAILURES):
+                async with every.client(Access(account, _READING)) as client:
+                    for saved in (each for each in small if each.account == account):
+                        keys = await Comparison(backup, saved).compare(client)
+                        found[saved.key] = any(each.state in MISSING for each in keys)
+    return found
+
+
 async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, frame: Frame) -> int:
     dialogue, is_dry, result = frame.dialogue, frame.options.dry_run, None
     situation, recorder = await _situation(backup, jwts, frame), Recorder(frame.journal, backup_id(backup.manifest))
+    compared = await _compare_keys(backup, whole_plan(situation, selection), frame)
+    situation = replace(situation, lacks={**situation.lacks, **compared})
     plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
     can_ask = not is_dry and dialogue.can_ask
     # after the loss of all nodes, one word confirms the whole plan
@@ -199,7 +225,7 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
     elif not is_dry:
         try:
             async with frame.change(nodes=()):
-                situation = await _situation(backup, jwts, frame)
+                situation = replace(await _situation(backup, jwts, frame), lacks=situation.lacks)
                 plan = _confirmed_part(plan, whole_plan(situation, selection), dialogue)
                 sizes = [upload_size(each.saved) for each in plan.streams if each.action.changes]
                 progress = Progress(len(sizes), sum(sizes), tell=dialogue.warn)

@@ -1,0 +1,80 @@
+"""A restore beside missing data fails, and the command that it offers brings the data back."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from symphony_doctor.lab import buckets
+from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.sources.backups import open_backup
+from tests.support.backups import ask, save_words
+from tests.support.program import PROGRAM
+from tests.untidy import commands
+from tests.untidy.commands import Done
+
+pytestmark = pytest.mark.cluster
+
+
+async def _backup(lab: Lab, verb: str, *more: str) -> Done:
+    words = save_words(lab, lab.root / "backups", "--temporary-keys", "--yes", *more)[2:]
+    return await commands.run([str(PROGRAM), "backup", verb, *words])
+
+
+async def _follow(done: Done) -> Done:
+    """Run the first restore that a failed command offers."""
+    assert done.status, done.output
+    assert "Nothing to restore" not in done.output
+    line = next(each for each in done.output.splitlines() if each.startswith("  symphony-doctor backup restore"))
+    followed = await commands.run([str(PROGRAM), *shlex.split(line)[1:]])
+    assert followed.status == 0, followed.output
+    return followed
+
+
+def test_each_loss_is_named_with_its_command(start: Callable[..., Lab]) -> None:
+    lab, alice = start(nodes=1, user_accounts=1), ("--account", "alice")
+
+    async def scenario() -> None:
+        async with lab.client("alice") as client:
+            js = client.jetstream(timeout=30)
+            for name, more in (("LOG", {"max_age": 3600 * 10**9}), ("QUEUE", {"retention": "workqueue"})):
+                await ask(client, f"STREAM.CREATE.{name}", {"name": name, "subjects": [name], **more})
+                for _ in range(5):
+                    await buckets.put(client, name, b"x")
+            worker, bucket = await js.pull_subscribe("QUEUE", "worker"), await js.create_key_value(bucket="cfg")
+            for key in "abc":
+                await bucket.put(key, b"saved")
+            assert (await _backup(lab, "save")).status == 0
+
+            for job in await worker.fetch(5):
+                await job.ack_sync(30)
+            await bucket.put("a", b"new")
+            ordinary = await _backup(lab, "restore", *alice)
+            assert (ordinary.status, ordinary.output.splitlines()[-1]) == (0, "Nothing to restore.")
+
+            await bucket.delete("b")
+            assert "backup diff" in (await _backup(lab, "restore", *alice, "--dry-run")).output
+            await _follow(await _backup(lab, "restore", *alice))
+            assert [(await bucket.get(key)).value for key in "ab"] == [b"new", b"saved"]
+
+            for _ in ("lost", "lost again"):
+                await ask(client, "STREAM.PURGE.LOG", {"keep": 2})
+                await _follow(await _backup(lab, "restore", *alice))
+                assert (await js.stream_info("LOG")).state.messages == 5
+
+            await ask(client, "STREAM.DELETE.LOG")
+            await ask(client, "STREAM.PURGE.KV_cfg")
+            planned = (await _backup(lab, "save", "--keep-daily", "1", "--dry-run", "--json")).output
+            (removed,) = json.loads(planned[planned.index("\n{") :])["removed"]
+            assert Path(removed) == open_backup(lab.root / "backups").folder
+            assert (await _backup(lab, "save")).status == 0
+            await _follow(await _backup(lab, "restore", *alice, "--stream", "LOG"))
+            await _follow(await _backup(lab, "restore", *alice, "--stream", "KV_cfg", "--missing"))
+            assert ((await js.stream_info("LOG")).state.messages, (await bucket.get("c")).value) == (5, b"saved")
+
+    asyncio.run(scenario())
