@@ -1,4 +1,4 @@
-"""Texts and JSON documents of ``backup save``, ``backup inspect`` and ``backup verify``."""
+"""Texts and JSON documents of ``backup save``, ``backup list``, ``backup inspect`` and ``backup verify``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStr
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import cut_middle, first_few, plural, wrap
-from symphony_doctor.sources.backups import Backup
+from symphony_doctor.sources.backups import Backup, Listed
 
 _MOST: Final = 8
 _WIDTH: Final = 79
@@ -179,3 +179,31 @@ def verified_lines(backup: Backup, damaged: Mapping[str, str]) -> Iterator[str]:
         yield f"The backup is DAMAGED: {len(damaged)} of {count} differ from the manifest."
     else:
         yield f"The digests of {count} match{'' if manifest.is_whole else ', but the backup is INCOMPLETE'}."
+
+
+def row_of(listed: Listed, accounts: Collection[str], streams: Collection[str]) -> dict[str, Any]:
+    """Describe a folder, and count the selected streams. Of their files, only the sizes are compared."""
+    row: dict[str, Any] = {"path": str(listed.folder), "started_at": f"{listed.started_at:%Y-%m-%dT%H:%M:%SZ}"}
+    row |= {"state": listed.state, "reason": listed.reason}
+    if listed.backup is None:
+        return row | dict.fromkeys(("streams", "messages", "bytes", "has_identity"))
+    manifest, names = listed.backup.manifest, names_of(listed.backup.manifest)
+    owned = (each for each in manifest.streams if not accounts or {each.account, names[each.account]} & {*accounts})
+    chosen = [each for each in owned if not streams or each.name in streams]
+    files = [file for each in chosen for file in each.files] if accounts or streams else [*manifest.files()]
+    if flawed := next((each for each in files if not listed.backup.has(each)), None):
+        row |= {"state": "damaged", "reason": f"{listed.folder / flawed.path} is unreadable or has another size"}
+    row |= {"streams": len(chosen), "messages": sum(each.messages for each in chosen if each.files)}
+    return row | {"bytes": sum(each.size for each in files), "has_identity": manifest.identity is not None}
+
+
+def list_lines(rows: Collection[dict[str, Any]]) -> Iterator[str]:
+    """Yield the table, and why backups are damaged."""
+    line = "{:<30} {:<10} {:>7} {:>15} {:>10}".format
+    yield line("BACKUP (UTC)", "STATE", "STREAMS", "MESSAGES", "SIZE")
+    for row in rows:
+        counts = row["streams"] and (row["streams"], f"{row['messages']:,}", size_words(row["bytes"], is_short=True))
+        yield line(Path(row["path"]).name, row["state"], *(counts or "---"))
+    yield from (f"Warning: {one_line(row['reason'])}" for row in rows if row["state"] == "damaged")
+    if not any(row["streams"] for row in rows):
+        yield "No backup has such a stream. The stream of a bucket is KV_NAME or OBJ_NAME."

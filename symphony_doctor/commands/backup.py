@@ -34,7 +34,7 @@ _DIRECTORY: Final = click.argument("directory", metavar="[DIR]", type=_PATH, req
 
 
 def _count(text: str) -> float:
-    return math.inf if text == "unlimited" else click.IntRange(0).convert(text, None, None)
+    return math.inf if text == "unlimited" else click.IntRange(0).convert(click.INT(text), None, None)
 
 
 _KEEP: Final = OptionSet(
@@ -134,17 +134,12 @@ def _of_inventory() -> Path:
 
 def _encryption(recipients: tuple[str, ...], passphrase_file: Path | None) -> Encryption | None:
     from symphony_doctor.backup.identity import Encryption
-    from symphony_doctor.sources.backups import reason_of
 
     if passphrase_file is None:
         return Encryption(recipients) if recipients else None
     if recipients:
         raise UsageError("--recipient cannot be used with --passphrase-file")
-    try:
-        passphrase = passphrase_file.read_text("utf-8").rstrip("\r\n")
-    except (OSError, UnicodeError) as error:
-        why = reason_of(error) if isinstance(error, OSError) else "not UTF-8"
-        raise InputError(f"--passphrase-file: cannot read {passphrase_file}: {why}") from None
+    passphrase = backup_restore.read_secret(passphrase_file, "--passphrase-file")
     if not passphrase.strip():
         raise InputError(f"--passphrase-file: {passphrase_file} is empty")
     return Encryption(passphrase=passphrase)
@@ -157,7 +152,7 @@ def _encryption(recipients: tuple[str, ...], passphrase_file: Path | None) -> En
 @JSON
 def list_(directory: Path | None, accounts: tuple[str, ...], streams: tuple[str, ...], *, is_json: bool) -> int:
     """List the backups in DIR with their state and message count. The exit status is 1 if none has the stream."""
-    from symphony_doctor.backup.listing import list_lines, row_of
+    from symphony_doctor.backup.save_text import list_lines, row_of
     from symphony_doctor.sources.backups import list_backups
 
     rows = [row_of(each, accounts, streams) for each in list_backups(directory or _of_inventory())][::-1]

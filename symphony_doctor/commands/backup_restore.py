@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,7 +28,8 @@ from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import RUNNING_CLUSTER, SUDO
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.errors import UsageError
+from symphony_doctor.console.output import os_error_message
+from symphony_doctor.errors import InputError, UsageError
 
 if TYPE_CHECKING:
     from symphony_doctor.changes.frame import Frame
@@ -187,19 +190,12 @@ def restore_node(
     shell = shell_of(node, NodeDirectory(path, node, host=host), os.environ, "")
     frame = open_frame(Request(environment=os.environ), options, is_json=is_json)
     identity = backup.manifest.identity
-
-    def secret() -> str:
-        return _secret(key, passphrase_file, needs_key=bool(identity and identity.recipients))
-
+    secret = partial(_secret, key, passphrase_file, needs_key=bool(identity and identity.recipients))
     return run_interruptible(workflow.restore_node(backup, secret, shell, frame))
 
 
 def _secret(key: Path | None, passphrase_file: Path | None, *, needs_key: bool) -> str:
     """Return the private key or the passphrase that the identity needs."""
-    import sys
-
-    from symphony_doctor.console.output import os_error_message
-
     path, option = (key, "--key") if needs_key else (passphrase_file, "--passphrase-file")
     if path is None:
         if needs_key or not sys.stdin.isatty():
@@ -207,7 +203,13 @@ def _secret(key: Path | None, passphrase_file: Path | None, *, needs_key: bool) 
                 f"the identity is encrypted with a {'key' if needs_key else 'passphrase'}. Use {option} FILE"
             )
         return str(click.prompt("Passphrase", hide_input=True, err=True))
+    return read_secret(path, option) + ("\n" if needs_key else "")
+
+
+def read_secret(path: Path, option: str) -> str:
+    """Read the key or the passphrase in the file of an option. Raises ``InputError``."""
     try:
-        return path.read_text(encoding="utf-8", errors="replace").rstrip("\r\n") + ("\n" if needs_key else "")
-    except OSError as error:
-        raise UsageError(f"{option}: cannot read {path}: {os_error_message(error)}") from None
+        return path.read_text("utf-8").rstrip("\r\n")
+    except (OSError, UnicodeError) as error:
+        why = os_error_message(error) if isinstance(error, OSError) else "not UTF-8"
+        raise InputError(f"{option}: cannot read {path}: {why}") from None

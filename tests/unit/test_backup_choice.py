@@ -46,7 +46,7 @@ def test_the_list_has_every_folder_with_its_state_and_count(directory: Path) -> 
 
 def test_the_table_fits_the_screen_and_tells_absent_from_empty(directory: Path) -> None:
     table = backup("list", directory, "--stream", "S").output.splitlines()[:6]
-    assert table[3].split() == ["20200303T020007Z", "complete", "0", "-", "-"]
+    assert table[3].split() == ["20200303T020007Z", "complete", "-", "-", "-"]
     assert max(map(len, table)) < 80
     assert backup("list", directory, "--stream", "NONE").return_value == 1
 
