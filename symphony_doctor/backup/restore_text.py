@@ -18,6 +18,7 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.sources.backups import Backup
 
 _FEW: Final = 4
+_NAMING: Final = ("--account", "--stream", "--keys", "--node", "--journal", "--profile", "--context", "--kubernetes")
 _LEFT_OUT: Final = (Action.REFUSE, Action.UNCONFIRMED)
 
 
@@ -35,8 +36,9 @@ def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str,
     """Return the command that was typed for a backup, with another folder or selection, and no consent to a loss."""
     dropped = {"--at", "--yes-destructive", *(("--account", "--stream") if selection else ())}
     words, places = typed[typed.index("backup") + 1 :], {backup.folder, backup.folder.parent}
-    kept = [it for before, it in pairwise(words) if dropped.isdisjoint((before, it.partition("=")[0]))]
-    kept = [it for it in kept if Path(it) not in places and not (selection and it == "--deleted-accounts")]
+    pairs = [(before, it) for before, it in pairwise(words) if Path(it) not in places or before in _NAMING]
+    kept = [it for before, it in pairs if dropped.isdisjoint((before, it.partition("=")[0]))]
+    kept = [it for it in kept if not (selection and it == "--deleted-accounts")]
     return shell_line("symphony-doctor", "backup", verb or words[0], str(folder), *selection, *kept)
 
 

@@ -145,3 +145,9 @@ def test_an_offer_keeps_the_access_and_drops_the_consent(tmp_path: Path) -> None
     typed = f"--debug backup restore --at=2d --ssh {tmp_path}/ --stream S --yes-destructive S --creds c".split()
     command = retyped(typed, save(tmp_path, 2), Path("/a b"))
     assert command == "symphony-doctor backup restore '/a b' --ssh --stream S --creds c"
+
+
+def test_an_offer_keeps_an_account_with_the_name_of_the_directory(tmp_path: Path) -> None:
+    backup = replace(save(tmp_path, 2), folder=Path("symphony/20200101T000000Z"))
+    command = retyped(("backup", "restore", "--account", "symphony", "symphony"), backup, Path("other"))
+    assert command == "symphony-doctor backup restore other --account symphony"

@@ -12,6 +12,7 @@ import pytest
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import ask, save_words
 from tests.support.program import PROGRAM
@@ -76,5 +77,32 @@ def test_each_loss_is_named_with_its_command(start: Callable[..., Lab]) -> None:
             await _follow(await _backup(lab, "restore", *alice, "--stream", "LOG"))
             await _follow(await _backup(lab, "restore", *alice, "--stream", "KV_cfg", "--missing"))
             assert ((await js.stream_info("LOG")).state.messages, (await bucket.get("c")).value) == (5, b"saved")
+
+    asyncio.run(scenario())
+
+
+def test_one_option_replaces_the_new_buckets_and_their_mirrors(start: Callable[..., Lab]) -> None:
+    lab = start(nodes=1, user_accounts=1)
+
+    async def scenario() -> None:
+        assert (await _backup(lab, "save")).status == 0
+        saved = open_backup(lab.root / "backups").manifest.streams
+        async with lab.client("symphony") as symphony, lab.client("alice") as alice:
+            owners = [(alice if each.account == lab.keys.users[0].key else symphony, each) for each in saved]
+            for client, each in owners:
+                await ask(client, f"STREAM.DELETE.{each.name}")
+            # a stream of the same second would count as the saved one
+            await asyncio.sleep(1)
+            for name in SYSTEM_BUCKETS:
+                await ask(symphony, f"STREAM.CREATE.{name}", buckets.bucket_config(name, 1))
+                await buckets.put_records(symphony, name, 50)
+            await buckets.create_streams(alice, (each.config for each in saved if each.config.get("mirror")))
+
+            skipped = await _backup(lab, "restore")
+            assert skipped.output.count("--yes-destructive") == 1, skipped.output
+            assert (await ask(symphony, f"STREAM.INFO.{SYSTEM_BUCKETS[0]}"))["state"]["messages"] == 50
+            await _follow(skipped)
+            for client, each in owners:
+                assert (await ask(client, f"STREAM.INFO.{each.name}"))["state"]["messages"] == each.messages
 
     asyncio.run(scenario())
