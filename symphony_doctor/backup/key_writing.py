@@ -32,7 +32,6 @@ OVERTAKEN: Final = "A client wrote it meanwhile, and that value stays"
 _HEADERS: Final = 112
 """Bytes of the headers that a write adds, at most."""
 _RECORD: Final = 34
-_BATCH: Final = 256
 _WRONG_REVISION: Final = frozenset({Code.WRONG_LAST_SEQUENCE, Code.WRITE_IN_FLIGHT})
 _PASSING: Final = TEMPORARY | _WRONG_REVISION
 
@@ -102,7 +101,7 @@ class Writer(LiveBucket, frozen=True):
         with writing(kept_file(record)) as handle:
             await for_each(keep, keys, self.at_once)
         record.began({"keys": len(keys)})
-        size = 1 if self.bucket.has_objects else _BATCH
+        size = 1 if self.bucket.has_objects else 4 * self.at_once
         with found.archive() as archive:
             for at in range(0, len(keys), size):
                 # clients can fill the bucket meanwhile

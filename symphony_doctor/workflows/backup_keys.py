@@ -23,6 +23,7 @@ from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.nats.buckets import Bucket
+from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.command import shell_line
@@ -31,7 +32,7 @@ from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.access_step import get_system_account, keys_lines, needing_keys, offer, propose_keys
-from symphony_doctor.workflows.backup_restore import require_intact, select_or_offer
+from symphony_doctor.workflows.backup_restore import read_jwt, require_intact, select_or_offer
 
 _SUBJECTS = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*", "$JS.API.STREAM.PURGE.*", "$KV.>", "$O.>")
 
@@ -76,16 +77,17 @@ class KeyCommand(Struct, frozen=True):
         return 0 if is_complete else 1
 
     def _buckets(self, selection: Selection) -> Iterator[Comparison]:
-        manifest, typed = self.backup.manifest, self.frame.options.typed
+        backup, manifest, typed = self.backup, self.backup.manifest, self.frame.options.typed
         streams = select_or_offer(self.backup, selection, self.frame)[1]
         buckets = [each for each in streams if each.is_bucket and each.archive]
         for other in (each for each in streams if selection.streams and each not in buckets):
             if not (mirror := other.config.get("mirror")):
                 raise UsageError(f"--stream: {other.name} is not a bucket or an object store, so it has no keys")
-            origins = OriginIndex({each.key: each.config for each in manifest.streams}).find(other.account, mirror)
-            commands = (retyped(typed, self.backup, self.backup.folder, *self._names(each)) for each in origins[:3])
-            ways = "".join(f"\n  {each}" for each in commands)
-            raise InputError(f"{other.name} is a mirror, which follows {mirror.get('name')}. Use that origin{ways}")
+            jwts = {it.id: read_jwt(backup, it.jwt) for it in manifest.accounts if it.jwt and it.id == other.account}
+            index = OriginIndex({key: claims_of(jwt)["nats"].get("imports") or () for key, jwt in jwts.items()})
+            origins = (each.key for each in manifest.streams if each.key == index.find(other.account, mirror))
+            way = "".join(f":\n  {retyped(typed, backup, backup.folder, *self._names(each))}" for each in origins)
+            raise InputError(f"{other.name} is a mirror, which follows {mirror.get('name')}. Use that origin{way}")
         if not buckets:
             raise UsageError("the backup has no bucket or object store of these accounts")
         return (Comparison(self.backup, each, self.patterns) for each in buckets)
@@ -93,8 +95,8 @@ class KeyCommand(Struct, frozen=True):
     def _names(self, key: tuple[str, str]) -> tuple[str, ...]:
         return "--account", account_names(self.backup.manifest)[key[0]], "--stream", key[1]
 
-    def _for(self, key: tuple[str, str], verb: str, *words: str) -> str:
-        return _command(self.frame, "backup", verb, str(self.backup.folder), *self._names(key), *words)
+    def _for(self, key: tuple[str, str], verb: str) -> str:
+        return _command(self.frame, "backup", verb, str(self.backup.folder), *self._names(key))
 
     def _name_other_backups(self, buckets: list[Comparison]) -> None:
         left = {each.saved.key: each for each in buckets if not each.advice}
@@ -134,8 +136,7 @@ class KeyCommand(Struct, frozen=True):
         frame, key = self.frame, found.saved.key
         if frame.options.dry_run and needing_keys(frame, key[:1]):
             await found.read()
-            command = self._for(key, "diff", *(f"--keys={each}" for each in self.patterns))
-            found.advice = ["A dry run adds no signing key. To compare the keys, run:", command]
+            found.advice = ["A dry run adds no signing key. To compare the keys, run:", self._for(key, "diff")]
             return
         try:
             async with self._writer(clients, found) as writer:

@@ -105,7 +105,7 @@ async def restore(backup: Backup, selection: Selection, frame: Frame) -> int:
     if (size := sum(each.size for each in files)) > 2**30:
         frame.dialogue.warn(f"Verifying {size_words(size)} of the backup")
     _, cluster = await asyncio.gather(asyncio.to_thread(require_intact, backup, files), frame.observe())
-    jwts = {each.id: _read_jwt(backup, each.jwt) for each in accounts if each.jwt}
+    jwts = {each.id: read_jwt(backup, each.jwt) for each in accounts if each.jwt}
     if not any(node.is_up for node in cluster.nodes):
         raise InputError("no node is up. Start Symphony. On new hosts, run `symphony-doctor backup restore-node` first")
     require_same_installation(backup.manifest, cluster)
@@ -121,7 +121,8 @@ async def restore(backup: Backup, selection: Selection, frame: Frame) -> int:
         raise InputError(str(error)) from None
 
 
-def _read_jwt(backup: Backup, file: SavedFile) -> Jwt:
+def read_jwt(backup: Backup, file: SavedFile) -> Jwt:
+    """Return a saved account JWT. Raises ``BadBackupError``."""
     try:
         return decode(backup.read(file), kind="account")
     except JwtError as error:

@@ -315,6 +315,8 @@ def test_a_purged_system_bucket_comes_back_with_the_seed_of_one_node(lab):
         owner = next(each.name for each in saved.accounts if each.id == roles.account)
         async with lab.client(owner) as client, lab.client("alice") as user:
             await ask(client, f"STREAM.PURGE.{roles.name}")
+            mirror = await backup(lab, "diff", "--account", "alice", "--stream", roles.name)
+            assert "deleted: " in (await follow(mirror)).output
             words = "--account", owner, "--missing", "--yes", "--node", lab.nodes[0].directory
             command = PROGRAM, "backup", "restore", lab.root / "backups", *words, "--journal", lab.root / "journal"
             assert (await commands.run([*map(str, command)])).status == 0
