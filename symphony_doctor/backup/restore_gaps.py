@@ -63,7 +63,7 @@ def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, s
             else:
                 is_better = 0 < copy.last_seq != step.saved.last_seq if is_newer else is_fuller(copy, step.saved)
             is_lost = is_better and (not live or live.last < copy.last_seq or lacks_messages(other, copy, live))
-            if is_lost or (is_better and step and step.action is not Action.KEEP):
+            if is_lost is not False or (is_better and step and step.action is not Action.KEEP):
                 # new nodes are to be as the backup found the old ones, without the streams that were deleted before
                 is_due = is_in_use and not (step and step.action.changes and step.saved.messages)
                 is_due = backup.is_default if is_newer else is_due

@@ -151,3 +151,9 @@ def test_an_offer_keeps_an_account_with_the_name_of_the_directory(tmp_path: Path
     backup = replace(save(tmp_path, 2), folder=Path("symphony/20200101T000000Z"))
     command = retyped(("backup", "restore", "--account", "symphony", "symphony"), backup, Path("other"))
     assert command == "symphony-doctor backup restore other --account symphony"
+
+
+def test_a_fuller_backup_is_named_also_where_counts_prove_no_loss(tmp_path: Path) -> None:
+    config = BUCKET | {"max_msgs_per_subject": 5}
+    older, saved = save(tmp_path, 26, stream("KV_a", 10, 10, **config)), stream("KV_a", 1, 11, **config)
+    assert [each.folder for each in plan_of(save(tmp_path, 2, saved), live(saved, 1, 11, 11)).others] == [older.folder]

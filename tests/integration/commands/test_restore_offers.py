@@ -106,3 +106,25 @@ def test_one_option_replaces_the_new_buckets_and_their_mirrors(start: Callable[.
                 assert (await ask(client, f"STREAM.INFO.{each.name}"))["state"]["messages"] == each.messages
 
     asyncio.run(scenario())
+
+
+def test_a_restored_queue_that_its_worker_drains_has_lost_nothing(start: Callable[..., Lab]) -> None:
+    lab = start(user_accounts=1)
+
+    async def scenario() -> None:
+        async with lab.client("alice") as client:
+            await ask(client, "STREAM.CREATE.Q", {"name": "Q", "retention": "workqueue", "num_replicas": 3})
+            for _ in range(9):
+                await buckets.put(client, "Q", b"x", within=30)
+            worker = await client.jetstream(timeout=30).pull_subscribe("Q", "worker")
+            for job in (await worker.fetch(5, 30))[::2]:
+                await job.ack_sync(30)
+            assert (await _backup(lab, "save")).status == 0
+            await ask(client, "STREAM.DELETE.Q")
+            assert (await _backup(lab, "restore", "--stream", "Q")).status == 0
+            for job in await worker.fetch(4, 30):
+                await job.ack_sync(30)
+            again = await _backup(lab, "restore", "--account", "alice")
+            assert again.status == 0, again.output
+
+    asyncio.run(scenario())
