@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
@@ -13,13 +15,14 @@ from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.live_stream import read_stream
 from symphony_doctor.backup.restore_history import Recorder
 from symphony_doctor.backup.restore_origins import Key
-from symphony_doctor.backup.restore_plan import Action, RestorePlan, StreamStep
+from symphony_doctor.backup.restore_plan import RestorePlan, StreamStep
 from symphony_doctor.backup.restore_proof import prove, prove_settings
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, save_replaced
 from symphony_doctor.backup.restore_room import fit_streams, saved_replicas
 from symphony_doctor.backup.restore_stream import Loader
 from symphony_doctor.backup.stream_copy import entry_of
 from symphony_doctor.changes import journal as journals
+from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.ledger import read_full
@@ -58,35 +61,39 @@ class Formers(Struct):
 
         async def check(info: StreamInfo) -> None:
             if is_first:
-                await self._prove(loader, step.saved, step.replicas, info, "the backup would not load")
+                await self._prove(loader, step.saved, step.replicas, info)
 
         async def save(info: StreamInfo) -> int:
-            is_promised = key in self.plan.mirrors and step.action is Action.REPLACE and info.state.messages
-            if is_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count):
-                folder = self.recorder.journal.directory / "replaced" / f"{self.recorder.plan}-{next(self._numbers)}"
-                copy = await save_replaced(client, loader.backup.manifest, step.saved, folder)
-                self.copies.setdefault(key, []).append(str(folder))
-                backup = read_backup(folder)
-            else:
-                copy, backup = entry_of(key[0], await read_stream(client, key[1])), loader.backup
-            if is_first:
-                fit, problem = fit_streams(self.room, [copy])[key], "it could not be put back after a failure"
-                if not fit.replicas:
-                    raise StreamInTheWay(f"It is unchanged, because {problem}: {fit.reason}")
-                replicas = min(fit.replicas, saved_replicas(copy))
-                await self._prove(replace(loader, backup=backup), copy, replicas, info, problem)
-                if copy.archive is None:
+            if not has_content(info.config, info.state.last_seq, info.state.consumer_count):
+                if is_first:
+                    copy = entry_of(key[0], await read_stream(client, key[1]))
+                    await self._prove(loader, copy, 0, info)
                     self._definitions[key] = copy
-            if copy.archive is not None:
-                self._record(key, journals.PLANNED if is_first else journals.DONE, str(backup.folder))
+                return info.state.last_seq
+            folder = self.recorder.journal.directory / "replaced" / f"{self.recorder.plan}-{next(self._numbers)}"
+            try:
+                copy = await save_replaced(client, loader.backup.manifest, step.saved, folder)
+                if is_first:
+                    await self._prove(replace(loader, backup=read_backup(folder)), copy, 0, info)
+            except DoctorError:
+                shutil.rmtree(folder, ignore_errors=True)
+                raise
+            self.copies.setdefault(key, []).append(str(folder))
+            self._record(key, journals.PLANNED if is_first else journals.DONE, str(folder))
             return copy.last_seq
 
         if (deleted := await make_way(client, step, save, check)) and deleted.state.bytes:
             # the other servers learn later that the room is free
             await read_full(client, None, has_changed=True)
 
-    async def _prove(self, loader: Loader, saved: SavedStream, replicas: int, live: StreamInfo, problem: str) -> None:
+    async def _prove(self, loader: Loader, saved: SavedStream, replicas: int, live: StreamInfo) -> None:
+        """Prove the stream of the backup, or without ``replicas`` the copy of the live one."""
+        problem = "the backup would not load" if replicas else "it could not be put back after a failure"
         try:
+            if not replicas:
+                fit = fit_streams(self.room, [saved])[saved.key]
+                if not (replicas := min(fit.replicas, saved_replicas(saved))):
+                    raise RequestFailed(fit.reason)  # noqa: TRY301 - as the refusals of servers
             if not has_content(live.config, live.state.last_seq, live.state.consumer_count):
                 await prove_settings(loader, saved, replicas, self.room)
             elif not await prove(loader, saved, replicas, self.room, live.config):
@@ -104,7 +111,8 @@ class Formers(Struct):
     def release(self, key: Key) -> None:
         """Record that a stream is open again, so that no later call puts the copy back."""
         if folder := self.folders.pop(key, ""):
-            self._record(key, journals.DONE, folder)
+            with suppress(JournalError):
+                self._record(key, journals.DONE, folder)
             if folder not in self.copies.setdefault(key, []):
                 self.copies[key].insert(0, folder)
 

@@ -55,6 +55,8 @@ class History(Struct, frozen=True):
                     del formers[key]
             if entry.action == STREAM:
                 (begun.add if entry.phase == journals.PLANNED else begun.discard)((values["account"], values["stream"]))
+                # the stream of that name is no longer the one that was restored
+                streams.pop((values["account"], values["stream"]), None)
             if values.get("backup") != backup or entry.phase != journals.DONE:
                 continue
             if entry.action == STREAM:

@@ -34,8 +34,9 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.ledger import Ledger, Servers
+from symphony_doctor.jetstream.ledger import Ledger, Servers, read_full
 from symphony_doctor.jetstream.resolvers import push, read_copies
+from symphony_doctor.jetstream.snapshots import free_name
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
@@ -200,7 +201,9 @@ class Restore(Struct, dict=True):
                 outcome = await self._put_back(connected, key)
             except FAILURES as error:
                 command = shell_line("symphony-doctor", "backup", "restore", folder or "", "--temporary-keys")
-                outcome = f"The former stream is NOT back: {error}. Then run `{command}`" if folder else str(error)
+                outcome = (
+                    f"The former stream is NOT back: {error}. To load its copy: {command}" if folder else str(error)
+                )
             self._fail(label, ". ".join(filter(None, (self.result.failed.get(label) or str(failure), outcome))))
         if isinstance(failure, JournalError):
             raise failure
@@ -208,35 +211,39 @@ class Restore(Struct, dict=True):
     async def _put_back(self, connected: Connected, key: Key) -> str:
         """Undo a failed restore of a stream. Return a sentence if the former one had to be loaded."""
         client, former = await connected(), self._formers.former(key, self.backup)
-        if former is None and key not in self._cleared:
+        if key not in self._cleared:
+            if former and (info := await client.find_stream(key[1])) and not restoring(info.config):
+                await reopen(client, key[1])
+                former = None
+        elif not (former and former[1].messages):
+            # a stream that a client has created meanwhile gives way only to former messages
+            await free_name(client, key[1])
+            former = None if not former or await client.find_stream(key[1]) else former
+        if former is None:
+            self._formers.release(key)
             return ""
-        info = await client.find_stream(key[1]) if await self._take_stock(client, key[0], key[1:]) else None
-        # a stream that a client has created meanwhile gives way only to former messages
-        is_needed = former is not None and former[1].messages and key in self._cleared
-        if info is not None and not restoring(info.config) and not is_needed:
-            await reopen(client, key[1])
-        elif former is None:
-            if info is not None:
-                await client.delete_stream(key[1], info)
-        else:
-            backup, copy = former
-            # a node can have failed meanwhile
-            counts = [saved_replicas(copy), *[max(1, consumer_replicas(copy))] * (_ATTEMPTS - 1)]
-            for replicas in counts[:-1]:
-                with suppress(*FAILURES):
-                    return await self._load_former(await connected(), backup, copy, replicas)
-            return await self._load_former(await connected(), backup, copy, counts[-1])
-        self._formers.release(key)
-        return ""
+        with suppress(JournalError):
+            self._begin([key])
+        # a node can have failed meanwhile
+        fewest = max(1, consumer_replicas(former[1]))
+        for replicas in (saved_replicas(former[1]), fewest):
+            with suppress(*FAILURES):
+                return await self._load_former(await connected(), *former, replicas)
+        return await self._load_former(await connected(), *former, fewest)
 
     async def _load_former(self, client: JetStream, backup: Backup, copy: SavedStream, replicas: int) -> str:
         loader = Loader(client.for_new_streams(), backup, self.plan.version, sourced=self._following.sourced)
         clear = partial(self._formers.clear, loader, StreamStep(copy, Action.REPLACE), is_first=False)
-        await clear()
-        await self._following.move_sources(copy)
+        await free_name(client, copy.name)
+        notes = []
+        try:
+            await self._following.move_sources(copy)
+        except FAILURES as error:
+            notes.append(str(error))
+        await read_full(client, None, has_changed=True)
         loaded = await loader.load(copy, replicas, clear)
         ledger = Ledger(client, None if self.system.is_closed else Servers(self.system, self._servers))
-        notes = [
+        notes += [
             each.text for each in await ledger.compare(Record(copy.account, (loaded.expected,)), {}) if each.stream
         ]
         notes += await self._open(client, loaded)

@@ -133,8 +133,8 @@ def result_lines(plan: RestorePlan, result: Result) -> Iterator[str]:
     """Yield the lines of a result. The verdict comes last."""
     yield from result.notes
     for key, folders in result.copies.items():
-        yield from (f"The replaced stream {plan.label(key)} is saved in {each}" for each in folders)
-    if result.copies:
+        yield from (f"The former stream {plan.label(key)} is saved in {each}" for each in folders)
+    if result.copies.keys() & result.restored.keys():
         yield "To go back, give such a folder to `symphony-doctor backup restore`."
     if result.failed:
         yield "Failed:"
@@ -144,7 +144,7 @@ def result_lines(plan: RestorePlan, result: Result) -> Iterator[str]:
     verdict = " Expired messages are not restored." if result.has_expired else " Every replica matches the backup."
     yield done + (verdict if result.restored else "")
     if result.failed:
-        yield f"The restore is incomplete: {len(result.failed)} failed. Run the same command again to continue."
+        yield f"The restore is incomplete: {len(result.failed)} failed. Remove the cause, and run it again."
     elif not plan.is_complete:
         yield "The restore is incomplete: the plan above names what it leaves out."
 

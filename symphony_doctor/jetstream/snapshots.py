@@ -113,15 +113,15 @@ async def upload(
             return await replace(client, seconds=seconds).deliver(target, StreamInfo, b"")
         except (RequestFailed, OSError):
             if not is_trial(head.config):
-                await _free_name(client.for_new_streams(), name)
+                await free_name(client, name)
             raise
 
 
-async def _free_name(client: JetStream, name: str) -> None:
+async def free_name(client: JetStream, name: str) -> None:
     """Remove what a failed upload has left: a part of the stream, or an assignment that no server responds for."""
     with suppress(RequestFailed):
         with ignoring(Code.NO_RESPONSE, Code.NO_LEADER, Code.STREAM_OFFLINE):
-            info = await client.find_stream(name)
+            info = await client.for_new_streams().find_stream(name)
             if info is None or not restoring(info.config):
                 return
         await client.delete_stream(name)

@@ -8,14 +8,14 @@ from typing import Any
 
 from nats.aio.client import Client
 
-from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, SavedStream, checksum_of
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.resolvers import read_copies
 from symphony_doctor.jetstream.snapshots import Head, upload
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.sources.backups import Backup
+from symphony_doctor.sources.backups import Backup, open_backup
 
 PATIENCE = 90.0
 
@@ -33,6 +33,17 @@ async def ask(client: Client, subject: str, body: dict[str, Any] | None = None) 
 
 def stream_of(backup: Backup, name: str) -> SavedStream:
     return next(each for each in backup.manifest.streams if each.name == name)
+
+
+def promise_more(directory, accounts):
+    """Let the manifest promise a message that the archive lacks. That shows only after the stream is deleted."""
+    folder = open_backup(directory).folder
+    manifest = json.loads((folder / MANIFEST).read_bytes())
+    keys = {each["id"] for each in manifest["accounts"] if each["name"] in accounts}
+    for each in manifest["streams"]:
+        each["last_seq"] += each["account"] in keys
+    (folder / MANIFEST).write_bytes(text := json.dumps(manifest).encode())
+    (folder / CHECKSUM).write_bytes(checksum_of(text))
 
 
 async def restore_archive(client: Client, backup: Backup, stream: SavedStream, **changes: object) -> None:
