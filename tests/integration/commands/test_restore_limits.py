@@ -2,23 +2,25 @@
 
 import asyncio
 import random
+import re
 from datetime import UTC, datetime
 from itertools import product
 
 import pytest
 
 from symphony_doctor.backup.restore_stream import Loader
+from symphony_doctor.backup.shortfall import require_messages
 from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.formats.backup_manifest import Manifest
 from symphony_doctor.jetstream.client import until
+from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import settings_changed
 from symphony_doctor.sources.backups import Backup, open_backup
-from tests.support.backups import PATIENCE, save_words
+from tests.support.backups import PATIENCE, restore_archive, save_words
+from tests.support.limited_accounts import limit_account, log_in
 from tests.support.program import doctor
 from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST, server_of
-
-from .test_client_limits import limit_account, log_in
 
 pytestmark = pytest.mark.cluster
 
@@ -203,6 +205,12 @@ def test_plan_and_result_name_expired_messages(start, tmp_path):
     assert "with 0 messages. Expired messages are not restored." in output
 
 
+async def finish_job(client, name):
+    async with client.inbox(name) as jobs:
+        await client.publish(f"$JS.API.CONSUMER.MSG.NEXT.{name}.worker", b"1", jobs.subject)
+        await (await jobs.next_msg(PATIENCE)).ack()
+
+
 BUSY = {
     "queue": {"retention": "workqueue"},
     "interest": {"retention": "interest"},
@@ -223,18 +231,20 @@ def test_a_stream_that_changed_during_its_backup_is_not_refused(version, start, 
             await client.deliver(f"{name}.{draw(200)}", object, bytes(draw(2000)), headers)
 
     async def work(client, name):
-        await client.create_consumer(name, {"durable_name": "worker", "ack_policy": "explicit"})
         await asyncio.sleep(0.28)
         while True:
-            await (await client.nats.request(f"$JS.API.CONSUMER.MSG.NEXT.{name}.worker", b"1", PATIENCE)).ack()
+            await finish_job(client, name)
 
     async def scenario(client):
         for (name, config), storage in product(BUSY.items(), ("file", "memory")):
             await make(client, name, **config, storage=storage)
+            await client.create_consumer(name, {"durable_name": "worker", "ack_policy": "explicit"})
             async with asyncio.TaskGroup() as group:
                 jobs = (write, write, *[work] * 4 * ("retention" in config))
                 tasks = [group.create_task(each(client, name)) for each in jobs]
                 await asyncio.sleep(0.3)
+                while "retention" in config and (await client.stream(name)).state.first_seq <= 1:
+                    await client.nats.flush()
                 backup = await saved_copy(client, tmp_path, name)
                 while any([each.cancel() for each in tasks]):  # noqa: ASYNC110, C419 - a request can swallow one
                     await asyncio.sleep(0.01)
@@ -242,3 +252,28 @@ def test_a_stream_that_changed_during_its_backup_is_not_refused(version, start, 
             await client.delete_stream(name)
 
     on(start(nodes=1, user_accounts=1, server=server_of(version)), scenario)
+
+
+def test_an_old_server_does_not_purge_a_stream_with_a_first_sequence(start, tmp_path):
+    async def scenario(client):
+        await make(client, "LATE", *[("a",)] * 5, first_seq=100, max_age=3600 * SECOND, storage="file")
+        backup = await saved_copy(client, tmp_path, "LATE")
+        await restore(client, backup)
+        assert (await client.stream("LATE")).state.messages == 5
+        # the upload of the nats command line keeps first_seq
+        await client.delete_stream("LATE")
+        await restore_archive(client.nats, backup, saved := backup.manifest.streams[0], max_age=0)
+        with pytest.raises(RequestFailed, match="has loaded 0 messages"):
+            await require_messages(saved, backup, await client.stream("LATE"))
+
+    on(start(nodes=1, user_accounts=1, server=server_of(OLDEST)), scenario)
+
+
+def test_the_restore_test_has_the_limits_of_nats_config(start, tmp_path):
+    on(lab := start(nodes=1, user_accounts=1), lambda it: make(it, "WIDE", ("a",), duplicate_window=600 * SECOND))
+    path, limits = lab.nodes[0].directory / "nats.config", 'limits { duplicate_window: "5m", max_ack_pending: 5000 }'
+    path.write_text(re.sub(r"jetstream\W*{", rf"\g<0>\n{limits}\n", path.read_text(), count=1))
+    warnings_of(lab, tmp_path / "backups")
+    assert open_backup(tmp_path / "backups").manifest.limits["max_ack_pending"] == 5000
+    trial = doctor("backup", "verify", tmp_path / "backups", "--restore-test", "--json").report["restore_test"]
+    assert [(each["name"], "5m" in each["reason"]) for each in trial["failed"]] == [("WIDE", True)]
