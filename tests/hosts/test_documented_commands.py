@@ -76,11 +76,24 @@ def test_the_service_writes_the_metrics(lab: HostLab, documented: Documented) ->
     assert 'symphony_doctor_healthy{cluster="symphony-cluster"} 1' in done.out
 
 
+def _fire(lab: HostLab, name: str) -> None:
+    """Let a timer elapse now, and wait until its service has succeeded."""
+    node1, ended = lab["node1"], f"systemctl show --value -p InactiveEnterTimestampMonotonic {name}"
+    soon = f"/etc/systemd/system/{name}.timer.d/soon.conf"
+    node1.write(soon, "[Timer]\nOnActiveSec=1\nAccuracySec=1\nRandomizedDelaySec=0\n")
+    node1.sh(
+        f"systemctl daemon-reload; was=$({ended}); systemctl restart {name}.timer; "
+        f'while test "$({ended})" = "$was"; do sleep 0.5; done; systemctl stop {name}.timer; rm {soon}'
+    )
+    assert node1.sh(f"systemctl show --value -p Result {name}").out == "success\n"
+
+
 def test_the_service_saves_a_backup(lab: HostLab, documented: Documented) -> None:
     node1, inventory = lab["node1"], "/root/.config/symphony-doctor.toml"
-    for unit in (ROOT / "docs/systemd").glob("*-backup.*"):
+    for unit in (ROOT / "docs/systemd").iterdir():
         node1.write(f"/etc/systemd/system/{unit.name}", unit.read_text())
-    node1.write("/etc/systemd/system/symphony-doctor-backup.service.d/test.conf", "[Service]\nPrivateTmp=no\n")
+    for name in ("symphony-doctor", "symphony-doctor-backup"):
+        node1.write(f"/etc/systemd/system/{name}.service.d/test.conf", "[Service]\nPrivateTmp=no\n")
     node1.write("/etc/default/symphony-doctor", (ROOT / "packaging/linux/default").read_text())
     node1.write(inventory, 'backups = "/var/backups/nightly"\n')
     look = f"run --inventory {inventory} --select BK001 --json"
@@ -92,6 +105,15 @@ def test_the_service_saves_a_backup(lab: HostLab, documented: Documented) -> Non
             node1.sh(f"{command} || {{ journalctl --unit symphony-doctor-backup --output cat; false; }}")
         node1.sh("systemctl is-active symphony-doctor-backup.timer")
         assert node1.doctor(look).check("BK001")["status"] == "passed"
+
+        _fire(lab, "symphony-doctor-backup")
+        assert len(node1.sh("ls -d /var/backups/nightly/*Z").out.split()) == 2
+        for hours, is_old in ((36, False), (0, True)):
+            node1.write(inventory, f'backups = "/var/backups/nightly"\n[thresholds.BK001]\nmost_hours = {hours}\n')
+            _fire(lab, "symphony-doctor")
+            metrics = node1.sh(f"cat {METRICS}").out
+            assert re.search(r"^symphony_doctor_backup_timestamp_seconds\S* [1-9]", metrics, re.MULTILINE)
+            assert bool(re.search(r'^symphony_doctor_finding\S*code="BK001"', metrics, re.MULTILINE)) is is_old
     finally:
         lab.set_system_seed(is_there=False)
         node1.sh(f"systemctl disable --now symphony-doctor-backup.timer; rm {inventory}", check=False)
