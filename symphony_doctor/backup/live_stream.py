@@ -22,12 +22,13 @@ _STATE: Final = ("messages", "bytes", "first_seq", "last_seq", "first_ts", "last
 
 
 class LiveStream(Struct, frozen=True):
-    """STREAM.INFO, and CONSUMER.INFO of each durable consumer. ``unanswered`` are consumers without a leader."""
+    """STREAM.INFO, and CONSUMER.INFO of each durable consumer. The ``unanswered`` ones may be durable."""
 
     info: StreamInfo
     consumers: tuple[ConsumerInfo, ...] = ()
     unanswered: tuple[str, ...] = ()
     positions: tuple[int, ...] = ()
+    ephemeral: tuple[ConsumerInfo, ...] = ()
 
     @property
     def saved_consumers(self) -> tuple[SavedConsumer, ...]:
@@ -65,5 +66,8 @@ async def read_stream(client: JetStream, name: str, seconds: float = ELECTION) -
     if not info.state.consumer_count:
         return LiveStream(info, positions=reached)
     found, unanswered = await client.pages(f"$JS.API.CONSUMER.LIST.{name}", Page[ConsumerInfo], ELECTION)
-    durable = {each.name: each for each in found if is_durable(each.config)}
-    return LiveStream(info, tuple(durable[each] for each in sorted(durable)), tuple(unanswered), reached)
+    # an offline consumer can be listed too, with its configuration and without a name
+    watchers = {each.config.get("name") for each in found if not is_durable(each.config)}
+    named = [each for _, each in sorted({each.name: each for each in found if each.name}.items())]
+    durable, others = (tuple(each for each in named if is_durable(each.config) is kind) for kind in (True, False))
+    return LiveStream(info, durable, tuple(each for each in unanswered if each not in watchers), reached, others)

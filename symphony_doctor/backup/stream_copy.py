@@ -7,8 +7,9 @@ import hashlib
 import json
 import os
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import UTC, datetime
+from io import BytesIO
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Literal
 
@@ -21,8 +22,8 @@ from symphony_doctor.formats.nats import stream_archive
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, chunks_of
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.errors import Code, RequestFailed, failing_as
-from symphony_doctor.jetstream.responses import StreamInfo
+from symphony_doctor.jetstream.errors import Code, RequestFailed, failing_as, ignoring
+from symphony_doctor.jetstream.responses import ConsumerInfo, Sequences, StreamInfo
 from symphony_doctor.jetstream.snapshots import Head, snapshot
 
 Advance = Callable[[int], None]
@@ -94,20 +95,23 @@ async def save_stream(
     shutil.rmtree(root / relative, ignore_errors=True)
     try:
         with failing_as(f"cannot back up stream {name}"):
-            return await _save(client, account, before, root, relative, advance)
+            # from 2.15 on, one consumer that does not respond fails the snapshot (stream_backup.go)
+            with ignoring(Code.SNAPSHOT_ABORTED):
+                return await _save(client, account, before, root, relative, advance)
+            return await _save(client, account, before, root, relative, advance, no_consumers=True)
     except BaseException:
         shutil.rmtree(root / relative, ignore_errors=True)
         raise
 
 
 async def _save(
-    client: JetStream, account: str, before: LiveStream, root: Path, relative: str, advance: Advance
+    client: JetStream, account: str, before: LiveStream, root: Path, relative: str, advance: Advance, **options: bool
 ) -> SavedStream:
     name, had = before.info.name, before.info.state.last_seq
     method: Literal["snapshot", "messages"] = "snapshot"
     with create(part := root / relative / "stream.part") as file:
         try:
-            head, kind, digest = await _receive(client, before, file, advance)
+            head, kind, digest = await _receive(client, before, file, advance, **options)
             last = head.state["last_seq"]
         except RequestFailed as error:
             if error.code != Code.SNAPSHOT_FAILED or before.info.config.get("storage") != "memory":
@@ -139,7 +143,9 @@ async def _save(
     )
 
 
-async def _receive(client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance) -> tuple[Head, str, str]:
+async def _receive(
+    client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance, **options: bool
+) -> tuple[Head, str, str]:
     """Write the server's snapshot to a file. Return its head, its file name, and its digest."""
     digest, batch, size = hashlib.sha256(), list[bytes](), 0
     writing: asyncio.Future[None] | None = None
@@ -150,7 +156,8 @@ async def _receive(client: JetStream, stream: LiveStream, file: BinaryIO, advanc
             file.write(chunk)
 
     try:
-        async with snapshot(client, stream.info) as (head, chunks):
+        async with snapshot(client, stream.info, **options) as (head, chunks):
+            batch += [await _start_with_consumers(chunks, stream)] if options.get("no_consumers") else []
             async for chunk in chunks:
                 batch.append(chunk)
                 size += len(chunk)
@@ -168,6 +175,28 @@ async def _receive(client: JetStream, stream: LiveStream, file: BinaryIO, advanc
     if flaw := stream_archive.flaw_of(file, kind):
         raise RequestFailed(f"the server's snapshot is not complete: {flaw}")
     return head, kind, digest.hexdigest()
+
+
+async def _start_with_consumers(chunks: AsyncIterator[bytes], stream: LiveStream) -> bytes:
+    """Read the start of an archive without consumers, and return it with those that have responded.
+
+    They must precede the messages, which an interest stream would drop. There, a stand-in holds those of a silent one.
+    """
+    data, at, end, start = b"", len(S2_HEAD), 0, Sequences(0, 0)
+    async for chunk in chunks:
+        data += chunk
+        if len(data) >= (end := at + 4 + int.from_bytes(data[at + 1 : at + 4], "little")):
+            break
+    try:
+        state = next(stream_archive.Archive(first := BytesIO(data[:end])).entries())
+        rest = stream_archive.tail_of(first, 1)[1][len(MAGIC + state.encode()) :]
+    except S2Error as error:
+        raise RequestFailed(f"the server has aborted the snapshot, and the next one is not valid: {error}") from None
+    silent = stream.unanswered if stream.info.config.get("retention") == "interest" else ()
+    held = (ConsumerInfo(it, start, start, config={"durable_name": it, "ack_policy": "explicit"}) for it in silent)
+    _, *entries = state_entries(replace(stream, consumers=(*stream.consumers, *stream.ephemeral, *held)))
+    state = replace(state, data=json.dumps(json.loads(state.data) | {"consumer_count": len(entries)}).encode())
+    return S2_HEAD + chunks_of(b"".join((MAGIC, *(each.encode() for each in (state, *entries)), rest))) + data[end:]
 
 
 def _digest_of(path: Path) -> str:
