@@ -298,6 +298,10 @@ def _account_step(situation: Situation, selection: Selection, key: str, *, is_in
     if held is not None:
         if key == system_account(cluster) and not set(held.signing_keys) <= set(jwt.signing_keys):
             return AccountStep(key, Action.KEEP, "The saved JWT lacks a signing key that is in use")
+        began = situation.manifest.started_at.timestamp()
+        # each signing key dates a JWT one second later, so the saved one can seem newer than it is
+        if any(at + 1 > began for _, at in {*held.revocations} - {*jwt.revocations}):
+            return AccountStep(key, Action.KEEP, "The saved JWT lacks a later revocation")
         return AccountStep(key, Action.REPLACE, "", jwt)
     was_pushed = key in history.accounts and any(is_restored(history, each) for each in situation.streams.values())
     is_deleted = not is_listed and (key in situation.deleted or is_in_use or was_pushed)

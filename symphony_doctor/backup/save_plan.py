@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
-from typing import Final
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, Final
 
 from msgspec import Struct
 
-from symphony_doctor.backup.folder import EarlierCopies
+from symphony_doctor.backup.folder import EarlierCopies, EarlierCopy
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.errors import UsageError
-from symphony_doctor.formats.backup_manifest import Omission
+from symphony_doctor.formats.backup_manifest import Omission, SavedStream
+from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.jetstream import Assignment, Stream
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.safety.node_store import meta_logs
 
 Key = tuple[str, str]
 
@@ -54,6 +56,10 @@ class SavePlan(Struct, frozen=True):
     warnings: tuple[str, ...]
     sees_all: bool
     """every server has listed its streams"""
+    assigned: Mapping[Key, Assignment]
+    """the streams in the meta log, if that was read"""
+    unchanged: Mapping[str, list[EarlierCopy]] = {}
+    """the accounts that need no login, unless one of these copies is damaged"""
 
     @property
     def streams(self) -> list[PlannedStream]:
@@ -72,10 +78,14 @@ def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, ex
     live = [each for each in cluster.streams if each.listed_by or each.assigned]
     ranks = _ranks(live)
     accounts: dict[str, dict[str, PlannedStream]] = {}
+    # the log of a node that is down or cut off can be old
+    logs = [meta for node, meta in meta_logs(cluster) if isinstance(node.jetstream, Seen)]
+    assigned = {(each.account, each.stream): each for meta in logs for each in meta.assignments or ()}
     if not (sees_all := _sees_all_streams(cluster)):
         # only an account's own list has the streams of servers that do not respond
         system = system_account(cluster)
         accounts = {each.key: {} for each in cluster.accounts if each.token.grants_jetstream and each.key != system}
+        accounts = {account: {} for account, _ in assigned if account in accounts} if assigned else accounts
     for each in (each for each in live if (each.account, each.name) not in excluded):
         size = each.state.stored_bytes if each.state and not is_definition(each) else 0
         leader = each.state.leader if each.state else ""
@@ -97,7 +107,41 @@ def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, ex
         excluded=excluded,
         warnings=tuple(warnings),
         sees_all=sees_all,
+        assigned=assigned,
     )
+
+
+def unchanged_accounts(
+    plan: SavePlan, reported: Iterable[StreamRecord], earlier: EarlierCopies, doubtful: Collection[str]
+) -> Iterator[tuple[str, list[EarlierCopy]]]:
+    """Yield the accounts whose streams, as all servers have ``reported`` them, equal earlier copies."""
+    live, copies = {each.key: each for each in reported}, defaultdict(list)
+    for key in {*live, *earlier, *plan.assigned} - plan.excluded:
+        same = (each for each in earlier.get(key, ()) if key in live and _is_same(live[key], each.stream))
+        copies[key[0]].append(None if key[0] in doubtful else next(same, None))
+    for account, streams in plan.accounts.items():
+        # an origin must not be older than its mirror in another account
+        if copies[account] and all(copies[account]) and not any(each.phase for each in streams.values()):
+            yield account, [each for each in copies[account] if each]
+
+
+def _is_same(live: StreamRecord, saved: SavedStream) -> bool:
+    def own(config: Mapping[str, Any]) -> dict[str, Any]:
+        """Leave out what a server adds to some of its responses."""
+        metadata = (config.get("metadata") or {}).items()
+        return {**config, "metadata": {key: value for key, value in metadata if not key.startswith("_nats.")}}
+
+    durable = [each for each in live.consumers if each.is_durable]
+    now = {it.name: (it.created, own(it.config), it.acknowledged, it.delivered, it.counts[1], 0) for it in durable}
+    then = {
+        it.name: (it.created, own(it.config), it.acknowledged, it.delivered, it.deliveries, it.pending)
+        for it in saved.consumers
+    }
+    had = saved.created, saved.messages, saved.bytes, saved.first_seq, saved.last_seq
+    has_same = bool(saved.fingerprint) and had == (live.created, live.messages, live.size, live.first, live.last)
+    has_same &= len(saved.positions) == len(saved.config.get("sources") or ())  # older backups have none
+    is_led = live.leader in live.copies and all(each.is_by_leader for each in durable)
+    return is_led and now == then and own(live.config) == own(saved.config) and (has_same or not saved.files)
 
 
 def is_definition(stream: Stream) -> bool:

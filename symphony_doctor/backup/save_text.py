@@ -33,8 +33,6 @@ def plan_lines(plan: SavePlan, directory: Path, free: int, names: Mapping[str, s
     if unchanged := sum(not each.space for each in streams):
         yield f"  Saved before, and probably unchanged: {plural(unchanged, 'stream')}"
     yield f"  Space: about {size_words(plan.space)} needed, {size_words(free)} available"
-    if plan.temporary_keys:
-        yield f"  A temporary signing key is added to {plural(len(plan.temporary_keys), 'account')}, and removed again"
     if plan.missing:
         yield "  The backup will be incomplete:"
         yield from (f"  {line}" for line in missing_lines(plan.missing, names))
@@ -45,7 +43,7 @@ def missing_lines(missing: Iterable[Omission], names: Mapping[str, str]) -> Iter
     every = list(missing)
     if locked := [one_line(names.get(each.account) or each.account) for each in every if each.reason == NO_ACCESS]:
         yield f"  No credentials for {plural(len(locked), 'account')}: {first_few(locked, 3)}"
-        yield "  Use --temporary-keys, or --repair-creds FILE for each account"
+        yield "  Use --lasting-keys, --temporary-keys, or --repair-creds FILE for each account"
     others = [each for each in every if each.reason != NO_ACCESS]
     for each in others[:_MOST]:
         account = f"account {names.get(each.account) or each.account}"
@@ -55,7 +53,7 @@ def missing_lines(missing: Iterable[Omission], names: Mapping[str, str]) -> Iter
         yield f"  and {len(others) - _MOST} more"
 
 
-def plan_document(plan: SavePlan, directory: Path, free: int) -> dict[str, Any]:
+def plan_document(plan: SavePlan, directory: Path, free: int, *, lasts: bool) -> dict[str, Any]:
     """Return the plan for ``--dry-run --json``."""
     return {
         "dry_run": True,
@@ -65,7 +63,8 @@ def plan_document(plan: SavePlan, directory: Path, free: int) -> dict[str, Any]:
         "streams": len(plan.streams),
         "bytes_needed": plan.space,
         "bytes_available": free,
-        "temporary_keys": list(plan.temporary_keys),
+        "temporary_keys": [each for each in plan.temporary_keys if each not in plan.unchanged and not lasts],
+        "lasting_keys": list(plan.temporary_keys if lasts else ()),
         "missing": msgspec.to_builtins(plan.missing),
         "warnings": list(plan.warnings),
     }

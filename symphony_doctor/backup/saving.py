@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import time
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from symphony_doctor.backup.folder import EarlierCopies, OpenFolder
+from msgspec.structs import replace
+
+from symphony_doctor.backup.folder import EarlierCopies, EarlierCopy, OpenFolder
 from symphony_doctor.backup.live_stream import ELECTION, LiveStream, read_stream
 from symphony_doctor.backup.save_plan import PlannedStream, SavePlan, is_definition
 from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
@@ -19,16 +23,16 @@ from symphony_doctor.changes.node_shell import NodeFailed
 from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedStream, safe_name
-from symphony_doctor.formats.nats.jwt_change import issued_at, trusted_jwts
+from symphony_doctor.formats.nats.jwt import Jwt, untimely
+from symphony_doctor.formats.nats.jwt_change import covers, issued_at, trusted_jwts
+from symphony_doctor.jetstream import resolvers
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.closing import has_own_subjects, restoring
+from symphony_doctor.jetstream.closing import has_own_subjects, is_trial, restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import Code, RequestFailed
-from symphony_doctor.jetstream.resolvers import look_up
 from symphony_doctor.model.action import Access, RepairRefused
-from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.keys import operator_keys
+from symphony_doctor.model.keys import newest_token, operator_keys
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.words import first_few
 from symphony_doctor.polling import poll
@@ -66,38 +70,42 @@ def usable_space(directory: Path) -> int:
     return max(0, usage.free - min(_RESERVE, usage.total // 20))
 
 
-async def save_accounts(
-    system: JetStream, cluster: Cluster, access: RepairAccess, root: Path
-) -> tuple[list[SavedAccount], list[Omission]]:
-    """Save the newest JWT of every account. Raises ``OSError``."""
-    servers, trusted = sum(each.is_up for each in cluster.nodes), operator_keys(cluster)
-    keys = {each.key for each in cluster.accounts} | {
-        each.account for each in cluster.streams if each.listed_by or each.assigned
-    }
-    keys |= {key for node in cluster.nodes if isinstance(node.accounts, Seen) for key in node.accounts.value}
-    saved, missing = [], []
+class AccountSaver:
+    """The JWTs of all accounts. They are read before and after the streams, for new keys and revocations."""
 
-    async def save(key: str) -> None:
-        held = []
+    def __init__(self, clients: AccountClients, access: RepairAccess) -> None:
+        self._clients, self._access, cluster = clients, access, clients.cluster
+        keys = {each.key for each in cluster.accounts}
+        keys |= {each.account for each in cluster.streams if each.listed_by or each.assigned}
+        keys |= {key for node in cluster.nodes if isinstance(node.accounts, Seen) for key in node.accounts.value}
+        self._jwts: dict[str, Jwt | None] = dict.fromkeys(sorted(keys))
+        self.missing = {key: Omission(key, "", "no server returned the JWT of the account") for key in self._jwts}
+
+    async def read(self) -> None:
+        """Read the newest JWT of every account. Raises ``RepairRefused``."""
+        await for_each(partial(self._read, await self._clients.system(resolvers.SUBJECTS)), self._jwts, _STREAMS)
+
+    async def _read(self, system: JetStream, key: str) -> None:
+        cluster, held, known = self._clients.cluster, [], self._jwts[key]
+        servers, trusted = sum(each.is_up for each in cluster.nodes), operator_keys(cluster)
         with suppress(RequestFailed):
-            held = await look_up(system, key, servers)
+            held = await resolvers.look_up(system, key, servers)
         if not (jwts := list(trusted_jwts(held, key, trusted))):
-            try:
-                jwts = list(trusted_jwts(await access.account_files(key, cluster.nodes), key, trusted))
-            except NodeFailed:
-                jwts = []
-        account = cluster.account(key)
-        if jwt := max(jwts, key=issued_at, default=None):
-            file = write_file(root, f"accounts/{safe_name(key)}/account.jwt", jwt.text.encode())
-            saved.append(SavedAccount(key, jwt.name, file))
-            return
-        saved.append(SavedAccount(key, account.name if account else ""))
+            with suppress(NodeFailed):
+                jwts = list(trusted_jwts(await self._access.account_files(key, cluster.nodes), key, trusted))
+        jwt = max(jwts, key=issued_at, default=None)
+        if jwt and not (known and (covers(known, jwt) or (len(held) < servers and issued_at(jwt) < issued_at(known)))):
+            self._jwts[key] = jwt
         # if all resolvers have responded, the cluster has no valid JWT either
-        if len(held) < servers:
-            missing.append(Omission(key, "", "no server returned the JWT of the account"))
+        if jwt or len(held) >= servers:
+            self.missing.pop(key, None)
 
-    await for_each(save, keys, _STREAMS)
-    return sorted(saved, key=lambda each: each.id), missing
+    def write(self, root: Path) -> Iterator[SavedAccount]:
+        """Write the files. Raises ``OSError``."""
+        for key, jwt in self._jwts.items():
+            named = jwt or self._clients.cluster.account(key)
+            file = write_file(root, f"accounts/{safe_name(key)}/account.jwt", jwt.text.encode()) if jwt else None
+            yield SavedAccount(key, named.name if named else "", file)
 
 
 class StreamSaver:
@@ -112,6 +120,7 @@ class StreamSaver:
         self._unchecked = 0
         self.saved: dict[tuple[str, str], SavedStream] = {}
         self.offline_mirrors: list[str] = []
+        self.trials: list[str] = []
         self.missing: dict[tuple[str, str], Omission] = {}
 
     async def run(self) -> None:
@@ -125,19 +134,23 @@ class StreamSaver:
 
     async def _account(self, phase: int, account: str) -> None:
         planned = self._plan.accounts[account]
+        if account in self._plan.unchanged and await self._link(self._plan.unchanged[account]):
+            return
         # a large stream should not cross a route, where it would delay the replication
         leader = max(planned.values(), key=lambda each: each.size, default=PlannedStream()).leader
-        failures: dict[str, str] = {}
-        done: set[str] = set()
+        access, failures, done, at_once = Access(account, SUBJECTS), dict[str, str](), set[str](), _STREAMS
         try:
-            async with self._accounts.log_in(Access(account, SUBJECTS)) as login:
+            async with self._accounts.log_in(access) as first:
                 async for attempt in poll(every=_PAUSE):
                     is_last = attempt.count == _ATTEMPTS
                     try:
+                        login = await self._accounts.user(access, is_retry=True) if failures else first
                         async with self._accounts.connect(login, leader) as client:
-                            failures = await self._streams(client, account, phase, done, is_last=is_last)
+                            failures = await self._streams(client, account, phase, done, at_once, is_last=is_last)
+                            # each snapshot needs a subscription, and the account can limit them
+                            at_once = 1 if client.is_closed else at_once
                     except (RepairRefused, RequestFailed) as error:
-                        failures = {"": str(error)}
+                        failures = {"": f"{error}{self._flaw(account)}"}
                     if not failures or is_last:
                         break
         except (RepairRefused, NodeFailed) as error:
@@ -145,8 +158,15 @@ class StreamSaver:
         for name, reason in failures.items():
             self.missing[account, name] = Omission(account, name, reason)
 
+    def _flaw(self, account: str) -> str:
+        """Return why the JWT of an account allows no login. A server reports only an authorization violation."""
+        token, now = newest_token(account, self._accounts.cluster), time.time()
+        if token and (why := untimely(token.expires_at, token.not_before, now)):
+            return f". Reissue its JWT: {why}"
+        return ". Its JWT revokes all users" if token and dict(token.revocations).get("*", 0) >= int(now) else ""
+
     async def _streams(
-        self, client: JetStream, account: str, phase: int, done: set[str], *, is_last: bool
+        self, client: JetStream, account: str, phase: int, done: set[str], at_once: int, *, is_last: bool
     ) -> dict[str, str]:
         """Save an account's streams of one phase that are not ``done``. Return the reason of each failure."""
         planned = self._plan.accounts[account]
@@ -175,7 +195,7 @@ class StreamSaver:
             self._progress.end((account, name), size)
 
         for depth in sorted(levels):
-            await for_each(save, levels[depth], _STREAMS)
+            await for_each(save, levels[depth], at_once)
             # origins wait for the next attempt of their mirrors
             if failures and not is_last:
                 break
@@ -199,6 +219,11 @@ class StreamSaver:
                 raise
             self._keep_definition(account, name)
             return
+        if is_trial(live.info.config):
+            self.trials.append(name)
+            return
+        if (assigned := self._plan.assigned.get((account, name))) is not None:
+            live = replace(live, unanswered=tuple(each for each in live.unanswered if each in assigned.consumers))
         if restoring(live.info.config) or has_own_subjects(live.info.config):
             raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
         if live.info.config.get("mirror") and live.info.config.get("storage") == "memory":
@@ -233,11 +258,25 @@ class StreamSaver:
 
     async def _reused(self, account: str, live: LiveStream, relative: str) -> SavedStream | None:
         for copy in self._earlier.get((account, live.info.name), ()):
-            if copy.stream.fingerprint and copy.stream.fingerprint == live.fingerprint:
-                reuse = partial(self._folder.reuse, copy, relative)
-                if saved := await asyncio.to_thread(reuse) if copy.stream.bytes > _LARGE else reuse():
-                    return saved
+            is_same = copy.stream.fingerprint and copy.stream.fingerprint == live.fingerprint
+            if is_same and (saved := await self._reuse(copy, relative)):
+                return saved
         return None
+
+    async def _reuse(self, copy: EarlierCopy, relative: str) -> SavedStream | None:
+        reuse = partial(self._folder.reuse, copy, relative)
+        return await asyncio.to_thread(reuse) if copy.stream.bytes > _LARGE else reuse()
+
+    async def _link(self, copies: list[EarlierCopy]) -> bool:
+        """Take over the earlier copies of all streams of an account. Return false if one is damaged."""
+        for copy in copies:
+            meta = copy.stream.meta
+            if not (saved := await self._reuse(copy, meta.path.rpartition("/")[0]) if meta else copy.stream):
+                return False
+            self.saved[saved.key] = saved
+        for copy in copies:
+            self._progress.end(copy.stream.key, copy.stream.bytes if copy.stream.files else 0)
+        return True
 
     def _check_space(self, count: int) -> None:
         self._unchecked += count

@@ -1,14 +1,16 @@
 """Logins to any account of a cluster, for the duration of a join or a repair.
 
-In order of preference: the supplied credentials, a seed of the account in symphony.config, or, if allowed, a temporary
-signing key. That key is added to the account's JWT with the operator's seed from symphony.config, and removed
-afterwards.
+In order of preference: the supplied credentials, a seed of the account in symphony.config, or, if allowed, a new
+signing key. That key is added to the account's JWT with the operator's seed from symphony.config. A temporary one is
+removed afterwards. A lasting one is derived from that seed, so later logins push nothing.
 """
 
 from __future__ import annotations
 
+import secrets
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final
 
 from symphony_doctor.changes.access import LIFETIME, temporary_user
@@ -21,7 +23,9 @@ from symphony_doctor.formats.nats.jwt_change import (
     operator_seed,
     reissued,
     with_entries,
+    with_lasting_key,
 )
+from symphony_doctor.formats.nats.seeds import derived_seed
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.resolvers import Copies, push, read_copies
@@ -84,36 +88,47 @@ class AccountLogins:
         if jwt is None:
             return None
         keys = {*jwt.signing_keys, *(() if copies.is_strict else (jwt.subject,))} - {*jwt.scoped_keys}
-        return next((seed for key, seed in self._seeds.items() if key in keys), None)
+        own = [derived_seed(each, jwt.subject, jwt.key_salt) for each in self._operators.values() if jwt.key_salt]
+        own += filter(None, [self._temporary.get(jwt.subject)])
+        seeds = self._seeds | {nkey.public_of_seed(each): each for each in own}
+        return next((seed for key, seed in seeds.items() if key in keys), None)
 
     async def log_in(
         self, system: JetStream, account: str, servers: int, publish: tuple[str, ...] = _API
     ) -> Credentials | None:
-        """Return credentials for an account; ``None`` if none are available.
-
-        Raises ``RequestFailed`` if a temporary key is needed, and the JWT cannot be changed safely.
-        """
+        """Return credentials for an account; ``None`` if none are available. Raises as ``signer`` does."""
         if account in self._given:
             return self._given[account]
-        access = Access(account, publish)
-        if account in self._temporary:
-            return temporary_user(access, self._temporary[account], time.time(), self._lifetime)
+        seed = self._temporary.get(account) or await self.signer(system, account, servers)
+        return temporary_user(Access(account, publish), seed, time.time(), self._lifetime) if seed else None
+
+    async def signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str | None:
+        """Return a seed that the account's newest JWT lists, if need be after adding it.
+
+        Raises ``RequestFailed`` if a key is needed, and the JWT cannot be changed safely.
+        """
         copies = await read_copies(system, account)
-        signer = self._signer(copies)
-        if signer is not None:
-            return temporary_user(access, signer, time.time(), self._lifetime)
-        if not self._makes_keys or not self._operators or not any(copies.held):
-            return None
-        seed = nkey.create_seed(nkey.Kind.ACCOUNT)
-        public = nkey.public_of_seed(seed)
-        try:
-            jwt = self._with_keys(await self._usable(copies, servers), copies, add=[public])
-            self._note(account, public)
-            await push(system, jwt, max(servers, copies.servers))
-        except JwtChangeError as error:
-            raise _failure(account, error) from None
+        if (seed := self._signer(copies)) or not (self._makes_keys and self._operators and any(copies.held)):
+            return seed
+        with _changing(account):
+            jwt, servers = await self._usable(copies, servers), max(servers, copies.servers)
+            if lasts:
+                operator, salt = operator_seed(jwt, self._operators, copies.trusted), secrets.token_hex(8)
+                await push(system, with_lasting_key(jwt, operator, salt), servers)
+                return derived_seed(operator, account, salt)
+            seed = self._temporary.get(account) or nkey.create_seed(nkey.Kind.ACCOUNT)
+            self._note(account, public := nkey.public_of_seed(seed))
+            await push(system, self._with_keys(jwt, copies, add=[public]), servers)
         self._temporary[account] = seed
-        return temporary_user(access, seed, time.time(), self._lifetime)
+        return seed
+
+    async def remove_lasting_key(self, system: JetStream, account: str, servers: int) -> None:
+        """Remove the lasting key from an account on all servers. Raises ``RequestFailed``."""
+        copies = await read_copies(system, account)
+        with _changing(account):
+            jwt = copies.newest(servers, await self._read_files(account))
+            clean = with_lasting_key(jwt, operator_seed(jwt, self._operators, copies.trusted), "")
+            await push(system, clean, max(servers, copies.servers))
 
     async def remove_key(self, system: JetStream, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep the other current claims.
@@ -124,7 +139,7 @@ class AccountLogins:
         copies = await read_copies(system, account)
         if not any(copies.held):
             return False
-        try:
+        with _changing(account):
             files = await self._read_files(account)
             if not any(public in each.signing_keys for each in copies.jwts(files)):
                 return copies.responded >= max(servers, copies.servers)
@@ -132,8 +147,6 @@ class AccountLogins:
             # an interrupted removal has reached only some resolvers
             clean = self._with_keys(jwt, copies, remove=[public]) if public in jwt.signing_keys else jwt
             await push(system, clean, max(servers, copies.servers))
-        except JwtChangeError as error:
-            raise _failure(account, error) from None
         return True
 
     async def _read_files(self, account: str) -> tuple[bytes, ...]:
@@ -153,5 +166,9 @@ class AccountLogins:
         return reissued(jwt, claims, operator_seed(jwt, self._operators, copies.trusted))
 
 
-def _failure(account: str, error: JwtChangeError) -> RequestFailed:
-    return RequestFailed(f"cannot change the JWT of account {account}: {error}")
+@contextmanager
+def _changing(account: str) -> Iterator[None]:
+    try:
+        yield
+    except JwtChangeError as error:
+        raise RequestFailed(f"cannot change the JWT of account {account}: {error}") from None

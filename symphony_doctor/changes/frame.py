@@ -127,7 +127,8 @@ class Frame:
     @property
     def keys(self) -> TemporaryKeys:
         """Return the logins to accounts, which book their temporary keys in the journal."""
-        return TemporaryKeys(self.access, self.journal, self.dialogue.warn, self.request.seconds)
+        are_lasting = self.options.lasting_keys
+        return TemporaryKeys(self.access, self.journal, self.dialogue.warn, self.request.seconds, are_lasting)
 
     def remember(self, cluster: Cluster) -> Cluster:
         """Make a state the newest one, and return it."""

@@ -36,6 +36,8 @@ class RepairOptions(Struct, frozen=True):
     allow_pause: bool = False
     typed: tuple[str, ...] = ()
     """the arguments of this call, which a refusal repeats with more options"""
+    lasting_keys: bool = False
+    """the keys that ``temporary_keys`` allows are not removed"""
 
     @property
     def parameters(self) -> dict[str, str]:

@@ -40,7 +40,10 @@ from symphony_doctor.safety.recovery import server_id
 _STARTS_WITHIN: Final = 15.0
 """Seconds for which a node is awaited right after its start. They begin again while it loads streams."""
 
-_KEY: Final = "Add a signing key to the system account, with the operator's seed. It stays until `fix undo`."
+_KEY: Final = (
+    "Add a signing key to the system account, with the operator's seed. It stays until `fix undo`. "
+    "Open JetStream requests can time out."
+)
 _PAUSE: Final = "A peer is missing already, so writes can fail until the restart is over."
 
 

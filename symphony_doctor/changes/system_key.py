@@ -21,16 +21,14 @@ from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import RepairAccess, endpoints_of, temporary_user
 from symphony_doctor.changes.journal import Entry, Journal
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.formats.nats.jwt import KEY_TAG, Jwt
+from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.jwt_change import (
     JwtChangeError,
-    claims_of,
     issued_at,
     newest,
     operator_seed,
-    reissued,
     trusted_jwts,
-    with_entries,
+    with_lasting_key,
 )
 from symphony_doctor.formats.nats.seeds import derived_seed, seeds_in
 from symphony_doctor.jetstream import resolvers
@@ -85,13 +83,7 @@ class SystemKey(Struct, frozen=True):
 
     def _reissued(self, salt: str) -> SystemKey:
         """Return a copy whose JWT has the key derived from ``salt`` instead of the current one; none if it is empty."""
-        claims = claims_of(self.jwt)
-        old = [nkey.public_of_seed(self.seed)] if self.seed else []
-        new = [nkey.public_of_seed(derived_seed(self.operator, self.jwt.subject, salt))] if salt else []
-        old_tags = [each for each in claims["nats"].get("tags") or () if str(each).startswith(KEY_TAG)]
-        with_entries(claims, "signing_keys", add=new, remove=old)
-        with_entries(claims, "tags", add=[f"{KEY_TAG}{salt}"] if salt else [], remove=old_tags)
-        return replace(self, jwt=reissued(self.jwt, claims, self.operator))
+        return replace(self, jwt=with_lasting_key(self.jwt, self.operator, salt))
 
     async def _newest(self, system: JetStream, servers: int) -> SystemKey:
         """Return a copy with the newest JWT of all resolvers. ``system`` must be logged in with the doctor's key.

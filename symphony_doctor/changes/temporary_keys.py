@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from typing import Final
 
@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.access import LIFETIME, RepairAccess, endpoints_of, log_in, missing_credentials
+from symphony_doctor.changes.access import LIFETIME, RepairAccess, endpoints_of, log_in, temporary_user
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.journal import Journal, last_of_each
 from symphony_doctor.errors import DoctorError
@@ -59,6 +59,7 @@ class TemporaryKeys(Struct, frozen=True):
     journal: Journal
     tell: Callable[[str], None]
     seconds: float
+    are_lasting: bool = False
 
     def clients(self, cluster: Cluster, lifetime: float = LIFETIME, nodes: Collection[str] = ()) -> AccountClients:
         """Return the means to log in to many accounts, at one of ``nodes`` or else at any node."""
@@ -123,27 +124,30 @@ class AccountClients(AsyncExitStack):
     @asynccontextmanager
     async def log_in(self, access: Access) -> AsyncIterator[Credentials]:
         """Return a user. A temporary key is removed at the end of the block."""
-        account, cluster = access.account, self.cluster
-        if self._access.has_key(account, cluster) or not self._access.can_make_key(account, cluster):
-            yield await log_in(access, self._access, cluster, time.time(), self._lifetime)
-            return
         try:
-            try:
-                logins, system = await self._open()
-                login = await logins.log_in(system, account, self._servers, access.publish)
-            except DoctorError as error:
-                raise RepairRefused(str(error)) from None
-            if login is None:
-                raise RepairRefused(missing_credentials(account, cluster))
-            yield login
+            yield await self.user(access)
         finally:
-            if public := self._added.pop(account, ""):
-                await self.remove_key(account, public)
+            if public := self._added.pop(access.account, ""):
+                await self.remove_key(access.account, public)
+
+    async def user(self, access: Access, *, is_retry: bool = False) -> Credentials:
+        """Return a new user in the block of ``log_in``. A retry adds the key again if a new JWT has dropped it."""
+        account, cluster = access.account, self.cluster
+        can_add = self._access.can_make_key(account, cluster) and account not in self._access.given
+        if not (can_add and is_retry):
+            with suppress(RepairRefused) if can_add else nullcontext():
+                return await log_in(access, self._access, cluster, time.time(), self._lifetime)
+        try:
+            logins, system = await self.open()
+            seed = await logins.signer(system, account, self._servers, lasts=self._keys.are_lasting)
+        except DoctorError as error:
+            raise RepairRefused(str(error)) from None
+        return temporary_user(access, seed or await self._access.signer(account, cluster), time.time(), self._lifetime)
 
     async def remove_key(self, account: str, public: str) -> None:
         """Remove a temporary key, or report why it stays."""
         try:
-            logins, system = await self._open()
+            logins, system = await self.open()
             is_gone = await logins.remove_key(system, account, public, self._servers)
             why = "not every server returned its JWT"
         except FAILURES as error:
@@ -155,7 +159,8 @@ class AccountClients(AsyncExitStack):
                 f"account {account} still has the temporary signing key {public}: {why}. The next repair removes it"
             )
 
-    async def _open(self) -> tuple[AccountLogins, JetStream]:
+    async def open(self) -> tuple[AccountLogins, JetStream]:
+        """Return the editor of account JWTs, and its client of the system account."""
         async with self._opening:
             # a key must be removed even if the server of the first connection has stopped
             if self._opened is None or self._opened[1].is_closed:

@@ -21,7 +21,7 @@ GROUPS: Final = {
     "Waiting and watching": ("wait", "watch", "every", "capture", "keep"),
     "Repair": (
         *("fix", "dry_run", "yes", "yes_destructive", "restart", "allow_pause", "system_key", "temporary_keys"),
-        *("journal", "repair_creds", "lost", "services"),
+        *("lasting_keys", "journal", "repair_creds", "lost", "services"),
     ),
 }
 """The names of the options' parameters, in the order of the help."""

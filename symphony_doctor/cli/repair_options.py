@@ -46,6 +46,12 @@ SYSTEM_KEY: Final = Option(
     is_flag=True,
     help="If the system account is needed, add a signing key to it, as `credentials` does. Restarts one node.",
 )
+SAVE_ACCESS: Final = (
+    *ACCOUNT_ACCESS,
+    Option("--lasting-keys", is_flag=True, help="Like --temporary-keys, but the keys stay until `fix undo`."),
+    SYSTEM_KEY,
+    YES_DESTRUCTIVE.but(metavar="NODE", help="Let --system-key restart a single instance, which loses memory streams."),
+)
 SERVICE: Final = Option(
     "--service",
     "services",
@@ -82,6 +88,7 @@ def _read(
     credentials = tuple(creds_file(path, "--repair-creds") for path in repair_creds)
     for line in exposure_warnings(credentials):
         click.echo(line, err=True)
+    fields |= {"temporary_keys": True} if fields.get("lasting_keys") else {}
     fields["typed"] = click.get_current_context().ensure_object(Invocation).arguments
     return RepairOptions(
         confirmed=frozenset(yes_destructive), credentials=credentials, services=by_name(services), **fields

@@ -13,7 +13,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.inventory import load_inventory
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import JSON, Option, OptionSet
-from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, DRY_RUN, SERVICE, SYSTEM_KEY, YES, change_options
+from symphony_doctor.cli.repair_options import DRY_RUN, SAVE_ACCESS, SERVICE, YES, change_options
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import DEBUG_PODS, RUNNING_CLUSTER
 from symphony_doctor.cli.user_path import UserPath
@@ -77,13 +77,7 @@ command.add_command(backup_restore.restore_node)
 @backup_restore.PASSPHRASE_FILE.but(help="Encrypt the identity with this passphrase.")
 @_KEEP
 @click.option("--exclude", multiple=True, metavar="ACCOUNT[/STREAM]", help="Leave this out (repeatable).")
-@change_options(
-    DRY_RUN,
-    YES.but(help="Do not ask before --temporary-keys, --system-key and --keep."),
-    *ACCOUNT_ACCESS,
-    SYSTEM_KEY,
-    SERVICE,
-)
+@change_options(DRY_RUN, YES.but(help="Do not ask before adding keys and removing old backups."), *SAVE_ACCESS, SERVICE)
 @RUNNING_CLUSTER.plus(DEBUG_PODS)
 @JSON
 def save(

@@ -91,12 +91,12 @@ async def connect(
 
     ``own_user`` has ``user`` and ``password`` for a server that the doctor has started. No other gets a password.
     """
-    tried: list[str] = []
+    tried: dict[str, str] = {}  # one server for each reason
     for endpoint in endpoints:
         async with contextlib.AsyncExitStack() as stack:
             reachable = await _reachable(endpoint, seconds, stack)
             if isinstance(reachable, Missing):
-                tried.append(reachable.why)
+                tried[reachable.why] = reachable.why
                 continue
             client = _Client()
             stack.push_async_callback(_close, client)
@@ -107,11 +107,11 @@ async def connect(
                     if login.made is None and login.account is not None:
                         await _check_account(JetStream(client, seconds), login)
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
-                tried.append(f"{endpoint.address}: {_words(client.reason or error)}")
+                tried.setdefault(why := _words(client.reason or error), f"{endpoint.address}: {why}")
                 continue
             yield JetStream(client, max(seconds, RESPONSE))
             return
-    raise RepairRefused(f"cannot log in to any server: {'; '.join(tried) or 'no known address'}")
+    raise RepairRefused(f"cannot log in to any server: {'; '.join(tried.values()) or 'no known address'}")
 
 
 async def _reachable(endpoint: Endpoint, seconds: float, stack: contextlib.AsyncExitStack) -> Endpoint | Missing:

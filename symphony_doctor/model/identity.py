@@ -68,7 +68,7 @@ class Token(Struct, frozen=True):
     scoped_keys: tuple[str, ...] = ()
     """those of the ``signing_keys`` that dictate the permissions of their users"""
     key_salt: str = ""
-    """the salt of the signing key that ``symphony-doctor credentials`` has added to an account"""
+    """the salt of the signing key that ``credentials`` or ``--lasting-keys`` has added to an account"""
 
     def has_revoked(self, user: Token) -> bool:
         """Tell whether the account has revoked the JWT of one of its users."""

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from symphony_doctor.model.access import account_signers, user_signers
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.words import first_few
 
 
 def operator_keys(cluster: Cluster) -> frozenset[str]:
@@ -71,3 +74,14 @@ def has_system_key(cluster: Cluster, *, or_operator: bool) -> bool:
     """
     keys = seeds_needed(system_account(cluster) or "", cluster)
     return has_seed(keys | (trusted_signers(cluster) if or_operator else frozenset()), cluster)
+
+
+def push_cost(accounts: Iterable[str], cluster: Cluster) -> list[str]:
+    """Return the lines of a plan that pushes the JWTs of these accounts; none if no client notices that.
+
+    A server rebuilds the exports without the return paths (accounts.go, updateAccountClaimsWithRefresh).
+    """
+    found = filter(None, map(cluster.account, {*accounts}))
+    names = sorted(each.name or each.key for each in found if "service" in (each.token.exports or ()))
+    cost = "Each push of a JWT drops the open replies of services that it exports."
+    return [cost, f"Accounts that export services: {first_few(names, 5)}"] if names else []

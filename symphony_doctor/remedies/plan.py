@@ -13,6 +13,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.container_files import is_in_container, why_unchangeable
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.keys import push_cost
 from symphony_doctor.model.plan import DeclinedStep, Plan, PlannedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, Edit
@@ -189,16 +190,12 @@ def steps_of(
 
 
 def _with_key(step: Step, repair_access: RepairAccess, cluster: Cluster) -> Step:
-    """Add a note to a step's changes if it needs a temporary signing key."""
-    if step.access is None or repair_access.has_key(step.access.account, cluster):
-        return step
-    return replace(
-        step,
-        changes=(
-            *step.changes,
-            f"account {step.access.account} gets a temporary signing key, which is removed afterwards",
-        ),
-    )
+    """Add notes to a step's changes if it needs a temporary signing key, or pushes a JWT itself."""
+    if step.access is not None and not repair_access.has_key(step.access.account, cluster):
+        note = f"account {step.access.account} gets a temporary signing key, which is removed afterwards"
+        return replace(step, changes=(*step.changes, note, *push_cost([step.access.account], cluster)))
+    pushed = [step["account"]] if step.action in {"account.push", "account.reissue"} else []
+    return replace(step, changes=(*step.changes, *push_cost(pushed, cluster)))
 
 
 def _not_here(name: str, cluster: Cluster) -> str:

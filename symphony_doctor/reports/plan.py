@@ -55,6 +55,7 @@ def access_text(sentences: Iterable[str], deferred: Iterable[ReportedFinding]) -
     if problems:
         lines += ["", "Then plan and apply the repair of:", *problems]
         lines.append("    It can restart the nodes named, and give the account a temporary key.")
+        lines.append("    That key drops the open replies of services that the account exports.")
     return _text(lines)
 
 

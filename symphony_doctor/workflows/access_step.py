@@ -6,26 +6,28 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.frame import Frame
+from symphony_doctor.changes.frame import Declined, Frame
 from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, lacks_system_account, plan_key, unread_takers
+from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.keys import trusted_signers
+from symphony_doctor.model.keys import push_cost, trusted_signers
 from symphony_doctor.model.words import plural
 from symphony_doctor.safety.blind_restart import is_cut_off
+from symphony_doctor.safety.gate import Gate
 from symphony_doctor.workflows.next_command import has_other_hosts
 
 
-def offer(frame: Frame, options: Iterable[str], without: str = "") -> str:
+def offer(frame: Frame, options: Iterable[str], without: str = "", purpose: str = "continue") -> str:
     """Return two lines that offer the typed command with more options. A terminal needs none that only consent."""
     typed = [each for each in frame.options.typed if each != without]
-    wanted = [each for each in options if each == "--ssh" or not frame.dialogue.can_ask]
+    wanted = [each for each in options if each in {"--ssh", "--lasting-keys"} or not frame.dialogue.can_ask]
     wanted += [] if frame.dialogue.can_ask or "--dry-run" in typed else ["--yes"]
     at = typed.index("--") if "--" in typed else len(typed)
     typed[at:at] = (each for each in dict.fromkeys(wanted) if each not in frame.options.typed)
-    return f"To continue, run:\n  {shell_line('symphony-doctor', *typed)}"
+    return f"To {purpose}, run:\n  {shell_line('symphony-doctor', *typed)}"
 
 
 def ssh_option(frame: Frame) -> list[str]:
@@ -54,10 +56,12 @@ def needing_keys(frame: Frame, accounts: Iterable[str]) -> set[str]:
     return {each for each in {*accounts} if can_sign and not access.has_key(each, cluster)}
 
 
-def keys_lines(frame: Frame, accounts: Iterable[str]) -> list[str]:
-    """Return the line of a plan on temporary signing keys, if it has any."""
-    count = len(needing_keys(frame, accounts)) if frame.options.temporary_keys else 0
-    return [f"A temporary signing key is added to {plural(count, 'account')}, and removed again."] if count else []
+def keys_lines(frame: Frame, accounts: Iterable[str], pushed: Iterable[str] = ()) -> list[str]:
+    """Return the lines of a plan on the signing keys that it adds, with their cost and that of ``pushed`` JWTs."""
+    keyless = needing_keys(frame, accounts) if frame.options.temporary_keys else set()
+    kind, end = ("lasting", "stays until `fix undo`") if frame.options.lasting_keys else ("temporary", "removed again")
+    lines = [f"A {kind} signing key is added to {plural(len(keyless), 'account')}, and {end}."] if keyless else []
+    return lines + [one_line(each) for each in push_cost((*keyless, *pushed), frame.cluster)]
 
 
 def propose_keys(frame: Frame) -> None:
@@ -93,6 +97,10 @@ async def get_system_account(
     if isinstance(plan, Refusal):
         raise RepairRefused(plan.reason if is_alone else with_ssh(frame, plan, needed))
     needed += ["--allow-pause"] if plan.pauses and not (options.allow_pause or dialogue.can_ask) else []
+    # the memory streams of other accounts can be unknown
+    stop = Gate(cluster).stopping((plan.node,)) if cluster.size == 1 and plan.node and not is_alone else None
+    loses = stop is not None and bool(stop.lost or stop.unknown) and plan.node not in options.confirmed
+    needed += [f"--yes-destructive={plan.node}"] if loses and not dialogue.can_ask else []
     # only a working meta group shows that the other nodes have the same identity
     if is_alone and not any(isinstance(each.streams, Seen) for each in cluster.listings):
         plan = replace(plan, spreads=False)
@@ -101,6 +109,8 @@ async def get_system_account(
     if needed or options.dry_run:
         command = offer(frame, (*wanted, *needed), without="--dry-run")
         raise RepairRefused(f"no access to the system account. Nothing was changed. {command}")
+    if loses and not dialogue.agrees_to_loss("Streams in memory lose their messages", plan.node):
+        raise Declined("Nothing was changed")
     async with frame.change() as change, adding_key(change, plan):
         dialogue.tell("The key stays, however the rest of the plan ends.\n")
     frame.is_confirmed = True

@@ -211,7 +211,9 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
     async with _system(frame) as system:
         dialogue.show(readers := await client_notes(system, situation, plan, restart))
     plan = replace(plan, notes=(*plan.notes, *readers))
-    dialogue.show(keys_lines(frame, (each.saved.account for each in plan.streams if each.action.changes)))
+    pushed = {each.key: each.jwt for each in plan.accounts if each.action.changes and each.jwt}
+    used = {each.saved.account for each in plan.streams if each.action.changes}
+    dialogue.show(keys_lines(frame, used - {key for key, jwt in pushed.items() if jwt.key_salt}, pushed))
     if is_one and not dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
         raise Declined("nothing was changed. To restore only the other streams, add --yes")
     is_plain = plan.is_complete and not plan.others and all(each.action is not Action.REPLACE for each in plan.accounts)

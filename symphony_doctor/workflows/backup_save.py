@@ -20,11 +20,12 @@ from symphony_doctor.backup import folder as folders
 from symphony_doctor.backup.identity import Encryption, encrypt_identity
 from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node, server_limits
 from symphony_doctor.backup.obstacles import examined
-from symphony_doctor.backup.save_plan import SavePlan, plan_save
+from symphony_doctor.backup.save_plan import SavePlan, plan_save, unchanged_accounts
 from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_lines, summary, warning_lines
-from symphony_doctor.backup.saving import NoSpaceError, StreamSaver, save_accounts, usable_space
+from symphony_doctor.backup.saving import AccountSaver, NoSpaceError, StreamSaver, usable_space
 from symphony_doctor.backup.stream_copy import make_directory, write_file
 from symphony_doctor.changes import journal as journals
+from symphony_doctor.changes import lasting_keys
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.frame import Declined, Frame
@@ -33,7 +34,8 @@ from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.output import is_screen
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedFile, SavedIdentity
-from symphony_doctor.jetstream.resolvers import SUBJECTS
+from symphony_doctor.jetstream.errors import FAILURES
+from symphony_doctor.jetstream.server_reports import read_all_streams
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
@@ -43,12 +45,7 @@ from symphony_doctor.model.words import first_few, plural, wrap
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
-from symphony_doctor.workflows.access_step import (
-    get_system_account,
-    needing_keys,
-    offer,
-    propose_keys,
-)
+from symphony_doctor.workflows.access_step import get_system_account, keys_lines, needing_keys, offer, propose_keys
 
 ACTION: Final = "backup.save"
 
@@ -93,7 +90,7 @@ class _Prepared(Struct, frozen=True):
 async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
     """Back up a cluster, and return the JSON document of the result. Raises ``DoctorError``."""
     frame.request = replace(frame.request, read_logs=False)
-    directory, is_dry = wanted.directory, frame.options.dry_run
+    directory, is_dry, given = wanted.directory, frame.options.dry_run, frame.options
     try:
         if (directory / MANIFEST).exists():
             raise UsageError(f"{directory} is a backup. Specify the directory that contains it")
@@ -109,9 +106,13 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
             prepared = await _prepare(wanted, frame)
             free = _show_plan(wanted, prepared, frame)
             if is_dry:
-                return plan_document(prepared.plan, directory, free) | {"removed": [*map(str, prepared.displaced)]}
+                document = plan_document(prepared.plan, directory, free, lasts=given.lasting_keys)
+                return document | {"removed": [*map(str, prepared.displaced)]}
+            frame.options = frame.options if prepared.plan.temporary_keys else given  # no key that nobody confirmed
             # a backup must not keep the doctors of other hosts from a repair
             async with frame.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
+                if given.lasting_keys:
+                    frame.dialogue.tell(f"To remove the keys: symphony-doctor fix undo {lasting_keys.record(frame)}")
                 backup = await _recorded(wanted, prepared, frame, started_at)
             removed, dropped = folders.outdated(directory, wanted.keep, backup.manifest) if wanted.keep else ([], [])
             folders.remove_backups(directory, removed)
@@ -172,6 +173,14 @@ async def _prepare(wanted: SaveRequest, frame: Frame) -> _Prepared:
     nodes = await asyncio.gather(*(read_node_files(each, shells.get(each.name)) for each in cluster.nodes))
     plan = plan_save(cluster, access, earlier, wanted.exclude)
     plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(nodes, wanted.encryption)))
+    doubtful = {each.account for backup in backups[:1] for each in backup.manifest.missing if each.stream}
+    doubtful.update(plan.temporary_keys if frame.options.lasting_keys else ())
+    if earlier and plan.sees_all:
+        with suppress(*FAILURES):
+            async with frame.keys.clients(cluster) as clients:
+                system = await clients.system(("$SYS.REQ.SERVER.*.JSZ",))
+                reported = await read_all_streams(system, (each.peer_name for each in cluster.nodes))
+            plan = replace(plan, unchanged=dict(unchanged_accounts(plan, reported, earlier, doubtful)))
     now, has_identity = datetime.now(UTC), wanted.encryption and any(each.found for each in nodes)
     new = Manifest(started_at=now, finished_at=now, cluster=cluster.name, operators=_operators(cluster))
     new = replace(new, missing=plan.missing, identity=SavedIdentity(SavedFile("", 0, "")) if has_identity else None)
@@ -195,6 +204,12 @@ def _show_plan(wanted: SaveRequest, prepared: _Prepared, frame: Frame) -> int:
     """Show the plan, and return the available bytes. Raises ``NoSpaceError``."""
     plan, free = prepared.plan, usable_space(wanted.directory)
     lines = [*plan_lines(plan, wanted.directory, free, {each.key: each.name for each in prepared.cluster.accounts})]
+    keys = keys_lines(frame, {*plan.temporary_keys} - {*plan.unchanged})
+    if keys and not frame.options.lasting_keys:
+        keys += offer(frame, ["--lasting-keys"], "--temporary-keys", "add the keys only once").splitlines()
+    if idle := len({*plan.temporary_keys} & {*plan.unchanged}):
+        keys += [f"Unchanged, so no key unless a saved copy is damaged: {plural(idle, 'account')}"]
+    lines += [f"  {each}" for each in keys]
     lines += [f"  Continue the interrupted backup {prepared.interrupted.name}"] if prepared.interrupted else []
     if wanted.keep:
         names = ", ".join(each.name for each in prepared.displaced) or "none"
@@ -234,10 +249,12 @@ async def _write(
     system = system_account(cluster) or ""
     progress = Progress(len(plan.streams), sum(each.size for each in plan.streams))
     async with keys.clients(cluster, _LASTS) as clients, _shown(progress):
-        accounts, missing = await save_accounts(await clients.system(SUBJECTS), cluster, prepared.access, folder.path)
+        await (jwts := AccountSaver(clients, prepared.access)).read()
         saver = StreamSaver(plan, clients, folder, prepared.earlier, progress)
         await saver.run()
-    warnings = list(plan.warnings)
+        with suppress(RepairRefused):
+            await jwts.read()
+    warnings = [*plan.warnings, *(f"Not saved: {each}, the trial stream of a restore" for each in saver.trials)]
     if saver.offline_mirrors:
         warnings.append(
             f"Offline: {plural(len(saver.offline_mirrors), 'mirror')} in memory. Their configuration is from an "
@@ -256,10 +273,10 @@ async def _write(
         operators=_operators(cluster),
         system_account=system,
         identity=identity,
-        missing=(*plan.missing, *missing, *(saver.missing[key] for key in sorted(saver.missing))),
+        missing=(*plan.missing, *jwts.missing.values(), *(saver.missing[key] for key in sorted(saver.missing))),
         warnings=tuple(warnings),
         nodes=tuple(save_node(folder.path, each, known.redact) for each in prepared.nodes),
-        accounts=tuple(accounts),
+        accounts=tuple(jwts.write(folder.path)),
         streams=tuple(saver.saved[key] for key in sorted(saver.saved)),
         limits=server_limits(cluster.nodes),
     )

@@ -8,7 +8,7 @@ from itertools import groupby
 import click
 
 from symphony_doctor.backup import key_writing
-from symphony_doctor.changes import system_key
+from symphony_doctor.changes import lasting_keys, system_key
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import shell_of
@@ -120,6 +120,8 @@ async def _undo_group(
     async with frame.change("", nodes=()) as change:
         if last.action == key_writing.ACTION:
             return [Undone(last.step, await backup_keys.undo(frame, last))]
+        if last.action == lasting_keys.ACTION:
+            return [Undone(last.step, await lasting_keys.remove(last, frame))]
         if last.action != system_key.ACTION:
             return await executor_of(change, frame.access, actions).undo(entries)
         key = await system_key.find(frame.access, frame.cluster, frame.request.seconds, last.parameters["node"])

@@ -209,6 +209,7 @@ async def _recorded_site(request: JoinRequest, record: JoinRecord, file: RecordF
     if frame.dialogue.can_ask and not frame.options.temporary_keys:
         propose_keys(frame)
         frame.dialogue.tell("Accounts without credentials get a temporary signing key, which is removed again.")
+        frame.dialogue.tell("That drops the open replies of services that they export.")
     files = await read_nodes(request.shells, request.addresses)
     if record.inherits:
         return Site(plan_nodes(files, inherited=record.replaced), record, file, frame)

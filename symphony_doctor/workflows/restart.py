@@ -34,6 +34,7 @@ from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.safety.removal import TOLERANT
 from symphony_doctor.workflows.access_step import (
     diagnosis,
+    keys_lines,
     offer,
     ssh_option,
 )
@@ -263,6 +264,7 @@ class RollingRestart:
         if unreachable := self._in_state(State.UNREACHABLE):
             yield f"{listing(unreachable)} cannot be restarted from here. {_REACH}."
         yield from self._key.lines if self._key else ()
+        yield from keys_lines(self._frame, (each.account for each in cluster.streams if each.config.num_replicas > 1))
         if self._consent.pauses and not self._options.consent.pauses:
             yield "Streams and consumers with 1 or 2 replicas pause while their node is down."
         if cluster.size == 1:

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import time
 from pathlib import Path
 from typing import Any
 
 from nats.aio.client import Client
 
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, SavedStream, checksum_of
-from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.formats.nats import jwt_make
+from symphony_doctor.formats.nats.jwt import Jwt, decode
+from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.resolvers import read_copies
 from symphony_doctor.jetstream.snapshots import Head, upload
-from symphony_doctor.lab import buckets
+from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup, open_backup
+from tests.support.program import Done, doctor
 
 PATIENCE = 90.0
 
@@ -64,3 +69,28 @@ async def signing_keys(lab: Lab) -> dict[str, list[Any]]:
         each.account: sorted({json.dumps(claims_of(jwt)["nats"].get("signing_keys") or []) for jwt in each.jwts()})
         for each in copies
     }
+
+
+async def backup(lab: Lab, verb: str, directory: Path, *more: str) -> Done:
+    """Run ``backup save`` or ``backup restore`` while the clients of the test go on."""
+    return await asyncio.to_thread(doctor, "backup", verb, *save_words(lab, directory, *more)[2:])
+
+
+async def held_jwt(lab: Lab, user: int = 0) -> Jwt:
+    """Return the JWT of a user's account, on which all resolvers must agree."""
+    async with lab.system_client() as system:
+        (jwt,) = (await read_copies(JetStream(system), lab.keys.users[user].key)).jwts()
+    return jwt
+
+
+async def reissue(lab: Lab, user: int = 0, *, is_fresh: bool = True, expires_at: int = 0, **changes: Any) -> None:
+    """Push a changed JWT of a user's account. One that ``is_fresh`` starts from the first claims."""
+    held = await held_jwt(lab, user)
+    claims = claims_of(decode(lab.keys.users[user].jwt) if is_fresh else held) | (
+        {"exp": expires_at} if expires_at else {}
+    )
+    claims["nats"] |= changes | {"limits": claims["nats"]["limits"] | changes.get("limits", {})}
+    at = max(int(time.time()), issued_at(held) + 1)
+    jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=at)
+    async with lab.system_client() as system:
+        await control.push_account(system, jwt, expect=len(lab.nodes))

@@ -19,6 +19,7 @@ from symphony_doctor.formats.nats.nkey import Kind
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 
 KEY_TAG: Final = "symphony-doctor-key:"
+SIGNER_TAG: Final = f"{KEY_TAG}signer-"
 """Begins the tag of an account to which the doctor has added a signing key; see `seeds`."""
 
 
@@ -439,11 +440,11 @@ def _specific(kind: str, claims: dict[str, Any], nats: dict[str, Any]) -> dict[s
 
 
 def _key_salt(nats: dict[str, Any]) -> str:
-    tags = nats.get("tags")
-    own = (
-        each for each in (tags if isinstance(tags, list) else ()) if isinstance(each, str) and each.startswith(KEY_TAG)
-    )
-    salt = next(own, "").removeprefix(KEY_TAG)
+    tags, keys = nats.get("tags"), str(nats.get("signing_keys")).lower()
+    own = sorted(each for each in map(str, tags if isinstance(tags, list) else ()) if each.startswith(KEY_TAG))
+    # whoever issues the JWT again can keep the tags, and drop the key
+    is_listed = all(each.removeprefix(SIGNER_TAG) in keys for each in own if each.startswith(SIGNER_TAG))
+    salt = own[0].removeprefix(KEY_TAG) if own and is_listed else ""
     return salt if salt.isascii() and salt.isalnum() else ""
 
 

@@ -10,8 +10,9 @@ import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
+from symphony_doctor.formats.nats import jwt_make, nkey
+from symphony_doctor.formats.nats.jwt import KEY_TAG, SIGNER_TAG, Jwt, JwtError, decode
+from symphony_doctor.formats.nats.seeds import derived_seed
 from symphony_doctor.formats.patterns import lazy_pattern
 
 _JWT: Final = lazy_pattern(r"eyJ[\w-]+\.[\w-]+\.[\w-]+")
@@ -44,13 +45,13 @@ def newest(jwts: Iterable[Jwt]) -> Jwt:
         raise JwtChangeError("the cluster's operator has signed none of its copies")
     time = max(map(issued_at, every))
     last = [each for each in every if issued_at(each) == time]
-    found = next((each for each in last if all(_covers(each, other) for other in last)), None)
+    found = next((each for each in last if all(covers(each, other) for other in last)), None)
     if found is None:
         raise JwtChangeError("two different JWTs were issued in the same second. Push the correct one first")
     return found
 
 
-def _covers(jwt: Jwt, other: Jwt) -> bool:
+def covers(jwt: Jwt, other: Jwt) -> bool:
     """Tell whether a JWT has the claims of another one, and at most further revocations."""
     revoked = dict(jwt.revocations)
     return _content(jwt) == _content(other) and all(revoked.get(user, -1) >= at for user, at in other.revocations)
@@ -101,3 +102,14 @@ def reissued(jwt: Jwt, claims: Mapping[str, Any], seed: str) -> Jwt:
     a newer one, on a node that could not be asked, still replaces this one.
     """
     return decode(jwt_make.encode(claims, seed, issued_at=issued_at(jwt) + 1), kind="account")
+
+
+def with_lasting_key(jwt: Jwt, operator: str, salt: str) -> Jwt:
+    """Return the successor of a JWT, in which the doctor's key is that of ``salt``; none if that is empty."""
+    claims = claims_of(jwt)
+    old, new = (nkey.public_of_seed(derived_seed(operator, jwt.subject, each)) for each in (jwt.key_salt, salt))
+    tags = [each for each in claims["nats"].get("tags") or () if str(each).startswith(KEY_TAG)]
+    named = (each.removeprefix(SIGNER_TAG).upper() for each in tags)
+    with_entries(claims, "signing_keys", add=[new] if salt else [], remove=[old, *named])
+    with_entries(claims, "tags", add=[KEY_TAG + salt, SIGNER_TAG + new.lower()] if salt else [], remove=tags)
+    return reissued(jwt, claims, operator)

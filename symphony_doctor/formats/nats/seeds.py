@@ -1,6 +1,6 @@
 """Users that are made from the seeds in symphony.config. A seed is found by its public key, under whatever name.
 
-``symphony-doctor credentials`` can add a signing key to the system account. Its seed is derived from an operator's seed
+``credentials`` and ``--lasting-keys`` add a signing key to an account. Its seed is derived from an operator's seed
 and a salt, which a tag in the account's JWT holds. So every node can sign with it, and no new secret has to be stored.
 """
 
