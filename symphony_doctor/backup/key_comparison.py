@@ -88,6 +88,8 @@ class Comparison:
         self.label = f"{account_names(backup.manifest)[saved.account]}/{saved.name}"
         self.chunks: dict[str, list[tuple[int, int]]] = {}
         """sequence and size of the saved chunks, by the ``nuid`` of their object"""
+        self.deleted_at = 0
+        """the sequence of the last deletion of a matching key before the backup"""
         self._matches = self.bucket.matcher(patterns)
         self._archive: Archive | None = None
 
@@ -124,6 +126,7 @@ class Comparison:
                 found[subject] = Key(subject, each.sequence, digest, size, is_old, bucket.info(each.data))
             elif subject.startswith(start := bucket.prefix("C")):
                 self.chunks.setdefault(subject.removeprefix(start), []).append((each.sequence, size))
+        self.deleted_at = max((each.sequence for each in found.values() if not each.digest), default=0)
         return sorted((each for each in found.values() if each.digest), key=lambda each: each.sequence)
 
     async def compare(self, client: JetStream, *, with_added: bool = False) -> list[Key]:

@@ -1,8 +1,9 @@
-"""Saved messages that a server does not take back as they are (stream_backup.go, ``RestoreStreamV2``)."""
+"""Saved streams that a server does not take back as they are (stream_backup.go, ``RestoreStreamV2``)."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from contextlib import suppress
 from time import thread_time
 from typing import Any, Final
@@ -10,10 +11,13 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from symphony_doctor.backup.memory_streams import as_published
+from symphony_doctor.backup.restore_origins import Key
+from symphony_doctor.backup.restore_room import fit_streams, load_obstacle, saved_replicas
 from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, Archive
+from symphony_doctor.safety.room import UNLIMITED, NodeRoom, Room, Space, StreamUse
 from symphony_doctor.sources.backups import Backup
 
 _UNREAD: Final = "it is too large to check against max_payload. Run `symphony-doctor backup verify --restore-test`"
@@ -51,7 +55,37 @@ def obstacle(backup: Backup, saved: SavedStream, payload: float, until: float = 
     return "its archive cannot be read. Run `symphony-doctor backup verify --restore-test`", ""
 
 
-def examined(backup: Backup, earlier: list[Backup]) -> Manifest:
+def _beyond_account(backup: Backup, room: Room) -> Iterator[tuple[Key, str]]:
+    """Yield the streams that their own account would not take back. Its limits can be lowered below their use."""
+    uses: dict[str, list[StreamUse]] = {}
+    for use in room.streams.values():
+        uses.setdefault(use.account, []).append(use)
+    nodes = [
+        NodeRoom(name=it.name, file=Space(UNLIMITED), memory=Space(UNLIMITED), version=it.version) for it in room.nodes
+    ]
+    for saved in (each for each in backup.manifest.streams if each.archive and each.account in room.accounts):
+        account, replicas = room.accounts[saved.account], saved_replicas(saved)
+        limits = account_limits(backup, saved.account) if saved.consumers else {}
+        most = (limits.get("tiered_limits") or {}).get(f"R{replicas}", limits).get("max_ack_pending", 0)
+        if names := [each.name for each in saved.consumers if 0 < most < each.config.get("max_ack_pending", 0)]:
+            yield saved.key, f"Consumer {names[0]} exceeds the max_ack_pending of {most}"
+        tier = account.tier(replicas)
+        if not (
+            tier
+            and account.is_complete
+            and max(tier.max_file, tier.max_memory, tier.max_streams, tier.max_consumers) > 0
+        ):
+            continue
+        own, anywhere = Room.of(nodes, [account], uses.get(saved.account, ())), {**saved.config, "placement": None}
+        with suppress(OSError, ValueError), backup.open(saved.files[-1]) as file:
+            size = 0 if saved.files[-1].path.endswith(ENTRIES) else Archive(file).size
+            fit = fit_streams(own, [replace(saved, config=anywhere)])[saved.key]
+            ways = ({**anywhere, "num_replicas": n, "max_bytes": it} for n in (1, replicas) for it in (size, -1))
+            if reason := (size and load_obstacle(own, saved, ways, size, 0)) if fit.replicas else fit.reason:
+                yield saved.key, reason
+
+
+def examined(backup: Backup, earlier: list[Backup], room: Room) -> Manifest:
     """Return the manifest with warnings. Reading is slow, so without a suspicion it gets a twentieth of the time."""
     manifest, found, payload = backup.manifest, {}, backup.manifest.limits.get("max_payload", math.inf)
     is_lowered = any(each.manifest.limits.get("max_payload", 0) > payload for each in earlier)
@@ -67,5 +101,7 @@ def examined(backup: Backup, earlier: list[Backup]) -> Manifest:
         is_unread = each.config.get("sources") and each.bytes > payload and thread_time() > end
         if text := found[each.key] or (_UNREAD if is_unread else ""):
             warnings.append(f"Stream {names.get(each.account)}/{each.name}: {text}")
+    for (account, name), why in _beyond_account(backup, room):
+        warnings.append(f"Stream {names.get(account)}/{name}: it cannot be restored within its account's limits. {why}")
     streams = tuple(replace(each, warning=found.get(each.key, "")) for each in manifest.streams)
     return replace(manifest, streams=streams, warnings=(*manifest.warnings, *warnings))

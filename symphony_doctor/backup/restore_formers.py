@@ -47,8 +47,6 @@ class Formers(Struct):
     folders: dict[Key, str]
     copies: dict[Key, list[str]]
     """all folders that this call has written"""
-    untried: set[Key] = set()
-    """the streams for whose archives no trial was possible"""
     _definitions: dict[Key, SavedStream] = {}
     _numbers: Iterator[int] = field(default_factory=lambda: count(1))
 
@@ -96,8 +94,8 @@ class Formers(Struct):
                     raise RequestFailed(fit.reason)  # noqa: TRY301 - as the refusals of servers
             if not has_content(live.config, live.state.last_seq, live.state.consumer_count):
                 await prove_settings(loader, saved, replicas, self.room)
-            elif not await prove(loader, saved, replicas, self.room, live.config):
-                self.untried.add(saved.key)
+            else:
+                await prove(loader, saved, replicas, self.room, live.config)
         except RequestFailed as error:
             raise StreamInTheWay(f"It is unchanged, because {problem}: {error.reason}") from None
 

@@ -29,11 +29,11 @@ async def prove_settings(loader: Loader, saved: SavedStream, replicas: int, room
     return config
 
 
-async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, live: Config) -> bool:
+async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, live: Config) -> None:
     """Raise ``RequestFailed`` unless a saved stream can take the place of the ``live`` one.
 
     The servers judge settings, placement, consumers and messages. The room is calculated, because a second full copy
-    would take it from clients. Return false if the account has no room even for a trial stream.
+    would take it from clients. Without room even for a trial stream, the doctor reads the messages itself.
     """
     client, consumers = loader.client, [each.config for each in saved.consumers]
     config = await prove_settings(loader, saved, replicas, room)
@@ -50,7 +50,7 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
     if not is_placed and all(live.get(key) == config.get(key) for key in _FOR_CONSUMERS):
         await try_consumers(client, saved.name, consumers)
     if saved.archive is None:
-        return True
+        return
     size = saved.bytes if loader.replays(saved) else unpacked
     # a failed upload to several replicas can crash a server before 2.15
     for count in sorted({1, 1 if unpacked else replicas}):
@@ -62,8 +62,7 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
                     await replay(client, trial, file)
             else:
                 await try_archive(client, {**config, "num_replicas": count}, file, head.state)
-            return True
+            return
     payload = client.max_payload if loader.replays(saved) else client.server_payload
     if reason := (await asyncio.to_thread(obstacle, loader.backup, saved, payload))[0]:
         raise RequestFailed(reason)
-    return False

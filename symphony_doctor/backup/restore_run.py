@@ -10,6 +10,7 @@ from functools import cached_property, partial
 from typing import Final
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.restore_following import Following
@@ -241,14 +242,17 @@ class Restore(Struct, dict=True):
         except FAILURES as error:
             notes.append(str(error))
         await read_full(client, None, has_changed=True)
-        loaded = await loader.load(copy, replicas, clear)
+        # a damaged stream counts more messages than it has
+        loaded = await loader.load(replace(copy, messages=0, fingerprint=""), replicas, clear)
         ledger = Ledger(client, None if self.system.is_closed else Servers(self.system, self._servers))
         notes += [
             each.text for each in await ledger.compare(Record(copy.account, (loaded.expected,)), {}) if each.stream
         ]
         notes += await self._open(client, loaded)
         fewer = f" and {replicas} of {saved_replicas(copy)} replicas" if replicas < saved_replicas(copy) else ""
-        return "; ".join((f"The former stream is back, with {loaded.messages:,} messages{fewer}", *notes))
+        return "; ".join(
+            (f"The former stream is back, with {loaded.messages:,} of {copy.messages:,} messages{fewer}", *notes)
+        )
 
     async def _batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
         """Restore streams, compare every replica, and open them. A closed stream that differs is restored again."""

@@ -103,9 +103,11 @@ class KeyCommand(Struct, frozen=True):
         for other in other_backups(self.backup):
             is_newer = other.manifest.started_at > self.backup.manifest.started_at
             for copy, own in ((each, left[each.key].saved) for each in other.manifest.streams if each.key in left):
-                if copy.last_seq > own.last_seq if is_newer else is_fuller(copy, own):
+                is_before = copy.last_seq < left[own.key].deleted_at
+                if copy.last_seq > own.last_seq if is_newer else is_before or is_fuller(copy, own):
                     command = retyped(self.frame.options.typed, self.backup, other.folder, *self._names(own.key))
-                    left.pop(own.key).advice = [f"To use a {'newer' if is_newer else 'fuller'} backup, run:", command]
+                    which = "backup from before an earlier deletion" if is_before else "fuller backup"
+                    left.pop(own.key).advice = [f"To use a {'newer backup' if is_newer else which}, run:", command]
 
     async def _get_access(self, accounts: list[str]) -> bool:
         """Get the consent to temporary keys, which the plan itself needs. Tell whether that began the change."""

@@ -43,6 +43,7 @@ from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, plural, wrap
 from symphony_doctor.reports.stream_progress import Progress
+from symphony_doctor.safety.room import Room
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
 from symphony_doctor.workflows.access_step import get_system_account, keys_lines, needing_keys, offer, propose_keys
@@ -280,7 +281,8 @@ async def _write(
         streams=tuple(saver.saved[key] for key in sorted(saver.saved)),
         limits=server_limits(cluster.nodes),
     )
-    return folder.finish(examined(Backup(folder.path, manifest), folders.latest_backups(wanted.directory)[:1]))
+    earlier = folders.latest_backups(wanted.directory)[:1]
+    return folder.finish(examined(Backup(folder.path, manifest), earlier, Room.of_cluster(cluster)))
 
 
 @asynccontextmanager

@@ -17,6 +17,7 @@ from symphony_doctor.formats.backup_manifest import Manifest, SavedConsumer, Sav
 from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, Archive, Entry, chunks_of
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.responses import State, StreamInfo
+from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -79,7 +80,7 @@ def test_an_unreadable_archive_excuses_nothing(tmp_path):
     assert compare(backup, 5) == (5, [])
     with pytest.raises(RequestFailed):
         compare(backup, 4)
-    assert "cannot be read" in obstacles.examined(backup, []).warnings[0]
+    assert "cannot be read" in obstacles.examined(backup, [], Room.of((), (), ())).warnings[0]
 
 
 def test_a_tar_file_has_the_positions_of_its_consumers():
@@ -93,15 +94,17 @@ def test_a_tar_file_has_the_positions_of_its_consumers():
 
 @pytest.mark.parametrize("ttl", [b"", b"60", b"1h30m", b"Never", b"soon", b"-1", b"5ms", b"0", b"\xff"])
 def test_a_ttl_that_the_server_cannot_parse(ttl, tmp_path):
-    warnings = obstacles.examined(backup_of(tmp_path, {"allow_msg_ttl": True}, b"Nats-TTL: " + ttl), []).warnings
+    warnings = obstacles.examined(
+        backup_of(tmp_path, {"allow_msg_ttl": True}, b"Nats-TTL: " + ttl), [], Room.of((), (), ())
+    ).warnings
     assert ["Nats-TTL is not valid" in it for it in warnings] == [True] * (ttl not in {b"", b"60", b"1h30m", b"Never"})
 
 
 def test_without_time_an_archive_is_read_only_on_suspicion(tmp_path, monkeypatch):
     monkeypatch.setattr(obstacles, "thread_time", count().__next__)
     backup = backup_of(tmp_path, {"sources": [{"name": "O"}]}, b"a: " + b"x" * 100)
-    assert "--restore-test" in obstacles.examined(backup, [backup]).warnings[0]
+    assert "--restore-test" in obstacles.examined(backup, [backup], Room.of((), (), ())).warnings[0]
     before = replace(backup.manifest, limits={"max_payload": 200})
     for _ in ("the limit was lowered", "the last backup has warned"):
-        before = obstacles.examined(backup, [Backup(tmp_path, before)])
+        before = obstacles.examined(backup, [Backup(tmp_path, before)], Room.of((), (), ()))
         assert ["to 118," in each for each in before.warnings] == [True]

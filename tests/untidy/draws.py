@@ -30,7 +30,7 @@ async def limit(lab, name, jetstream=(), tier=0, **others):
     claims["nats"]["limits"] |= others | ({"tiered_limits": {f"R{tier}": limits}} if tier else limits)
     jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=int(time.time()))
     async with lab.system_client() as system:
-        await control.push_account(system, jwt, expect=len(lab.nodes))
+        await control.push_account(system, jwt, expect=sum(each.pid is not None for each in lab.nodes))
 
 
 async def content(lab, account):

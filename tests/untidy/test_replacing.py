@@ -247,3 +247,48 @@ def test_a_disk_that_fills_costs_no_stream(tmp_path, small_disk, version):
         assert await content(lab, "alice") == before
 
     _on_lab(tmp_path, scenario, version)
+
+
+@pytest.mark.parametrize("version", [NEWEST, MIDDLE])
+def test_a_backup_names_the_streams_that_their_account_would_not_take_back(tmp_path, version):
+    limits = {
+        "pending": {"max_ack_pending": 999},
+        "storage": {"disk_storage": 50 * _KB},
+        "enough": {"max_ack_pending": 1000, "disk_storage": 310 * _KB, "streams": 1, "consumer": 2},
+    }
+
+    async def scenario(lab):
+        for name, lowered in limits.items():
+            await limit(lab, name)
+            await _put(lab, name, 100 * _KB)
+            async with lab.client(name) as client:
+                await JetStream(client).create_consumer(STREAM, {"durable_name": "pull", "ack_policy": "explicit"})
+            await limit(lab, name, lowered)
+        words = " ".join((await commands.run(_command(lab, "save"))).output.split())
+        for name in limits:
+            async with lab.client(name) as client:
+                await JetStream(client).delete_stream(STREAM)
+            done = await commands.run(_command(lab, "restore", name))
+            is_refused = name != "enough"
+            assert (f"{name}/S: it cannot be restored" in words, done.status) == (is_refused, int(is_refused))
+            assert (await content(lab, name) is None) == is_refused
+        assert "fewer replicas" not in done.output
+
+    _on_lab(tmp_path, scenario, version)
+
+
+def test_a_key_that_was_deleted_before_the_last_backup_comes_back_by_the_offered_command(tmp_path):
+    async def scenario(lab):
+        async with lab.client("alice") as client:
+            bucket = await client.jetstream(timeout=30).create_key_value(bucket="roles")
+            for key in ("lost", "kept"):
+                await bucket.put(key, b"value")
+            await commands.run(_command(lab, "save"))
+            await bucket.delete("lost")
+            await commands.run(_command(lab, "save"))
+            done = await commands.run([*_command(lab, "restore"), "--missing"])
+            (offer,) = re.findall(r"(?m)^ +symphony-doctor (.*)", done.output)
+            assert (await commands.run([str(PROGRAM), *offer.split()])).status == 0
+            assert (await bucket.get("lost")).value == b"value"
+
+    _on_lab(tmp_path, scenario)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
 import shutil
 import signal
@@ -13,12 +14,13 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.join.record import FOLDER, Phase
 from symphony_doctor.lab import sample_data
 from tests.measure.joining.instance import wait_for_peers
 from tests.support.program import killing_service
 from tests.support.servers import NEWEST, OLDEST, server_of
-from tests.untidy import audit, clients, commands, data, site, variants
+from tests.untidy import audit, clients, commands, data, draws, site, variants
 from tests.untidy.commands import NODES, Done
 from tests.untidy.site import Site
 
@@ -98,6 +100,32 @@ async def _assert_instance(one: Site, done: Done, config: bytes) -> None:
 
 def _config(one: Site) -> bytes:
     return (one.root / "node1" / "nats.config").read_bytes()
+
+
+def test_a_memory_stream_under_lowered_limits_is_carried_or_stops_the_join(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
+            lab, config = one.lab, {"name": draws.STREAM, "subjects": ["s.>"], "storage": "memory"}
+            await draws.limit(lab, "narrow")
+            async with lab.client("narrow") as connection:
+                await (client := JetStream(connection)).create_stream(config)
+                await client.create_consumer(draws.STREAM, {"durable_name": "pull", "ack_policy": "explicit"})
+                for _ in range(10):
+                    await client.deliver("s.key", dict, os.urandom(30_000))
+                await client.update_stream({**config, "max_msg_size": 100})
+            await draws.limit(lab, "narrow", {"max_ack_pending": 10})
+            before = await draws.content(lab, "narrow")
+
+            refused = await _join(one)
+            assert (refused.status, "could not be restored" in " ".join(refused.output.split())) == (1, True)
+            assert await draws.content(one.lab, "narrow") == before
+
+            await draws.limit(lab, "narrow", payload=16_000)
+            assert _is_joined(await _join(one))
+            assert await draws.content(one.lab, "narrow") == before
+
+    server = server_of(NEWEST)
+    asyncio.run(scenario())
 
 
 @variants.with_each_series(variants.every_server_and_newest_in_ci)
