@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from typing import Any, BinaryIO, Final
 
@@ -109,7 +109,7 @@ async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -
 
     The stream stays closed. The caller creates the consumers, and updates it to ``config``. Raises ``RequestFailed``.
     """
-    name, client, time_now = config["name"], replace(client, seconds=_ANSWER), datetime.now(UTC)
+    name, client = config["name"], replace(client, seconds=_ANSWER)
     prefix = f"{_STAGING}.{name}"
     # the transform stores the original subjects, although no subscriber of them receives the messages again
     staging = {
@@ -134,11 +134,11 @@ async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -
                 await client.change(f"$JS.API.STREAM.PURGE.{name}", object, {"filter": _FILLER})
 
     try:
-        archive = Archive(file)
-        state = json.loads(next(archive.entries()).data)
+        state = json.loads(next((archive := Archive(file)).entries()).data)
+        at = max(1, min((state["first_seq"], *(each for found in _expected(archive.messages()) for each in found))))
+        info = await client.create_stream(staging := staging | ({"first_seq": at} if at > 1 else {}))
+        time_now = datetime.fromisoformat(info.created)  # the doctor's clock must not decide what has expired
         subjects, ids = _expected(each for each in archive.messages() if not each.is_expired(config, time_now))
-        at = max(1, min((state["first_seq"], *subjects, *ids)))
-        await client.create_stream(staging := staging | ({"first_seq": at} if at > 1 else {}))
         if (room := config.get("max_bytes", 0)) > 0:
             with suppress(RequestFailed):
                 await client.update_stream({**staging, "max_bytes": room + 100 * (_FILLERS + len(subjects))})
