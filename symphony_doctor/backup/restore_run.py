@@ -37,7 +37,7 @@ from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, Servers, read_full
 from symphony_doctor.jetstream.resolvers import push, read_copies
-from symphony_doctor.jetstream.snapshots import free_name
+from symphony_doctor.jetstream.snapshots import GIVEN_UP, free_name
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
@@ -59,9 +59,6 @@ _BATCH_BYTES: Final = 256 * 1024 * 1024
 _ATTEMPTS: Final = 3
 LOGIN_LASTS: Final = 7 * 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires."""
-
-_CREATED: Final = 1.0
-"""Seconds within which a server has created a stream that is assigned to it."""
 
 
 Connected = Callable[[], Awaitable[JetStream]]
@@ -174,7 +171,9 @@ class Restore(Struct, dict=True):
                     return client
 
                 trials = {trial_name(each.saved.name) for each in steps if each.existing}
-                await for_each(client.delete_stream, trials and trials.intersection(await client.stream_names()))
+                if trials and (trials := trials.intersection(await client.stream_names())):
+                    await asyncio.sleep(GIVEN_UP)
+                    await for_each(client.delete_stream, trials)
                 for step in steps:
                     if not step.action.changes:
                         await reopen(client, step.saved.name)
@@ -290,11 +289,9 @@ class Restore(Struct, dict=True):
         An upload that was given up can leave its name assigned, without a stream on any server (jetstream_cluster.go,
         ``processStreamAssignmentResults``). Such a name of an earlier upload is freed here.
         """
-        taken = set(await client.stream_names()).intersection(names)
-        if suspects := {
-            each for each in taken if (account, each) in self.history.begun or (account, each) in self._cleared
-        }:
-            await asyncio.sleep(_CREATED)
+        taken, begun = set(await client.stream_names()).intersection(names), self.history.begun | self._cleared
+        if suspects := {each for each in taken if (account, each) in begun}:
+            await asyncio.sleep(GIVEN_UP)
             answers = await Servers(self.system, len(self.cluster.nodes)).streams(account)
             held = {each.name for streams in answers.values() for each in streams}
             if len(answers) == len(self.cluster.nodes):

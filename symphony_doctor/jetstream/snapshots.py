@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -27,6 +28,10 @@ from symphony_doctor.sources.backups import reason_of
 _PART: Final = 128 * 1024
 _ANSWER: Final = 30.0
 _RESTORED: Final = 600.0
+
+GIVEN_UP: Final = 6.0
+"""Seconds until a server has given up an abandoned upload. It then deletes the stream of that name, also a new one
+(jetstream_cluster.go, ``processStreamAssignmentResults``)."""
 
 _BUSY: Final = _ANSWER + 20.0
 """Seconds after which a server has given up a restore that was interrupted, or lost a request."""
@@ -111,7 +116,9 @@ async def upload(
                 advance(len(part))
             seconds = min(_RESTORED, time_to_copy(counts.get("bytes", 0), counts.get("messages", 0)))
             return await replace(client, seconds=seconds).deliver(target, StreamInfo, b"")
-        except (RequestFailed, OSError):
+        except (RequestFailed, OSError) as error:
+            is_ended = isinstance(error, RequestFailed) and (error.code or 0) > 0
+            await asyncio.sleep(0 if is_ended else GIVEN_UP)
             if not is_trial(head.config):
                 await free_name(client, name)
             raise
@@ -172,7 +179,8 @@ async def restore(client: JetStream, config: Config, path: Path) -> None:
                 if error.code in NAME_TAKEN and (left := await client.find_stream(config["name"])):
                     if not restoring(left.config):
                         raise RequestFailed(f"a client has created {left.name} again. Its backup is {path}") from None
-                    await client.delete_stream(left.name, left)
+                    await asyncio.sleep(GIVEN_UP)
+                    await free_name(client, left.name)
                 raise
 
     await retry(once, poll(_BUSY, every=1.0), TEMPORARY | NAME_TAKEN | NO_ROOM | {Code.RESTORE_FAILED})

@@ -166,10 +166,9 @@ async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str
     """Unfreeze a stream, or restore it if its server restarted. Return a sentence on any loss, else ""."""
     info = await client.find_stream(stream.name)
     last = last_sequence(path)
-    is_unfinished = info is not None and last is not None and restoring(info.config) == path.name
-    if info is not None and (
-        is_unfinished or is_closed(info.config, _PLACEHOLDER) or (last and not info.state.last_seq)
-    ):
+    if info is not None and last is not None and restoring(info.config) == path.name:
+        info = None
+    elif info is not None and (is_closed(info.config, _PLACEHOLDER) or (last and not info.state.last_seq)):
         await client.delete_stream(stream.name, info)
         info = None
     if info is None and last is None:

@@ -145,6 +145,8 @@ def test_writers_lose_nothing_when_a_replacement_is_killed_at_each_phase(tmp_pat
             assert {(await _at(lab, each)).status for each in phases} == {-signal.SIGKILL}
             done = await commands.run(_command(lab, "restore", "alice"))
             await _put(lab, "alice", 1)
+            # the server that gives up the killed upload must not delete the new stream
+            await asyncio.sleep(6)
         assert done.status == int(fails)
         await _restart(lab)
 
