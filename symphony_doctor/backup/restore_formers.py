@@ -24,7 +24,7 @@ from symphony_doctor.backup.stream_copy import entry_of
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
-from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain
 from symphony_doctor.jetstream.ledger import read_full
 from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.model.mirroring import is_system_view
@@ -97,6 +97,8 @@ class Formers(Struct):
             else:
                 await prove(loader, saved, replicas, self.room, live.config)
         except RequestFailed as error:
+            if isinstance(error, RequestUncertain):
+                raise RequestFailed(f"It is unchanged, because its trial did not end: {error}") from None
             raise StreamInTheWay(f"It is unchanged, because {problem}: {error.reason}") from None
 
     def former(self, key: Key, backup: Backup) -> tuple[Backup, SavedStream] | None:

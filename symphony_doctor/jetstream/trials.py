@@ -74,8 +74,6 @@ async def try_consumers(client: JetStream, stream: str, configs: Iterable[Config
         try:
             await client.update_consumer(stream, {**config, **names, "num_replicas": 0})
         except RequestFailed as error:
-            raise RequestFailed(
-                f"consumer {config.get('durable_name') or config.get('name')}: {error.reason}"
-            ) from None
+            raise type(error)(f"consumer {config.get('durable_name') or config.get('name')}: {error.reason}") from None
 
     await for_each(one, configs)

@@ -13,6 +13,8 @@ from types import SimpleNamespace
 import nats.errors
 
 from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, Entry, chunks_of
+from symphony_doctor.jetstream.closing import TRIAL
+from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.polling import now
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.testing.parts import NOW, USER
@@ -37,7 +39,7 @@ def refusal(code):
 
 def read_archive(file):
     """Return the messages and the consumers in a snapshot of the fake."""
-    return json.loads(next(Archive(file).entries()).data)
+    return json.loads(next(Archive(file).entries()).data)["content"]
 
 
 def _time():
@@ -107,8 +109,10 @@ class FakeServers:
 
     is_closed, reason, last_error, max_payload = False, None, None, 150
 
-    def __init__(self, version="2.15.1"):
+    def __init__(self, version="2.15.1", name=NAME):
         self.version, self.stream, self.upload = version, None, None
+        self.trial = FakeServers(version, trial_name(NAME)) if name == NAME else None
+        self.name = name
         self.lost, self.acts, self.writes, self.declares = (), False, False, False
         self.requests, self.acknowledged, self.inboxes, self.numbers = [], [], {}, itertools.count()
 
@@ -140,7 +144,7 @@ class FakeServers:
         responses = self.respond(subject, payload) if self.acts or not is_lost else ()
         for each in () if is_lost else responses:
             self._send(reply, each if isinstance(each, bytes) else json.dumps(each).encode())
-        if self.declares and self.stream is None and not self._is_uploading():
+        if self.declares and self.stream is None and not self.is_uploading():
             self.stream, self.declares = Stream(self.version, CONFIG), False
         if self.writes and self.stream and "orders" in self.stream.config["subjects"]:
             self.acknowledged.append(f"written{next(self.numbers)}")
@@ -151,20 +155,29 @@ class FakeServers:
         self.inboxes[subject.partition(".")[0]].put_nowait(message)
 
     def respond(self, subject, payload):
-        if subject == "upload":
+        if self.trial and subject.startswith("$JS.API.CONSUMER.") and subject.split(".")[-1].startswith(TRIAL):
+            return [refusal(10149 if "CREATE" in subject else 10014)]
+        if self.trial and self.trial.name in subject:
+            return self.trial.respond(subject, payload)
+        if subject == f"upload.{self.name}":
             return [self._receive(payload)]
         body = json.loads(payload or "{}")
         if subject.startswith("$SYS."):
             nodes = (each for each in NODES if body.get("server_name", each) == each)
             return [{"server": {"name": each, "id": each}, "data": self._monitoring(each)} for each in nodes]
-        verb, _, consumer = subject.removeprefix("$JS.API.").partition(f".{NAME}")
+        verb, _, consumer = subject.removeprefix("$JS.API.").partition(f".{self.name}")
         if verb in {"INFO", "STREAM.NAMES"}:
-            return [{"total": 1, "limit": 256, "streams": [NAME] if self.stream or self._is_uploading() else None}]
+            every = [self] if "subject" in body else [self, self.trial]
+            names = [each.name for each in every if each.stream or each.is_uploading()]
+            return [{"total": 1, "limit": 256, "streams": names or None}]
+        if verb == "STREAM.CREATE":
+            self.stream = self.stream or Stream(self.version, body)
+            return [self.stream.info()]
         if verb == "STREAM.RESTORE":
-            if self.stream or self._is_uploading():
+            if self.stream or self.is_uploading():
                 return [refusal(10130)]
             self.upload = SimpleNamespace(config=body["config"], data=b"", at=now())
-            return [{"deliver_subject": "upload"}]
+            return [{"deliver_subject": f"upload.{self.name}"}]
         if self.stream is None:
             return [refusal(10059)]
         return [self._consumers(verb, consumer[1:], body) if "CONSUMER" in verb else self._stream(verb, body)]
@@ -186,7 +199,9 @@ class FakeServers:
         elif verb == "STREAM.LEADER.STEPDOWN":
             stream.leader = next(each for each in stream.members if each != stream.leader)
         elif verb == "STREAM.SNAPSHOT":
-            entry = Entry(b"state.json", 0, 0, b"", json.dumps([stream.messages, stream.consumers]).encode())
+            entry = Entry(
+                b"state.json", 0, 0, b"", json.dumps({"content": [stream.messages, stream.consumers]}).encode()
+            )
             for chunk in (S2_HEAD + chunks_of(MAGIC + entry.encode() + END), b""):
                 self._send(body["deliver_subject"], chunk)
         else:
@@ -204,12 +219,12 @@ class FakeServers:
             assert verb == "CONSUMER.INFO"
         return stream.consumer(name)
 
-    def _is_uploading(self):
+    def is_uploading(self):
         # a server gives up a restore after 5 s without a chunk (jetstream_api.go, activityInterval)
         return self.upload is not None and now() < self.upload.at + 5
 
     def _receive(self, chunk):
-        if not self._is_uploading():
+        if not self.is_uploading():
             raise nats.errors.NoRespondersError
         assert len(chunk) <= self.max_payload
         upload = self.upload

@@ -166,6 +166,7 @@ def test_a_restore(for_every_request, case, loss):
             assert await restore(backup, selection, frame) == 0, frame.said
         kept = set(replaced_messages(folder / "journal"))
         assert kept >= set(existing)
+        assert servers.trial.stream is None
         assert_whole(servers.stream, SAVED + [each for each in servers.acknowledged if each not in kept], {})
 
     for_every_request(scenario, loss)
