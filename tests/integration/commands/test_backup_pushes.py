@@ -9,10 +9,10 @@ import time
 import pytest
 
 from symphony_doctor.backup import saving
-from symphony_doctor.formats.nats import nkey
+from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.lab import buckets
+from symphony_doctor.lab import buckets, control
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import PATIENCE, ask, backup, held_jwt, reissue, save_words, stream_of
 from tests.support.program import call, doctor
@@ -57,10 +57,15 @@ def test_a_lasting_key_is_added_once_and_can_be_removed(start, tmp_path):
         plain = claims_of(await held_jwt(lab))["nats"]
         plan = await succeeds("save", *TEMPORARY)
         assert "Accounts that export services: alice" in plan
+        async with lab.client("alice") as client:
+            await ask(client, "STREAM.CREATE.KV_single", buckets.bucket_config("KV_single", 1))
+        fix = ("fix", *where, "--select", "JS001")
+        assert "export services: alice" in doctor(*fix, "--temporary-keys", "--dry-run").out
         first = doctor(*shlex.split(re.search(r"symphony-doctor (.*--lasting-keys.*)", plan)[1]))
         assert (first.status, "export services: alice" in first.out) == (0, True)
         keyed = await held_jwt(lab)
         assert keyed.key_salt
+        assert doctor(*fix, "--yes").status == 0
         assert doctor("run", *where[:-4], "--wait", "60s", "--fail-on", "warning").status == 0
 
         for options in (LASTING, TEMPORARY, ()):
@@ -155,4 +160,24 @@ def test_a_revocation_during_a_backup_stays_in_force(options, drops_key, start, 
     monkeypatch.setattr(saving, "save_stream", revoking)
     done = call(*save_words(lab, directory, *options))
     assert done.returncode == 0, done.stdout
+    asyncio.run(scenario())
+
+
+def test_a_saved_jwt_that_only_seems_newer_undoes_no_revocation(start, tmp_path):
+    lab, directory = start(nodes=1, user_accounts=1), tmp_path / "backups"
+    claims, user = claims_of(decode(lab.keys.users[0].jwt)), nkey.public_of_seed(nkey.create_seed(nkey.Kind.USER))
+
+    async def push(ahead):
+        jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=int(time.time()) + ahead)
+        async with lab.system_client() as system:
+            await control.push_account(system, jwt, expect=1)
+
+    async def scenario():
+        await push(600)
+        assert (await backup(lab, "save", directory, *LASTING)).status == 0
+        claims["nats"]["revocations"] = {user: int(time.time())}
+        await push(0)
+        assert (await backup(lab, "restore", directory, *TEMPORARY)).status == 0
+        assert user in dict((await held_jwt(lab)).revocations)
+
     asyncio.run(scenario())

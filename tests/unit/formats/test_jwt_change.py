@@ -6,7 +6,15 @@ import pytest
 
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import Jwt, decode
-from symphony_doctor.formats.nats.jwt_change import JwtChangeError, newest, operator_seed, reissued, trusted_jwts
+from symphony_doctor.formats.nats.jwt_change import (
+    JwtChangeError,
+    claims_of,
+    newest,
+    operator_seed,
+    reissued,
+    trusted_jwts,
+    with_lasting_key,
+)
 
 SEEDS = {nkey.public_of_seed(seed): seed for seed in (nkey.create_seed(nkey.Kind.OPERATOR) for _ in range(3))}
 OWN, SIGNING, FOREIGN = SEEDS
@@ -49,3 +57,12 @@ def test_a_successor_does_not_overtake_a_jwt_that_was_not_seen() -> None:
     seen, unseen = jwt(10), jwt(1000)
     successor = reissued(seen, jwt_make.account_claims(ACCOUNT, "alice"), SEEDS[OWN])
     assert (newest([seen, successor]), newest([successor, unseen])) == (successor, unseen)
+
+
+def test_a_lasting_key_counts_only_while_it_is_listed_and_any_operator_key_removes_it() -> None:
+    plain = jwt(10, tags=["team"], signing_keys=[OTHER])
+    keyed = with_lasting_key(plain, SEEDS[OWN], "0123456789abcdef")
+    tags = claims_of(keyed)["nats"]["tags"]
+    assert jwt(20, tags=tags[::-1], signing_keys=[*keyed.signing_keys]).key_salt == "0123456789abcdef"
+    assert jwt(20, tags=tags, signing_keys=[OTHER]).key_salt == ""
+    assert claims_of(with_lasting_key(keyed, SEEDS[SIGNING], ""))["nats"] == claims_of(plain)["nats"]
