@@ -43,7 +43,7 @@ def missing_lines(missing: Iterable[Omission], names: Mapping[str, str]) -> Iter
     every = list(missing)
     if locked := [one_line(names.get(each.account) or each.account) for each in every if each.reason == NO_ACCESS]:
         yield f"  No credentials for {plural(len(locked), 'account')}: {first_few(locked, 3)}"
-        yield "  Use --lasting-keys, --temporary-keys, or --repair-creds FILE for each account"
+        yield "  Use --lasting-keys, --temporary-keys, or --repair-creds FILE for each"
     others = [each for each in every if each.reason != NO_ACCESS]
     for each in others[:_MOST]:
         account = f"account {names.get(each.account) or each.account}"

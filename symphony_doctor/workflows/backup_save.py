@@ -123,9 +123,9 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
         raise NotSavedError(f"cannot write the backup to {directory}: {reason_of(error)}") from None
     except RepairRefused as error:
         raise UnreachableError(f"cannot back up the cluster: {error}") from None
-    frame.dialogue.tell("\n".join(saved_lines(backup, removed, dropped)))
     if not frame.options.temporary_keys and needing_keys(frame, (each.account for each in prepared.plan.missing)):
-        frame.dialogue.tell(offer(frame, ["--temporary-keys"]))
+        frame.dialogue.tell(offer(frame, ["--temporary-keys"], purpose="include these accounts"))
+    frame.dialogue.tell("\n".join(saved_lines(backup, removed, dropped)))
     return {**summary(backup), "removed": [str(each) for each in removed], "dropped_streams": dropped}
 
 
