@@ -83,9 +83,8 @@ def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, ex
     assigned = {(each.account, each.stream): each for meta in logs for each in meta.assignments or ()}
     if not (sees_all := _sees_all_streams(cluster)):
         # only an account's own list has the streams of servers that do not respond
-        system = system_account(cluster)
-        accounts = {each.key: {} for each in cluster.accounts if each.token.grants_jetstream and each.key != system}
-        accounts = {account: {} for account, _ in assigned if account in accounts} if assigned else accounts
+        able = {each.key for each in cluster.accounts if each.token.grants_jetstream} - {system_account(cluster)}
+        accounts = {key: {} for key in sorted(able & {account for account, _ in assigned} if assigned else able)}
     for each in (each for each in live if (each.account, each.name) not in excluded):
         size = each.state.stored_bytes if each.state and not is_definition(each) else 0
         leader = each.state.leader if each.state else ""

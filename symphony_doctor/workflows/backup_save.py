@@ -247,7 +247,6 @@ async def _write(
 ) -> Backup:
     cluster, plan = prepared.cluster, prepared.plan
     folder = folders.OpenFolder(wanted.directory, prepared.interrupted, started_at)
-    system = system_account(cluster) or ""
     progress = Progress(len(plan.streams), sum(each.size for each in plan.streams))
     async with keys.clients(cluster, _LASTS) as clients, _shown(progress):
         await (jwts := AccountSaver(clients, prepared.access)).read()
@@ -272,7 +271,7 @@ async def _write(
         finished_at=datetime.now(UTC),
         cluster=cluster.name,
         operators=_operators(cluster),
-        system_account=system,
+        system_account=system_account(cluster) or "",
         identity=identity,
         missing=(*plan.missing, *jwts.missing.values(), *(saver.missing[key] for key in sorted(saver.missing))),
         warnings=tuple(warnings),
