@@ -81,7 +81,7 @@ def mirror_differs(
         config, own = stream.config, retention.led_state(stream)
         if own is None or (config.mirror is None and not config.sources):
             continue
-        if len(origins := namesakes.get(config.mirror or "", ())) == 1 and _is_like(own, origins[0]):
+        if len(origins := namesakes.get(config.mirror or "", [])) == 1 and _is_like(own, origins[0]):
             continue
         for link in comparison.links.of(stream):
             origin = retention.led_state(link.origin)

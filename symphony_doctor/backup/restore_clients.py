@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from typing import Any
 
-from symphony_doctor.backup.restore_origins import OriginIndex, upstreams
+from symphony_doctor.backup.restore_origins import AnyStream, OriginIndex, upstreams
 from symphony_doctor.backup.restore_plan import RestorePlan, Situation
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.ledger import Servers
 from symphony_doctor.jetstream.resolvers import look_up
+from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 
 
 async def read_imports(system: JetStream, situation: Situation) -> OriginIndex:
     """Read the imports of the accounts that follow streams of others. Raises ``RequestFailed``."""
-    every, trusted = (*situation.streams.values(), *situation.manifest.streams), trusted_signers(situation.cluster)
+    every: list[AnyStream] = [*situation.streams.values(), *situation.manifest.streams]
+    trusted = trusted_signers(situation.cluster)
     keys = {each.account for each in every if any(origin.get("external") for origin in upstreams(each.config))}
 
     async def read(key: str) -> tuple[str, list[Any]]:
@@ -28,7 +30,7 @@ async def read_imports(system: JetStream, situation: Situation) -> OriginIndex:
     return OriginIndex(dict(await for_each(read, keys | {key[0] for key in situation.history.mirrors})))
 
 
-async def client_notes(system: JetStream, situation: Situation, plan: RestorePlan, restart: str) -> list[str]:
+async def client_notes(system: JetStream, situation: Situation, plan: RestorePlan, options: list[str]) -> list[str]:
     """Name the clients that must reconnect: a watcher waits for the sequence after the last one that it has seen."""
     changed = {each.saved.key for each in plan.streams if each.action.changes} | situation.history.unfinished
     servers, subjects = Servers(system, sum(it.is_up for it in situation.cluster.nodes)), dict[str, set[str | None]]()
@@ -50,5 +52,6 @@ async def client_notes(system: JetStream, situation: Situation, plan: RestorePla
     if notes := [line for each in await for_each(clients, subjects) for line in each]:
         notes.insert(0, "Watchers miss restored keys and skip new ones. After the restore, restart:")
     if any(key[1] in SYSTEM_BUCKETS for key in changed):
+        restart = shell_line("symphony-doctor", "restart", *options)
         notes += ["Symphony can have watchers and caches. After the restore, restart it:", f"  {restart}"]
     return notes

@@ -8,12 +8,15 @@ import msgspec
 from msgspec.structs import replace
 
 from symphony_doctor.backup import restore_plan as plans
-from symphony_doctor.backup.restore_origins import Key, in_waves
+from symphony_doctor.backup.restore_origins import AnyStream, Key, in_waves
 from symphony_doctor.backup.restore_plan import AccountStep, Action, RestorePlan, Selection, Situation, StreamStep
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
+
+_REFILLS = (2, 12)
+"""In older versions, a new mirror can refuse a key that was written with an expected revision."""
 
 
 def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
@@ -43,16 +46,14 @@ def _with_mirrors(situation: Situation, selection: Selection, plan: RestorePlan)
     """Add a step for each mirror of a stream that this call restores, or that an unfinished one has restored."""
     steps, history, cluster = {each.saved.key: each for each in plan.streams}, situation.history, situation.cluster
     recorded = {key: msgspec.json.decode(each, type=tuple[SavedStream, bool]) for key, each in history.mirrors.items()}
-    every = (
-        *sorted(situation.streams.values(), key=lambda it: (not it.last, it.created)),
-        *(it for it, _ in recorded.values()),
-    )
+    oldest = sorted(situation.streams.values(), key=lambda each: (not each.last, each.created))
+    every: list[AnyStream] = [*oldest, *(each for each, _ in recorded.values())]
     origins = {each.key: plan.index.origins(each)[0] for each in every if each.config.get("mirror")}
     future, refills, mirrors = plans.with_pushed(cluster, plan.accounts), Origins(cluster), set[Key]()
     # of an origin that was lost, one view is saved: it has the only copy of the changes since the backup
     copied = {key for key, each in steps.items() if each.action is Action.REPLACE and key not in plan.recreated}
     for wave in in_waves(origins, lambda key: [origins[key]]):
-        found, in_step = {}, set()
+        found, in_step = {}, {}
         for key in wave:
             origin, own, live = steps.get(origins[key]), steps.get(key), situation.streams.get(key)
             (saved, is_allowed), is_open = recorded.get(key, (None, False)), live and not restoring(live.config)
@@ -61,10 +62,12 @@ def _with_mirrors(situation: Situation, selection: Selection, plan: RestorePlan)
                 continue
             if live and is_open and origin and origin.action.changes:
                 saved, seen = _definition(live, origin.saved), cluster.stream(*key)
-                is_copy = origin.existing and seen and refills.refill(seen) is Refill.WHOLE
-                is_allowed = bool(is_copy or _is_view(saved) or not any(live.copies.values()))
-                is_older = seen and seen.state and seen.state.last_at < origin.saved.saved_at.timestamp()
-                in_step |= {key} if is_older and live.last <= saved.last_seq else set()
+                state, former = seen.state if seen else None, origin.existing
+                is_within = state and former and state.last_sequence <= former.last
+                is_copy = is_within and seen and refills.refill(seen) is Refill.WHOLE
+                is_allowed &= origins[key] in history.formers
+                is_allowed |= bool(is_copy or _is_view(saved) or not any(live.copies.values()))
+                in_step[key] = state and state.last_at < saved.saved_at.timestamp() and live.last <= saved.last_seq
             elif not saved or origins[key] not in history.unfinished or is_done:
                 continue
             elif not is_allowed and not (live and plans.is_original(saved, live)):
@@ -79,7 +82,7 @@ def _with_mirrors(situation: Situation, selection: Selection, plan: RestorePlan)
         accounts = [AccountStep(each, Action.KEEP) for each in {key[0] for key in found}]
         for key, step in plans.possible(situation, accounts, future, found, plan.version).items():
             # a mirror that has nothing from after the backup continues by itself, only later
-            if step.action.changes or key not in in_step:
+            if not in_step.get(key) or (step.action.changes and plan.version >= _REFILLS):
                 steps[key] = step
                 mirrors.add(key)
     return replace(plan, streams=tuple(steps.values()), mirrors=frozenset(mirrors))
@@ -99,6 +102,8 @@ def _definition(live: StreamRecord, origin: SavedStream) -> SavedStream:
 
 def _notes(plan: RestorePlan) -> Iterator[str]:
     steps = {each.saved.key: each for each in plan.streams if each.action.changes}
+    if plan.version < _REFILLS and any(key[1].startswith("KV_") for key in plan.mirrors):
+        yield "Before NATS 2.12, a rebuilt mirror can stall at an updated key. --keys PATTERN rebuilds none."
     for each in plan.followers:
         yield f"Stream {plan.label(each.key)} keeps its position: its source can get a start and equivalent filters."
     for key, step in steps.items():

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore_history import MIRROR
-from symphony_doctor.backup.restore_origins import Key, in_waves
+from symphony_doctor.backup.restore_origins import AnyStream, Key, in_waves
 from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, StreamStep
 from symphony_doctor.backup.restore_sources import fill, last_copied, may_lag, positions, release, renamed, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded
@@ -39,8 +39,8 @@ class Following:
         self._last, self._reached = dict[Key, int](), dict[tuple[Key, int], int]()
         self._wanted = {each.saved.key: each.saved for each in run.plan.streams if each.action.changes}
         self._given: dict[Key, tuple[Config, dict[int, int]]] = {}
-        every = (each for each in (*run.backup.manifest.streams, *run.plan.followers) if each.config.get("sources"))
-        self.sourced = frozenset(key for each in every for key in run.plan.index.origins(each))
+        every: list[AnyStream] = [*run.backup.manifest.streams, *run.plan.followers]
+        self.sourced = frozenset(key for it in every if it.config.get("sources") for key in run.plan.index.origins(it))
 
     def log_in(self, account: str) -> AbstractAsyncContextManager[Credentials]:
         """Log in to an account, unless ``prepare`` has: it can have only one temporary key at a time."""
@@ -118,7 +118,8 @@ class Following:
         is_new = saved.method == "definition" and self._is_wanted(saved)
         if is_new and (saved.key in self._plan.mirrors or origins[0] in self._last):
             self._last[saved.key] = self._last.get(origins[0], saved.last_seq)
-            await fill(client, saved.name, self._last[saved.key])
+            is_whole = origins[0][1].startswith("KV_") and saved.config["mirror"].keys() <= {"name", "external"}
+            await fill(client, saved.name, self._last[saved.key], saved.messages * is_whole)
         await self.move_sources(saved, replace(loaded, last=self._last[saved.key]))
         for at, (stored, is_dated) in enumerate(await last_copied(client, saved.name, sources) if sources else ()):
             origin, reached = origins[at], max((stored, *saved.positions[at : at + 1]))

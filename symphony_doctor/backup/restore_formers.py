@@ -15,7 +15,7 @@ from symphony_doctor.backup import restore_history
 from symphony_doctor.backup.live_stream import read_stream
 from symphony_doctor.backup.restore_history import Recorder
 from symphony_doctor.backup.restore_origins import Key
-from symphony_doctor.backup.restore_plan import RestorePlan, StreamStep
+from symphony_doctor.backup.restore_plan import Action, RestorePlan, StreamStep
 from symphony_doctor.backup.restore_proof import prove, prove_settings
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way, save_replaced
 from symphony_doctor.backup.restore_room import fit_streams, saved_replicas
@@ -62,7 +62,8 @@ class Formers(Struct):
                 await self._prove(loader, step.saved, step.replicas, info)
 
         async def save(info: StreamInfo) -> int:
-            if not has_content(info.config, info.state.last_seq, info.state.consumer_count):
+            is_promised = key in self.plan.mirrors and step.action is Action.REPLACE and info.state.messages
+            if not (is_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count)):
                 if is_first:
                     copy = entry_of(key[0], await read_stream(client, key[1]))
                     await self._prove(loader, copy, 0, info)
@@ -105,7 +106,9 @@ class Formers(Struct):
         """Return the stream to put back in place of that of a backup, with its own. Raises ``BadBackupError``."""
         if key in self.folders:
             own = read_backup(Path(self.folders[key]))
-            return own, own.manifest.streams[0]
+            if (copy := own.manifest.streams[0]).method == "messages" and copy.config.get("mirror"):
+                copy = replace(copy, method="definition", meta=None, archive=None)  # nobody can publish to a mirror
+            return own, copy
         return (backup, self._definitions[key]) if key in self._definitions else None
 
     def release(self, key: Key) -> None:

@@ -14,6 +14,7 @@ from symphony_doctor.jetstream.server_reports import StreamRecord
 Key = tuple[str, str]
 """The public key of an account, and the name of a stream."""
 
+AnyStream = SavedStream | StreamRecord
 T = TypeVar("T", bound=Hashable)
 
 
@@ -34,7 +35,7 @@ class OriginIndex(Struct, frozen=True):
                 return each.get("account", ""), name
         return "", name
 
-    def origins(self, stream: SavedStream | StreamRecord) -> list[Key]:
+    def origins(self, stream: AnyStream) -> list[Key]:
         """Return the origins of a stream, in the order of its sources."""
         return [self.find(stream.account, each) for each in upstreams(stream.config)]
 

@@ -87,9 +87,10 @@ async def last_copied(client: JetStream, stream: str, sources: Sequence[Config])
 def renamed(source: Config, now: str) -> Config:
     """Return a source with other filters for the same subjects, so that no stored message names it, from ``now`` on."""
     *filters, last = source.get("subject_transforms") or [{"src": source.get("filter_subject")}]
-    subject = last.get("src") or ">"
-    if subject.endswith(">") and not last.get("dest"):
-        filters += [{"src": f"{subject[:-1]}{each}", "dest": ""} for each in ("*", "*.>")]
+    subject, target = last.get("src") or ">", last.get("dest", "")
+    if subject.endswith(">"):
+        token = f"{target[:-1]}{{{{wildcard({subject.split('.').count('*') + 1})}}}}"
+        filters += [{"src": f"{subject[:-1]}*{end}", "dest": target and token + end} for end in ("", ".>")]
     else:
         filters += [last, {"src": f"_symphony_doctor.{len(filters)}.{subject}", "dest": ""}]
     kept = {key: value for key, value in source.items() if key not in {"filter_subject", "opt_start_seq"}}
@@ -122,8 +123,8 @@ async def release(client: JetStream, config: Config, starts: Mapping[int, int], 
     return config
 
 
-async def fill(client: JetStream, mirror: str, last: int) -> None:
-    """Wait until a new mirror has a sequence, or all that its origin sends it. Raises ``RequestFailed``."""
+async def fill(client: JetStream, mirror: str, last: int, least: int = 0) -> None:
+    """Wait until a new mirror has a sequence, or gets no more and has ``least`` messages. Raises ``RequestFailed``."""
     had, since = -1, 0.0
     async for attempt in poll(0, _POLL):
         info = await client.stream(mirror)
@@ -132,6 +133,6 @@ async def fill(client: JetStream, mirror: str, last: int) -> None:
             attempt.extend(5 * _CONTACT)
         if info.state.last_seq > had or not _is_idle(info.mirror or {}):
             had, since = info.state.last_seq, attempt.waited
-        if had >= last or attempt.waited - since > _QUIET:
+        if had >= last or (attempt.waited - since > _QUIET and info.state.messages >= least):
             return
     raise RequestFailed(f"it has copied its origin only up to sequence {had:,} of {last:,}")

@@ -71,7 +71,7 @@ class Servers(Struct, frozen=True):
     count: int
     seconds: float = 10.0
 
-    async def ask(self, subject: str, kind: type[T], **options: bool) -> dict[str, T | None]:
+    async def ask(self, subject: str, kind: type[T], **options: int) -> dict[str, T | None]:
         """Query a monitoring endpoint, and return the data of each response by server name."""
         return await self.system.servers(subject, kind, options, lambda found: len(found) >= self.count, self.seconds)
 

@@ -207,9 +207,9 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
         selection = replace(selection, confirmed=selection.confirmed | words)
         plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
         dialogue.show(plan_lines(backup, plan, frame.options.typed))
-    restart = shell_line("symphony-doctor", "restart", *frame.request.options, *ssh_option(frame))
     async with _system(frame) as system:
-        dialogue.show(readers := await client_notes(system, situation, plan, restart))
+        readers = await client_notes(system, situation, plan, [*frame.request.options, *ssh_option(frame)])
+    dialogue.show([*readers[:6], "  (--dry-run lists all)", *readers[-2:]] if readers[9:] and not is_dry else readers)
     plan = replace(plan, notes=(*plan.notes, *readers))
     pushed = {each.key: each.jwt for each in plan.accounts if each.action.changes and each.jwt}
     used = {each.saved.account for each in plan.streams if each.action.changes}
@@ -241,8 +241,10 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
         except (Declined, Outdated) as error:
             dialogue.tell(f"{error}.")
     refused = (each.saved.account for each in plan.streams if each.action is Action.REFUSE)
-    if not frame.options.temporary_keys and needing_keys(frame, refused):
-        dialogue.tell(offer(frame, ["--temporary-keys"]))
+    more = ["--temporary-keys"] if not frame.options.temporary_keys and needing_keys(frame, refused) else []
+    stale = (it for it in plan.streams if it.action is Action.UNCONFIRMED and it.saved.key in plan.mirrors)
+    if more := more + [f"--yes-destructive={each.word}" for each in stale if result]:
+        dialogue.tell(offer(frame, more))
     content = document(backup, plan, result)
     if dialogue.is_json:
         write_json(content, dialogue.known)

@@ -18,7 +18,7 @@ from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup
-from tests.support.backups import PATIENCE, save_words, stream_of
+from tests.support.backups import PATIENCE, restore_archive, save_words, stream_of
 from tests.support.program import PROGRAM
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import commands
@@ -87,6 +87,15 @@ class Site:
 
     def save(self) -> None:
         assert run([str(PROGRAM), *save_words(self.lab, self.backups, KEYS, "--yes")]).status == 0
+
+    def edit(self, change: Callable[[dict[str, Any]], object]) -> None:
+        """Change each stream in the manifest."""
+        folder = open_backup(self.backups).folder
+        manifest = json.loads((folder / MANIFEST).read_bytes())
+        for each in manifest["streams"]:
+            change(each)
+        (folder / MANIFEST).write_bytes(content := json.dumps(manifest).encode())
+        (folder / CHECKSUM).write_bytes(checksum_of(content))
 
     def command(self, stream: str, *more: str) -> list[str]:
         account, name = stream.split("/")
@@ -183,7 +192,7 @@ def test_mirrors_that_a_kill_has_left_are_rebuilt_by_the_same_command(site: Site
 
 def test_mirrors_with_the_only_copy_are_confirmed_and_saved(site: Site) -> None:
     site.make("alice/LOG")
-    site.make("alice/ARCHIVE", mirror={"name": "LOG"})
+    site.make("alice/ARCHIVE", mirror={"name": "LOG"}, storage="memory")
     site.put("alice/LOG", "ab")
     site.save()
     site.put("alice/LOG", "cd")
@@ -198,6 +207,78 @@ def test_mirrors_with_the_only_copy_are_confirmed_and_saved(site: Site) -> None:
     assert stream_of(open_backup(Path(folder)), "ARCHIVE").messages == 4
 
 
+def test_a_mirror_that_stalls_at_a_guarded_write_is_not_called_restored(site: Site) -> None:
+    """A new mirror of NATS 2.10 refuses a value whose expected revision it has never had."""
+    origin, view = "symphony/KV_symphony_business_units", "bob/KV_symphony_business_units"
+
+    async def update(client: JetStream, name: str) -> None:
+        header = (
+            f"NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: {(await client.stream(name)).state.last_seq}\r\n\r\n"
+        )
+        await client.deliver(f"$KV.{name[3:]}.a", object, b"A", header.encode())
+
+    site.put(origin, "a")
+    site.call(origin, update)
+    saved = site.values(view, "A")
+    site.save()
+    site.restore(origin)
+    assert site.values(view) == saved
+    site.put(origin, "b")
+    site.values(view, "b")
+    done = run(site.command(origin, KEYS))
+    status, values = (1, saved[:-1]) if "can stall" in done.output else (0, saved)
+    assert (done.status, site.values(view, values)) == (status, values)
+
+
+def test_followers_of_a_stream_that_is_put_back_go_on(site: Site) -> None:
+    site.make("bob/BACK")
+    site.make("bob/BACK_COPY", mirror={"name": "BACK"})
+    site.make("bob/BACK_SUM", sources=[{"name": "BACK"}])
+    site.put("bob/BACK", "a")
+    site.save()
+    site.put("bob/BACK", "bc")
+    site.edit(lambda each: each.update(last_seq=2))
+    created = site.call("bob/BACK_COPY", JetStream.stream).created
+    done = run(site.command("bob/BACK", KEYS))
+    assert (done.status, "The former stream is back" in done.output) == (1, True)
+    site.put("bob/BACK", "d")
+    assert site.values("bob/BACK_COPY", "d") == site.values("bob/BACK_SUM", "d") == "abcd"
+    assert site.call("bob/BACK_COPY", JetStream.stream).created == created
+
+
+def test_run_finds_only_the_views_with_other_values_and_fix_rebuilds_them(site: Site) -> None:
+    name, access = "KV_symphony_licenses", save_words(site.lab, Path())[3:]
+    origin, views = f"symphony/{name}", (f"alice/{name}", f"bob/{name}")
+
+    async def churn(_: JetStream, name: str) -> None:
+        headers = (None, {"KV-Operation": "DEL"}, {"Nats-Expected-Stream": name}, {"Nats-Rollup": "sub"})
+        async with site.lab.client("symphony") as writer:
+            for at in range(60):
+                await writer.request(f"$KV.{name[3:]}.record.{at % 7}", b"x" * at, 20, headers=headers[at % 4])
+
+    async def replace_by_hand(client: JetStream, name: str) -> None:
+        await client.delete_stream(name)
+        async with site.lab.client("symphony") as writer:
+            backup = open_backup(site.backups)
+            await restore_archive(
+                writer, backup, next(it for it in backup.manifest.streams if it.name == name and it.archive)
+            )
+
+    site.call("symphony/KV_symphony_enforcement", churn)
+    site.save()
+    saved = site.values(origin)
+    site.put(origin, "a")
+    assert {site.values(each, "a") for each in views} == {f"{saved}a"}
+    site.call(origin, replace_by_hand)
+    site.put(origin, "A")
+    report = run([str(PROGRAM), "run", *access[:-4], "--select", "JS029", "--format", "json"]).output
+    findings = json.JSONDecoder().raw_decode(report[report.index("{") :])[0]["findings"]
+    assert [each["title"].endswith(f"other values than its origin {name}") for each in findings] == [True] * 2
+    chosen = ("--select", ",".join(each["id"] for each in findings), "--yes-destructive", name)
+    assert run([str(PROGRAM), "fix", *access, *chosen, KEYS, "--yes"]).status == 0
+    assert {site.values(each, "A") for each in views} == {f"{saved}A"}
+
+
 @pytest.mark.parametrize("kind", ["DRAINED", "UNORDERED", "UNRECORDED"])
 def test_sources_of_a_restored_queue_repeat_no_job(site: Site, kind: str) -> None:
     origin, queue, left = f"bob/{kind}", f"bob/{kind}_JOBS", "a" if kind == "UNORDERED" else ""
@@ -210,11 +291,7 @@ def test_sources_of_a_restored_queue_repeat_no_job(site: Site, kind: str) -> Non
     backup = open_backup(site.backups)
     assert stream_of(backup, f"{kind}_JOBS").positions == (3,)
     if kind == "UNRECORDED":
-        manifest = json.loads((backup.folder / MANIFEST).read_bytes())
-        for each in manifest["streams"]:
-            each.pop("positions", None)
-        (backup.folder / MANIFEST).write_bytes(content := json.dumps(manifest).encode())
-        (backup.folder / CHECKSUM).write_bytes(checksum_of(content))
+        site.edit(lambda each: each.pop("positions", None))
     site.delete(queue)
     site.put(origin, "d")
     assert ("has no position" in site.restore(queue)) == (kind == "UNRECORDED")
@@ -227,6 +304,7 @@ def test_sources_of_streams_that_stay_skip_and_repeat_nothing(site: Site) -> Non
     site.make(queue, sources=[{"name": "ORDERS"}], retention="workqueue")
     site.make(part, sources=[{"name": "ORDERS", "filter_subject": "ORDERS.*"}])
     site.make(log, sources=[buckets.mirror_config("ORDERS", site.lab.keys.users[0].key, 1)["mirror"]])
+    site.make("symphony/MAPPED", sources=[{"name": "ORDERS", "subject_transforms": [{"src": ">", "dest": "old.>"}]}])
     site.put(origin, "ab")
     site.save()
     site.put(origin, "cde")
@@ -240,3 +318,5 @@ def test_sources_of_streams_that_stay_skip_and_repeat_nothing(site: Site) -> Non
         asyncio.run(site.lab.restart_node(node))
     site.put(origin, "g")
     assert [site.values(each, "g") for each in (queue, log, part)] == ["g", "abcdefg", "abcdefg"]
+    assert site.values("symphony/MAPPED", "g") == "abcdefg"
+    assert getattr(site.call("symphony/MAPPED", lambda it, name: it.message(name, 7)), "subject", "") == "old.ORDERS.g"
