@@ -75,7 +75,7 @@ class Site:
                 return seen[-1].endswith(end)
 
             seen: list[str] = []
-            await until(once, PATIENCE / 2)
+            await until(once, PATIENCE)
             return seen[-1]
 
         return self.call(stream, read)
