@@ -176,6 +176,10 @@ def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[Sa
     streams = [each for each in manifest.streams if each.account in chosen]
     if not selection.streams:
         return list(chosen), streams
+    if not keys:
+        # the name of a system bucket means that bucket, and not the users' views of it
+        stored = {each.name for each in streams if each.archive}
+        streams = [each for each in streams if each.archive or each.name not in stored & {*SYSTEM_BUCKETS}]
     for name in selection.streams:
         count = sum(each.name == name for each in streams)
         if not count:

@@ -129,13 +129,14 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
             yield names(chosen)
 
 
-def result_lines(plan: RestorePlan, result: Result) -> Iterator[str]:
+def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
     """Yield the lines of a result. The verdict comes last."""
     yield from result.notes
     for key, folders in result.copies.items():
         yield from (f"The former stream {plan.label(key)} is saved in {each}" for each in folders)
-    if result.copies.keys() & result.restored.keys():
-        yield "To go back, give such a folder to `symphony-doctor backup restore`."
+    for key in [each for each in result.copies if each in result.restored][:1]:
+        yield f"To go back to the former {plan.label(key)}, run:"
+        yield f"  {retyped(typed, backup, Path(result.copies[key][0]), '--stream', key[1])}"
     if result.failed:
         yield "Failed:"
         yield from _grouped(result.failed.items())

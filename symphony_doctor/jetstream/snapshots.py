@@ -33,6 +33,9 @@ GIVEN_UP: Final = 6.0
 """Seconds until a server has given up an abandoned upload. It then deletes the stream of that name, also a new one
 (jetstream_cluster.go, ``processStreamAssignmentResults``)."""
 
+_REMOVED: Final = 0.25
+"""Seconds in which a server removes the stream of a refused upload. NATS 2.10 responds to no deletion meanwhile."""
+
 _BUSY: Final = _ANSWER + 20.0
 """Seconds after which a server has given up a restore that was interrupted, or lost a request."""
 
@@ -118,7 +121,7 @@ async def upload(
             return await replace(client, seconds=seconds).deliver(target, StreamInfo, b"")
         except (RequestFailed, OSError) as error:
             is_ended = isinstance(error, RequestFailed) and (error.code or 0) > 0
-            await asyncio.sleep(0 if is_ended else GIVEN_UP)
+            await asyncio.sleep(_REMOVED if is_ended else GIVEN_UP)
             if not is_trial(head.config):
                 await free_name(client, name)
             raise

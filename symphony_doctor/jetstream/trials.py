@@ -11,9 +11,12 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import BinaryIO, Final
 
+from msgspec.structs import replace
+
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import TRIAL, for_restore
 from symphony_doctor.jetstream.concurrency import for_each
+from symphony_doctor.jetstream.connection import RESPONSE
 from symphony_doctor.jetstream.errors import NAME_TAKEN, Code, RequestFailed, ignoring
 from symphony_doctor.jetstream.responses import Config, Page
 from symphony_doctor.jetstream.snapshots import Head, upload
@@ -33,7 +36,7 @@ async def trial_stream(client: JetStream, config: Config, *more: str) -> AsyncIt
     kept = {key: config[key] for key in ("storage", "num_replicas", "placement", *more) if key in config}
     # an account can require max_bytes
     limits = {"max_msgs": 1, "max_bytes": min(1, config.get("max_bytes", -1))}
-    name = trial_name(config["name"])
+    name, client = trial_name(config["name"]), replace(client, seconds=RESPONSE)
     await client.delete_stream(name)
     try:
         yield for_restore({**limits, **kept, "name": name}, "trial")

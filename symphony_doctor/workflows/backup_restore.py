@@ -237,7 +237,10 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
                     run = Restore(backup, plan, future, clients, system, recorder, progress, situation.history)
                     result = await run.carry_out()
             result.notes += readers if result.restored else ()
-            dialogue.show(result_lines(plan, result))
+            dialogue.show(result_lines(backup, plan, result, frame.options.typed))
+        except asyncio.CancelledError:
+            dialogue.tell("A stream can be closed or missing now. Run the same command again to finish the restore.")
+            raise
         except (Declined, Outdated) as error:
             dialogue.tell(f"{error}.")
     refused = (each.saved.account for each in plan.streams if each.action is Action.REFUSE)

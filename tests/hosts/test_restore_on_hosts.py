@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from pathlib import Path
 
 import pytest
 
 from symphony_doctor.backup.restore_plan import RECREATED
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.lab import buckets
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from tests.support.documented import user_commands
@@ -20,6 +22,7 @@ from .machine import Machine
 
 pytestmark = pytest.mark.cluster
 
+_ROLES = "KV_symphony_roles"
 _SECRET = "--passphrase-file /root/backup-passphrase"
 
 
@@ -72,4 +75,38 @@ def test_a_backup_and_its_passphrase_bring_the_cluster_back(tmp_path: Path, docu
 
         restart_all(lab)
         assert asyncio.run(stored(lab)) >= before
+        assert roots(node1.doctor("run --json --wait 120s")) == []
+
+
+async def _role(lab: HostLab, account: str, *, deletes: bool = False) -> bytes:
+    """Return the value of a role as an account reads it: from the bucket, or from its mirror."""
+    async with lab.client(account) as connection:
+        client = JetStream(connection, 20)
+        subject = min((await connection.jetstream().stream_info(_ROLES, ">")).state.subjects)
+        if deletes:
+            await client.deliver(subject, dict, b"", b"NATS/1.0\r\nKV-Operation: DEL\r\n\r\n")
+        await asyncio.sleep(1)
+        return (await client.message(_ROLES, subject)).data
+
+
+def test_the_offered_commands_bring_a_deleted_role_back_to_its_users(tmp_path: Path) -> None:
+    def offers(command: str) -> list[str]:
+        screen = node1.sh(f"{command} 2>&1 || true")
+        print(f"$ {command}\n{screen}")  # noqa: T201
+        return re.findall(r"(?m)^ +(symphony-doctor .*)", screen)
+
+    with lab_of_hosts(tmp_path) as lab:
+        node1, role = lab["node1"], asyncio.run(_role(lab, "alice"))
+        with lab.following():
+            _in_terminal(node1, "symphony-doctor backup save /var/backups/symphony --ssh", "[y/N]", "y")
+        asyncio.run(_role(lab, "symphony", deletes=True))
+
+        keys, whole = offers(f"symphony-doctor backup restore /var/backups/symphony --stream {_ROLES} --dry-run")
+        (undo,) = offers(keys.replace("--dry-run", "--yes"))
+        assert asyncio.run(_role(lab, "alice")) == role != b""
+        offers(undo)
+        assert asyncio.run(_role(lab, "alice")) == b""
+
+        _in_terminal(node1, whole.replace("--dry-run", ""), "[y/N]", "y")
+        assert asyncio.run(_role(lab, "alice")) == role
         assert roots(node1.doctor("run --json --wait 120s")) == []

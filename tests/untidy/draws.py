@@ -126,7 +126,9 @@ class Draw:
             raw = await self._publish(client, data, lines and b"NATS/1.0\r\n" + lines + b"\r\n")
             stored += filter(None, [raw.get("seq")])
         for sequence in self.random.sample(stored, min(len(stored), pick(0, 0, 3))):
-            await client.request(f"$JS.API.STREAM.MSG.DELETE.{STREAM}", json.dumps({"seq": sequence}).encode())
+            # NATS 2.10.26 damages a compressed block in which it erases a message
+            body = {"seq": sequence, "no_erase": self.config["compression"] == "s2"}
+            await client.request(f"$JS.API.STREAM.MSG.DELETE.{STREAM}", json.dumps(body).encode())
         for _ in range(pick(0, 3) if has_consumer else 0):
             with suppress(nats.errors.NoRespondersError):
                 job = await client.nats.request(

@@ -152,7 +152,9 @@ def test_a_stream_with_messages_is_replaced_only_by_name_and_saved_first(saved: 
     assert (replaced.status, saved.messages("FULL")) == (0, _SAVED)
 
     copy = Path(replaced.output.partition(" is saved in ")[2].splitlines()[0])
-    assert saved.run("--yes-destructive", "FULL", backup=copy).status == 0
+    back = replaced.output.partition("To go back")[2].splitlines()[1].split()
+    assert str(copy) in back
+    assert _doctor(*back[2:], "--yes-destructive", "FULL").status == 0
     saved.put("FULL")
     assert saved.messages("FULL") == _SAVED + 3
 
