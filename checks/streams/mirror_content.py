@@ -81,7 +81,7 @@ def mirror_differs(
         config, own = stream.config, retention.led_state(stream)
         if own is None or (config.mirror is None and not config.sources):
             continue
-        if len(origins := namesakes.get(config.mirror or "", [])) == 1 and _is_like(own, origins[0]):
+        if (origins := namesakes.get(config.mirror or "")) and all(_is_like(own, each) for each in origins):
             continue
         for link in comparison.links.of(stream):
             origin = retention.led_state(link.origin)
@@ -116,7 +116,7 @@ class _Comparison:
             return self._keeps(link, own, origin, count)
         if is_whole and (count := self._surplus(origin, own)) > 0 and not _is_cache(own.config, origin.config):
             return self._with_sizes(link, self._lacks(link, own, origin, count))
-        if self._is_view(link, own, origin) and self._has_other_values(own, origin):
+        if self._has_other_values(own, origin) and self._is_view(link, own, origin):
             detail = "Their bytes or times differ at equal sequences, as after a restore. Readers get outdated keys."
             return self._finding(link, own, origin, f"has other values than its origin {link.origin.name}", detail)
         return None
