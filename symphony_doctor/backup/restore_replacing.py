@@ -16,7 +16,7 @@ from symphony_doctor.backup.restore_plan import Action, StreamStep, is_empty
 from symphony_doctor.backup.saving import usable_space
 from symphony_doctor.backup.stream_copy import save_stream, write_file
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
+from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedStream
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import close_stream, for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.jetstream.errors import RequestFailed
@@ -106,7 +106,7 @@ async def save_replaced(client: JetStream, origin: Manifest, saved: SavedStream,
             head = json.loads((folder / copy.meta.path).read_bytes())
             content = json.dumps({**head, "config": copy.config}, indent=2).encode()
             copy = replace(copy, meta=write_file(folder, copy.meta.path, content))
-        accounts = tuple(replace(each, jwt=None) for each in origin.accounts if each.id == saved.account)
+        accounts = (SavedAccount(saved.account, {it.id: it.name for it in origin.accounts}.get(saved.account, "")),)
         manifest = replace(origin, started_at=began, finished_at=datetime.now(UTC), accounts=accounts, streams=(copy,))
         await asyncio.to_thread(seal, folder, replace(manifest, identity=None, missing=(), warnings=(), nodes=()))
         for directory in (folder.parent, folder.parent.parent):

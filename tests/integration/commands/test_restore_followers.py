@@ -15,7 +15,7 @@ import pytest
 
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
 from symphony_doctor.jetstream.client import JetStream, until
-from symphony_doctor.lab import buckets
+from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import PATIENCE, restore_archive, save_words, stream_of
@@ -205,6 +205,25 @@ def test_mirrors_with_the_only_copy_are_confirmed_and_saved(site: Site) -> None:
     assert (done.status, site.values("alice/ARCHIVE")) == (0, "ab")
     folder = next(each for each in done.output.split() if "/replaced/" in each)
     assert stream_of(open_backup(Path(folder)), "ARCHIVE").messages == 4
+
+
+def test_the_copy_of_a_mirror_names_an_account_that_the_backup_lacks(site: Site) -> None:
+    async def sign_up() -> None:
+        async with site.lab.system_client() as system:
+            await control.push_account(system, site.lab.keys.users[-1].jwt, expect=3)
+
+    site.make("symphony/NEWS")
+    site.put("symphony/NEWS", "a")
+    site.save()
+    site.lab.add_account("late")
+    asyncio.run(sign_up())
+    key = site.lab.keys.users[-1].key
+    site.make("late/NEWS", mirror=buckets.mirror_config("NEWS", key, 3)["mirror"])
+    site.put("symphony/NEWS", "b")
+    site.values("late/NEWS", "b")
+    folders = [each for each in site.restore("symphony/NEWS").split() if "/replaced/" in each]
+    assert site.values("late/NEWS") == "a"
+    assert key in {open_backup(Path(each)).manifest.accounts[0].id for each in folders}
 
 
 def test_a_mirror_that_stalls_at_a_guarded_write_is_not_called_restored(site: Site) -> None:
