@@ -131,12 +131,13 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
 
 def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
     """Yield the lines of a result. The verdict comes last."""
-    yield from result.notes
-    for key, folders in result.copies.items():
-        yield from (f"The former stream {plan.label(key)} is saved in {each}" for each in folders)
+    copies = [(plan.label(key), each) for key, folders in result.copies.items() for each in folders]
+    yield from (f"The former stream {label} is saved in {folder}" for label, folder in copies[:2])
+    yield from [f"{len(copies) - 2} more are beside them: see `symphony-doctor fix log`."] if copies[2:] else ()
     for key in [each for each in result.copies if each in result.restored][:1]:
         yield f"To go back to the former {plan.label(key)}, run:"
         yield f"  {retyped(typed, backup, Path(result.copies[key][0]), '--stream', key[1])}"
+    yield from result.notes
     if result.failed:
         yield "Failed:"
         yield from _grouped(result.failed.items())

@@ -193,20 +193,34 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, frame: Frame) -> dict
     return found
 
 
+def _show_and_ask(
+    backup: Backup, situation: Situation, selection: Selection, frame: Frame
+) -> tuple[RestorePlan, Selection, bool]:
+    """Show the plan, and ask for existing streams. Also tell whether one word has yet to confirm them all."""
+    dialogue, typed = frame.dialogue, frame.options.typed
+    plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
+    skipped = {each.word for each in plan.streams if each.action is Action.UNCONFIRMED}
+    if skipped and not frame.options.temporary_keys:
+        # the offered replacement must reach the mirrors in other accounts
+        offered = whole_plan(situation, replace(selection, confirmed=selection.confirmed | skipped))
+        typed += ("--temporary-keys",) if needing_keys(frame, (key[0] for key in offered.mirrors)) else ()
+    can_ask = not frame.options.dry_run and dialogue.can_ask
+    # after the loss of all nodes, one word confirms the whole plan
+    is_one = can_ask and skipped == {RECREATED}
+    dialogue.show(() if is_one else plan_lines(backup, plan, typed))
+    if can_ask and (words := {RECREATED} if is_one else _ask_names(plan, dialogue)):
+        selection = replace(selection, confirmed=selection.confirmed | words)
+        plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
+        dialogue.show(plan_lines(backup, plan, typed))
+    return plan, selection, is_one
+
+
 async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, frame: Frame) -> int:
     dialogue, is_dry, result = frame.dialogue, frame.options.dry_run, None
     situation, recorder = await _situation(backup, jwts, frame), Recorder(frame.journal, backup_id(backup.manifest))
     compared = await _compare_keys(backup, whole_plan(situation, selection), frame)
     situation = replace(situation, lacks={**situation.lacks, **compared})
-    plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
-    can_ask = not is_dry and dialogue.can_ask
-    # after the loss of all nodes, one word confirms the whole plan
-    is_one = can_ask and {each.word for each in plan.streams if each.action is Action.UNCONFIRMED} == {RECREATED}
-    dialogue.show(() if is_one else plan_lines(backup, plan, frame.options.typed))
-    if can_ask and (words := {RECREATED} if is_one else _ask_names(plan, dialogue)):
-        selection = replace(selection, confirmed=selection.confirmed | words)
-        plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
-        dialogue.show(plan_lines(backup, plan, frame.options.typed))
+    plan, selection, is_one = _show_and_ask(backup, situation, selection, frame)
     async with _system(frame) as system:
         readers = await client_notes(system, situation, plan, [*frame.request.options, *ssh_option(frame)])
     dialogue.show([*readers[:6], "  (--dry-run lists all)", *readers[-2:]] if readers[9:] and not is_dry else readers)

@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor.backup.restore_plan import RECREATED
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.lab import buckets
+from symphony_doctor.lab import buckets, control
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from tests.support.documented import user_commands
 from tests.support.how_to import Documented
@@ -71,7 +71,9 @@ def test_a_backup_and_its_passphrase_bring_the_cluster_back(tmp_path: Path, docu
         with lab.following():
             _in_terminal(node1, documented.take("restore [^ ]+ --temporary-keys"), f"Type {RECREATED}", RECREATED)
         asyncio.run(_delete(lab))
-        node1.sh(f"{documented.take('--stream', {'ORDERS': f'KV_{BUCKET}'})} --yes")
+        node1.sh(f"{documented.take('--stream ORDERS', {'ORDERS': f'KV_{BUCKET}'})} --yes")
+        node1.sh(documented.take("backup diff", {"KV_users": f"KV_{BUCKET}"}))
+        node1.sh(f"{documented.take('--missing', {'KV_users': f'KV_{BUCKET}'})} --yes")
 
         restart_all(lab)
         assert asyncio.run(stored(lab)) >= before
@@ -85,13 +87,19 @@ async def _role(lab: HostLab, account: str, *, deletes: bool = False) -> bytes:
         subject = min((await connection.jetstream().stream_info(_ROLES, ">")).state.subjects)
         if deletes:
             await client.deliver(subject, dict, b"", b"NATS/1.0\r\nKV-Operation: DEL\r\n\r\n")
-        await asyncio.sleep(1)
         return (await client.message(_ROLES, subject)).data
+
+
+def _await_role(lab: HostLab, wanted: bytes) -> None:
+    async def differs() -> str | None:
+        return None if await _role(lab, "alice") == wanted else "the mirror has another value"
+
+    asyncio.run(control.until(differs, within=90))
 
 
 def test_the_offered_commands_bring_a_deleted_role_back_to_its_users(tmp_path: Path) -> None:
     def offers(command: str) -> list[str]:
-        screen = node1.sh(f"{command} 2>&1 || true")
+        screen = node1.sh(f"{command} 2>&1 || true").out
         print(f"$ {command}\n{screen}")  # noqa: T201
         return re.findall(r"(?m)^ +(symphony-doctor .*)", screen)
 
@@ -100,13 +108,16 @@ def test_the_offered_commands_bring_a_deleted_role_back_to_its_users(tmp_path: P
         with lab.following():
             _in_terminal(node1, "symphony-doctor backup save /var/backups/symphony --ssh", "[y/N]", "y")
         asyncio.run(_role(lab, "symphony", deletes=True))
+        _await_role(lab, b"")
 
         keys, whole = offers(f"symphony-doctor backup restore /var/backups/symphony --stream {_ROLES} --dry-run")
         (undo,) = offers(keys.replace("--dry-run", "--yes"))
-        assert asyncio.run(_role(lab, "alice")) == role != b""
+        _await_role(lab, role)
         offers(undo)
-        assert asyncio.run(_role(lab, "alice")) == b""
+        _await_role(lab, b"")
 
-        _in_terminal(node1, whole.replace("--dry-run", ""), "[y/N]", "y")
-        assert asyncio.run(_role(lab, "alice")) == role
+        restart = offers(whole.replace("--dry-run", "--yes"))[-1]
+        assert asyncio.run(_role(lab, "alice")) == role != b""
+        with lab.following():
+            _in_terminal(node1, restart, "[y/N]", "y")
         assert roots(node1.doctor("run --json --wait 120s")) == []

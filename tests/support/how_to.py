@@ -52,7 +52,9 @@ RUN_BY = {
     "integration/commands/test_backup_save.py": {
         "test_the_commands_of_the_page": r"backup (save|list|inspect|verify) /"
     },
-    "hosts/test_restore_on_hosts.py": {"test_a_backup_and_its_passphrase_bring_the_cluster_back": r"backup restore"},
+    "hosts/test_restore_on_hosts.py": {
+        "test_a_backup_and_its_passphrase_bring_the_cluster_back": r"backup (restore|diff)"
+    },
     # these two need the files of a release: see packaging/README.md
     "integration/commands/test_image.py": {"test_the_image_diagnoses_a_cluster_without_privileges": r"^docker "},
     "hosts/test_installation.py": {"test_the_file_and_the_package_work_on_a_node": r"^(scp|ssh|sudo apt) "},
