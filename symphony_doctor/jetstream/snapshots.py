@@ -128,11 +128,14 @@ async def upload(
 
 
 async def free_name(client: JetStream, name: str) -> None:
-    """Remove what a failed upload has left: a part of the stream, or an assignment that no server responds for."""
+    """Remove what a failed upload has left: a part of the stream, or an assignment without a stream."""
     with suppress(RequestFailed):
+        if name not in await client.stream_names():
+            return
         with ignoring(Code.NO_RESPONSE, Code.NO_LEADER, Code.STREAM_OFFLINE):
-            info = await client.for_new_streams().find_stream(name)
-            if info is None or not restoring(info.config):
+            # a stream that a client has just created is not found at once
+            find = partial(client.for_new_streams().find_stream, name)
+            if (info := await until(find, GIVEN_UP) or await find()) and not restoring(info.config):
                 return
         await client.delete_stream(name)
 
