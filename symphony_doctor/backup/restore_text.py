@@ -35,7 +35,8 @@ def _grouped(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
 def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str, verb: str = "") -> str:
     """Return the command that was typed for a backup, with another folder or selection, and no consent to a loss."""
     dropped = {"--at", "--yes-destructive", *(("--account", "--stream") if selection else ())}
-    words, places = typed[typed.index("backup") + 1 :], {backup.folder, backup.folder.parent}
+    words = typed[typed.index("backup") + 1 :] if "backup" in typed else ("restore",)
+    places = {backup.folder, backup.folder.parent}
     pairs = [(before, it) for before, it in pairwise(words) if Path(it) not in places or before in _NAMING]
     kept = [it for before, it in pairs if dropped.isdisjoint((before, it.partition("=")[0]))]
     kept = [it for it in kept if not (selection and it == "--deleted-accounts")]
