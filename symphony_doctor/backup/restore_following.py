@@ -6,16 +6,17 @@ import asyncio
 import json
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore_history import MIRROR
+from symphony_doctor.backup.restore_history import MIRROR, Recorder
 from symphony_doctor.backup.restore_origins import AnyStream, Key, in_waves
-from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, StreamStep
+from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, RestorePlan, StreamStep
+from symphony_doctor.backup.restore_result import Result
 from symphony_doctor.backup.restore_sources import fill, last_copied, may_lag, positions, release, renamed, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded
+from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
@@ -23,10 +24,8 @@ from symphony_doctor.jetstream.responses import Config
 from symphony_doctor.model.action import Access
 from symphony_doctor.safety.ledger import settings_changed
 from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.sources.backups import Backup
 from symphony_doctor.sources.nats.credentials import Credentials
-
-if TYPE_CHECKING:
-    from symphony_doctor.backup.restore_run import Restore
 
 _LOST = "Cannot keep the position of {} in its source: {}"
 
@@ -34,22 +33,25 @@ _LOST = "Cannot keep the position of {} in its source: {}"
 class Following:
     """Orders the mirrors of one restore, and keeps the positions of sources. Its requests raise ``RequestFailed``."""
 
-    def __init__(self, run: Restore) -> None:
-        self._run, self._plan, self._turn, self._logins = run, run.plan, asyncio.Lock(), dict[str, Credentials]()
+    def __init__(
+        self, backup: Backup, plan: RestorePlan, clients: AccountClients, recorder: Recorder, result: Result
+    ) -> None:
+        self._backup, self._plan, self._clients, self._recorder, self._result = backup, plan, clients, recorder, result
+        self._turn, self._logins = asyncio.Lock(), dict[str, Credentials]()
         self._last, self._reached = dict[Key, int](), dict[tuple[Key, int], int]()
-        self._wanted = {each.saved.key: each.saved for each in run.plan.streams if each.action.changes}
+        self._wanted = {each.saved.key: each.saved for each in plan.streams if each.action.changes}
         self._given: dict[Key, tuple[Config, dict[int, int]]] = {}
-        every: list[AnyStream] = [*run.backup.manifest.streams, *run.plan.followers]
-        self.sourced = frozenset(key for it in every if it.config.get("sources") for key in run.plan.index.origins(it))
+        every: list[AnyStream] = [*backup.manifest.streams, *plan.followers]
+        self.sourced = frozenset(key for it in every if it.config.get("sources") for key in plan.index.origins(it))
 
     def log_in(self, account: str) -> AbstractAsyncContextManager[Credentials]:
         """Log in to an account, unless ``prepare`` has: it can have only one temporary key at a time."""
         held = self._logins.get(account)
-        return nullcontext(held) if held else self._run.clients.log_in(Access(account, SUBJECTS))
+        return nullcontext(held) if held else self._clients.log_in(Access(account, SUBJECTS))
 
     async def prepare(self) -> None:
         """Record the mirrors, which the backup may lack, and log in to the accounts of the streams that stay."""
-        entries, recorder = [], self._run.recorder
+        entries, recorder = [], self._recorder
         for step in (each for each in self._plan.streams if each.saved.key in self._plan.mirrors):
             saved, title = step.saved, f"Record the definition of mirror {self._plan.label(step.saved.key)}"
             text = msgspec.json.encode((saved, not step.word)).decode()
@@ -57,14 +59,14 @@ class Following:
         recorder.journal.append(*entries)
         for each in self._plan.followers:
             try:
-                self._logins[each.account] = await self._run.clients.enter_async_context(self.log_in(each.account))
+                self._logins[each.account] = await self._clients.enter_async_context(self.log_in(each.account))
             except FAILURES as error:
                 for key in self._wanted.keys() & self._plan.index.origins(each):
-                    self._run.result.failed[self._plan.label(key)] = _LOST.format(self._plan.label(each.key), error)
+                    self._result.failed[self._plan.label(key)] = _LOST.format(self._plan.label(each.key), error)
 
     def rounds(self) -> Iterator[list[StreamStep]]:
         """Yield the steps, a mirror only after its origin is restored. Each round costs a login to its accounts."""
-        plan, result, depth = self._plan, self._run.result, dict[Key, int]()
+        plan, result, depth = self._plan, self._result, dict[Key, int]()
         needs = {key: plan.index.origins(each) for key, each in self._wanted.items()}
         for key in (each for wave in in_waves(needs, needs.__getitem__) for each in wave):
             depth[key] = max((depth.get(each, 0) for each in needs[key]), default=0) + (key in plan.mirrors)
@@ -78,12 +80,12 @@ class Following:
         """Set the positions of the streams that stay: before their origin is loaded, and when it is ``loaded``."""
         for each in (each for each in self._plan.followers if origin.key in self._plan.index.origins(each)):
             try:
-                async with self._turn, self._run.clients.connect(self._logins[each.account]) as client:
+                async with self._turn, self._clients.connect(self._logins[each.account]) as client:
                     await self._move(client, each.key, origin, loaded)
             except FAILURES as error:
                 if self._is_wanted(origin):
                     raise RequestFailed(_LOST.format(self._plan.label(each.key), error)) from None
-                self._run.result.notes.append(_LOST.format(self._plan.label(each.key), error))
+                self._result.notes.append(_LOST.format(self._plan.label(each.key), error))
 
     def _is_wanted(self, saved: SavedStream) -> bool:
         """Tell whether a stream is that of the plan. Nothing may keep a former one from being put back."""
@@ -139,11 +141,11 @@ class Following:
 
     def _by_time(self, saved: SavedStream, source: Config) -> Config:
         """Let a source without a known position start after the stream's last message, as servers before 2.15 do."""
-        backup = self._run.backup
+        backup = self._backup
         if saved.first_seq <= 1 or "opt_start_seq" in source or not saved.meta or not self._is_wanted(saved):
             return source
         note = f"the backup has no position for source {source['name']}. It continues by time, and can skip a backlog"
-        self._run.result.notes.append(f"Stream {self._plan.label(saved.key)}: {note}.")
+        self._result.notes.append(f"Stream {self._plan.label(saved.key)}: {note}.")
         return {**source, "opt_start_time": json.loads(backup.read(saved.meta))["state"].get("last_ts")}
 
     async def opened(self, client: JetStream, loaded: Loaded) -> list[str]:

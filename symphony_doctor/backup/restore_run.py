@@ -24,6 +24,7 @@ from symphony_doctor.backup.restore_plan import (
     StreamStep,
 )
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, reopen
+from symphony_doctor.backup.restore_result import Result
 from symphony_doctor.backup.restore_room import consumer_replicas, saved_replicas
 from symphony_doctor.backup.restore_stream import Loaded, Loader
 from symphony_doctor.changes import journal as journals
@@ -63,18 +64,6 @@ LOGIN_LASTS: Final = 7 * 24 * 3600.0
 
 Connected = Callable[[], Awaitable[JetStream]]
 """Returns a client of an account: a new one if the connection is lost."""
-
-
-class Result(Struct):
-    """What a restore has done. ``restored`` has the messages of each stream, ``failed`` the reasons by name."""
-
-    accounts: list[str] = []
-    restored: dict[Key, int] = {}
-    failed: dict[str, str] = {}
-    copies: dict[Key, list[str]] = {}
-    """the folders with the streams that were replaced"""
-    notes: list[str] = []
-    has_expired: bool = False
 
 
 class Restore(Struct, dict=True):
@@ -123,7 +112,7 @@ class Restore(Struct, dict=True):
 
     @cached_property
     def _following(self) -> Following:
-        return Following(self)
+        return Following(self.backup, self.plan, self.clients, self.recorder, self.result)
 
     @cached_property
     def _formers(self) -> Formers:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from symphony_doctor.backup.restore_plan import RECREATED, Action, RestorePlan, StreamStep
-from symphony_doctor.backup.restore_run import Result
+from symphony_doctor.backup.restore_result import Result
 from symphony_doctor.backup.shortfall import has_expired
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.model.command import confirmation, shell_line

@@ -1,0 +1,19 @@
+"""The result of a restore."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from symphony_doctor.backup.restore_origins import Key
+
+
+class Result(Struct):
+    """What a restore has done. ``restored`` has the messages of each stream, ``failed`` the reasons by name."""
+
+    accounts: list[str] = []
+    restored: dict[Key, int] = {}
+    failed: dict[str, str] = {}
+    copies: dict[Key, list[str]] = {}
+    """the folders with the streams that were replaced"""
+    notes: list[str] = []
+    has_expired: bool = False
