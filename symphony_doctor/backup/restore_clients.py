@@ -1,4 +1,4 @@
-"""Who reads the streams of a restore, as the system account reports it: other accounts, and connected clients."""
+"""The readers of the streams of a restore, as the system account reports them: accounts and connected clients."""
 
 from __future__ import annotations
 

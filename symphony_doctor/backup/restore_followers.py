@@ -33,7 +33,7 @@ def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
 
 
 def _is_other(situation: Situation, saved: SavedStream) -> bool:
-    """Tell whether a stream was created again, so that its sequences say nothing about the saved one."""
+    """Tell whether a stream was created again, so that its sequences are unrelated to the saved ones."""
     live, seen = situation.streams.get(saved.key), situation.cluster.stream(*saved.key)
     if live is None or plans.is_original(saved, live) or plans.is_restored(situation.history, live):
         return False

@@ -107,7 +107,7 @@ class Formers(Struct):
         if key in self.folders:
             own = read_backup(Path(self.folders[key]))
             if (copy := own.manifest.streams[0]).method == "messages" and copy.config.get("mirror"):
-                copy = replace(copy, method="definition", meta=None, archive=None)  # nobody can publish to a mirror
+                copy = replace(copy, method="definition", meta=None, archive=None)  # a mirror accepts no writes
             return own, copy
         return (backup, self._definitions[key]) if key in self._definitions else None
 

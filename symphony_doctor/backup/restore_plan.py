@@ -136,7 +136,7 @@ class Situation(Struct, frozen=True):
 
     ``cluster`` is as observed, and ``streams`` are those that its servers report. ``jwts`` are those of the backup.
     ``deleted`` are the accounts that a resolver's directory records as deleted. ``obstacle`` returns why the doctor
-    cannot log in to an account of a cluster. ``lacks`` tells which streams have lost saved data; ``None`` is unknown.
+    cannot log in to an account of a cluster. ``lacks`` marks streams that have lost saved data; ``None`` is unknown.
     """
 
     manifest: Manifest

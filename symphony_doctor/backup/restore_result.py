@@ -8,7 +8,7 @@ from symphony_doctor.backup.restore_origins import Key
 
 
 class Result(Struct):
-    """What a restore has done. ``restored`` has the messages of each stream, ``failed`` the reasons by name."""
+    """The result of a restore. ``restored`` has the messages of each stream, ``failed`` the reasons by name."""
 
     accounts: list[str] = []
     restored: dict[Key, int] = {}

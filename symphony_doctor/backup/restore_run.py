@@ -222,9 +222,6 @@ class Restore(Struct, dict=True):
 
     async def _load_former(self, client: JetStream, backup: Backup, copy: SavedStream, replicas: int) -> str:
         loader = Loader(client.for_new_streams(), backup, self.plan.version, sourced=self._following.sourced)
-        if loader.replays(copy) and copy.config.get("mirror"):
-            # a mirror accepts no published message, so it copies its origin again
-            copy = replace(copy, method="definition", archive=None, meta=None)
         clear = partial(self._formers.clear, loader, StreamStep(copy, Action.REPLACE), is_first=False)
         await free_name(client, copy.name)
         notes = []

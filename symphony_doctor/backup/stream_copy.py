@@ -180,7 +180,7 @@ async def _receive(
 async def _start_with_consumers(chunks: AsyncIterator[bytes], stream: LiveStream) -> bytes:
     """Read the start of an archive without consumers, and return it with those that have responded.
 
-    They must precede the messages, which an interest stream would drop. There, a stand-in holds those of a silent one.
+    They must precede the messages, which an interest stream would drop. There, stand-ins replace the others.
     """
     data, at, end, start = b"", len(S2_HEAD), 0, Sequences(0, 0)
     async for chunk in chunks:
@@ -192,8 +192,8 @@ async def _start_with_consumers(chunks: AsyncIterator[bytes], stream: LiveStream
         rest = stream_archive.tail_of(first, 1)[1][len(MAGIC + state.encode()) :]
     except S2Error as error:
         raise RequestFailed(f"the server has aborted the snapshot, and the next one is not valid: {error}") from None
-    silent = stream.unanswered if stream.info.config.get("retention") == "interest" else ()
-    held = (ConsumerInfo(it, start, start, config={"durable_name": it, "ack_policy": "explicit"}) for it in silent)
+    absent = stream.unanswered if stream.info.config.get("retention") == "interest" else ()
+    held = (ConsumerInfo(it, start, start, config={"durable_name": it, "ack_policy": "explicit"}) for it in absent)
     _, *entries = state_entries(replace(stream, consumers=(*stream.consumers, *stream.ephemeral, *held)))
     state = replace(state, data=json.dumps(json.loads(state.data) | {"consumer_count": len(entries)}).encode())
     return S2_HEAD + chunks_of(b"".join((MAGIC, *(each.encode() for each in (state, *entries)), rest))) + data[end:]

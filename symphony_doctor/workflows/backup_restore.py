@@ -180,7 +180,7 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, frame: Frame) -> dict
     unsure = (each.saved for each in plan.streams if each.may_lack and not each.action.changes)
     small = [each for each in unsure if each.is_bucket and each.messages <= _KEYS and each.bytes <= _BYTES]
     accounts = {each.account for each in small if frame.access.can(each.account, frame.cluster)}
-    # nobody has confirmed a temporary key yet
+    # a temporary key is not confirmed yet
     accounts -= set() if frame.options.yes and not frame.options.dry_run else needing_keys(frame, accounts)
     frame.dialogue.show(pushes := keys_lines(frame, accounts))
     async with frame.locks.held() if pushes else nullcontext(), frame.keys.clients(frame.cluster, LOGIN_LASTS) as every:

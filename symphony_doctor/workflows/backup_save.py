@@ -70,7 +70,7 @@ class UnreachableError(DoctorError):
 
 
 class SaveRequest(Struct, frozen=True):
-    """What to save, and where. Without ``keep``, all backups stay."""
+    """The options of a backup. Without ``keep``, all backups stay."""
 
     directory: Path
     encryption: Encryption | None = None
@@ -109,7 +109,7 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
             if is_dry:
                 document = plan_document(prepared.plan, directory, free, lasts=given.lasting_keys)
                 return document | {"removed": [*map(str, prepared.displaced)]}
-            frame.options = frame.options if prepared.plan.temporary_keys else given  # no key that nobody confirmed
+            frame.options = frame.options if prepared.plan.temporary_keys else given  # only confirmed keys
             # a backup must not keep the doctors of other hosts from a repair
             async with frame.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
                 if given.lasting_keys:

@@ -1,4 +1,4 @@
-"""What a restore says about data that it would leave missing, without a server."""
+"""The report on data that a restore would leave missing, without a server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an archive excuses after a restore, and what it cannot bring back."""
+"""Shortfalls that an archive explains, and messages that cannot be restored."""
 
 import asyncio
 import io
