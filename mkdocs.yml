@@ -75,4 +75,4 @@ nav:
       - Fuzzing: development/fuzzing.md
       - Damaged blocks: development/damage.md
       - Mutation: development/mutation.md
-      - Licences: development/licences.md
+      - Licences: reference/licences.md

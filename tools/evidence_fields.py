@@ -49,7 +49,7 @@ def _section(name: str, described: type) -> str:
     members = list(_members(described))
     has_meaning = any(text for _, _, text in members)
     headers = ("Name", "Value" if issubclass(described, Enum) else "Type", *(["Meaning"] if has_meaning else []))
-    lines = [f"### {name}", "", _text(inspect.getdoc(described) or ""), ""]
+    lines = [f"## {name}", "", _text(inspect.getdoc(described) or ""), ""]
     if members:
         lines += [f"| {' | '.join(headers)} |", f"|{'---|' * len(headers)}"]
     for member, kind, text in members:
@@ -107,7 +107,7 @@ def _parameters(arguments: ast.arguments) -> str:
 
 
 def _functions() -> str:
-    lines = ["### Functions", "", "| Call | Result |", "|---|---|"]
+    lines = ["## Functions", "", "| Call | Result |", "|---|---|"]
     for name in api.__all__:
         value = getattr(api, name)
         if inspect.isfunction(value) and name != "check":

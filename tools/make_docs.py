@@ -34,17 +34,17 @@ PARTS = {
 Entries = dict[str, list[dict[str, str | list[str]]]]
 
 _GENERATED = "<!-- Written by tools/make_docs.py: change the checks, the tests or the entries, and run it again. -->"
-_REFERENCE = "<!-- Written by tools/make_docs.py from the docstrings of the model: change those, and run it again. -->"
+_REFERENCE = "<!-- Written by tools/make_docs.py from the docstrings of the API: change those, and run it again. -->"
 _PROOFS = (
     "Every check has three kinds of tests. A *fault* test creates the fault on a real cluster or in real files, and "
     "the check finds it. An *absent* test has no fault, and a *near miss* test has a similar state without a fault. "
     "In both, the check finds nothing."
 )
-_TROUBLESHOOTING = (
+_SYMPTOMS = (
     "This page lists the problems on the product's High Availability page and some others, with the checks that find "
     "them. "
     "`symphony-doctor run` runs all checks; `--select CODE` runs only one. "
-    "If you have an error text, start with [`why`](why.md)."
+    "If you have an error text, start with [`why`](../troubleshooting.md)."
 )
 _CODE_SPAN = re.compile(r"(`[^`]*`)")
 _SECTION = re.compile(r"^([A-Z][a-z]+(?: [a-z]+){1,5}:|Verify:) ")
@@ -64,15 +64,17 @@ def documents(checks: Sequence[Check]) -> dict[Path, str]:
     """Return every generated document by its path."""
     return {
         DOCS / "symphony-doctor.schema.json": json.dumps(schema(), indent=2) + "\n",
-        DOCS / "rules.md": checks_page(checks),
-        DOCS / "writing-a-check.md": writing_page((DOCS / "writing-a-check.md").read_text(encoding="utf-8")),
-        DOCS / "troubleshooting.md": troubleshooting_page(checks, specification_entries()),
+        DOCS / "reference" / "checks.md": checks_page(checks),
+        DOCS / "reference" / "api.md": f"# API for checks\n\n{_REFERENCE}\n\n{reference()}",
+        DOCS / "reference" / "symptoms.md": symptoms_page(checks, specification_entries()),
+        DOCS / "rules.md": forwarding_page(checks),
     }
 
 
-def writing_page(text: str) -> str:
-    """Return the page on writing a check with a new reference of the evidence at its end."""
-    return text.partition(_REFERENCE)[0] + f"{_REFERENCE}\n\n{reference()}"
+def forwarding_page(checks: Sequence[Check]) -> str:
+    """Return the page that the key ``docs`` of JSON reports points at: an anchor and a link for each check."""
+    links = (f"## {each.code}\n\n[{each.name}](reference/checks.md#{each.code.lower()})" for each in checks)
+    return "\n\n".join(("# Links from reports to the checks", _GENERATED, *links)) + "\n"
 
 
 def checks_page(checks: Sequence[Check]) -> str:
@@ -116,7 +118,7 @@ def proofs_page(checks: Sequence[Check], proofs: dict[str, list[Proof]]) -> str:
             "",
             f"## {check.code}",
             "",
-            f"[{check.name}](rules.md#{check.code.lower()}): {_prose(check.title)}.",
+            f"[{check.name}](reference/checks.md#{check.code.lower()}): {_prose(check.title)}.",
             "",
         ]
         found = sorted(proofs.get(check.code, ()), key=lambda proof: (PROOFS.index(proof.kind), not proof.real))
@@ -134,15 +136,15 @@ def proofs_page(checks: Sequence[Check], proofs: dict[str, list[Proof]]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def troubleshooting_page(checks: Sequence[Check], entries: Entries) -> str:
+def symptoms_page(checks: Sequence[Check], entries: Entries) -> str:
     """Return the page that leads from the product's page to the checks."""
     by_code = {check.code: check for check in checks}
     lines = [
-        "# Troubleshooting",
+        "# Checks by symptom",
         "",
         _GENERATED,
         "",
-        _TROUBLESHOOTING,
+        _SYMPTOMS,
     ]
     for part, (title, heading, column) in PARTS.items():
         rows = (
@@ -163,7 +165,7 @@ def troubleshooting_page(checks: Sequence[Check], entries: Entries) -> str:
 
 
 def _link(code: str) -> str:
-    return f"[{code}](rules.md#{code.lower()})"
+    return f"[{code}](checks.md#{code.lower()})"
 
 
 def _table(headers: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:

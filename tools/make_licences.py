@@ -1,4 +1,4 @@
-"""Writes docs/development/licences.md: under what licence each package is that the lock names.
+"""Writes docs/reference/licences.md: under what licence each package is that the lock names.
 
 ``python tools/make_licences.py`` writes it, in an environment that has all of the lock. ``--check`` writes nothing, and
 says whether it is stale.
@@ -19,7 +19,7 @@ from packaging.utils import canonicalize_name
 sys.path.append(str(Path(__file__).parents[1]))  # last: the installed package stands before the tree
 from tools.generated import ROOT, write_stale
 
-PAGE = ROOT / "docs" / "development" / "licences.md"
+PAGE = ROOT / "docs" / "reference" / "licences.md"
 _PIN = re.compile(r"^([a-z0-9-]+)==[^\s;]+(?: ; ([^\\]+))? \\$", re.MULTILINE)
 _FAMILIES = ("LGPL", "GPL", "MPL", "Mozilla", "Apache", "BSD", "MIT", "PSF", "Python Software Foundation")
 _SAME = {"Mozilla": "MPL", "Python Software Foundation": "PSF"}

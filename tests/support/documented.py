@@ -12,7 +12,7 @@ PAGES = tuple(
     for path in (ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md")))
 )
 USER_PAGES = tuple(each for each in PAGES if re.fullmatch(r"README\.md|docs/(?!rules\.md)[^/]+", each))
-"""The README and the manual. The commands in rules.md are remedies, which tests/measure/remedies follows."""
+"""The README and the manual. The commands in reference/checks.md are remedies; see tests/measure/remedies."""
 
 _PROGRAM = re.compile(r"(?:^|(?<=[\s/(]))symphony-doctor +(?=[a-z-])")
 _FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.api import Check
+from symphony_doctor.engine.explain import DOCS
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.reports.check_list import explain_check
@@ -36,7 +37,7 @@ def documents() -> dict[Path, str]:
 CODES = sorted(checks())
 
 
-@pytest.mark.parametrize("name", ["rules.md", "troubleshooting.md", "writing-a-check.md"])
+@pytest.mark.parametrize("name", ["rules.md", "reference/checks.md", "reference/symptoms.md", "reference/api.md"])
 def test_the_documents_are_up_to_date(name: str) -> None:
     text = documents()[ROOT / "docs" / name]
     assert (ROOT / "docs" / name).read_text(encoding="utf-8") == text, "stale: run tools/make_docs.py"
@@ -59,7 +60,7 @@ def test_every_proof_says_what_it_shows_and_is_of_a_check() -> None:
 
 @pytest.mark.parametrize("code", CODES)
 def test_the_page_of_a_check_has_the_words_of_checks_explain(code: str) -> None:
-    page = (ROOT / "docs" / "rules.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "reference" / "checks.md").read_text(encoding="utf-8")
     section = page.partition(f"\n## {code}\n")[2].partition("\n## ")[0]
     plain = re.sub(r"[\\*`]", "", section)
     for paragraph in re.sub(r"[\\*`]", "", checks()[code].explanation).split("\n\n"):
@@ -97,6 +98,12 @@ def test_the_links_of_the_documents_lead_somewhere() -> None:
                 headings = re.findall(r"^#+ (.+)$", there.read_text(encoding="utf-8"), re.MULTILINE)
                 slugs = {re.sub(r"[^a-z0-9 -]", "", heading.lower()).replace(" ", "-") for heading in headings}
                 assert anchor in slugs, f"{path.name}: {target}#{anchor}"
+
+
+def test_the_address_in_a_json_report_leads_to_the_check() -> None:
+    page = (ROOT / DOCS.partition("#")[0]).read_text(encoding="utf-8")
+    for code, check in checks().items():
+        assert f"## {code}\n\n[{check.name}](reference/checks.md#{code.lower()})" in page
 
 
 def test_the_table_of_repairs_has_every_action() -> None:

@@ -1,4 +1,4 @@
-"""docs/development/licences.md has every package of the lock, under the licence that it names itself."""
+"""docs/reference/licences.md has every package of the lock, under the licence that it names itself."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.tools import ROOT, tool
 
 RUN, BUILD = (
     dict(re.findall(r"^\| (?!package \|)([a-z0-9-]+) \| (.+) \|$", part, re.MULTILINE))
-    for part in (ROOT / "docs" / "development" / "licences.md").read_text(encoding="utf-8").split("\n## ")[1:]
+    for part in (ROOT / "docs" / "reference" / "licences.md").read_text(encoding="utf-8").split("\n## ")[1:]
 )
 INSTALLED = sorted(
     name for name in {**RUN, **BUILD} if next(iter(importlib.metadata.distributions(name=name)), None) is not None

@@ -37,7 +37,7 @@ def test_every_check_has_a_page_and_the_index_leads_to_each() -> None:
 
 
 def test_a_page_has_what_the_page_of_all_checks_has() -> None:
-    every = (ROOT / "docs" / "rules.md").read_text(encoding="utf-8")
+    every = (ROOT / "docs" / "reference" / "checks.md").read_text(encoding="utf-8")
     for check in checks():
         page = pages()[f"rules/{check.code.lower()}.md"]
         section = every.partition(f"\n## {check.code}\n")[2].partition("\n## ")[0]
