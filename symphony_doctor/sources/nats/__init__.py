@@ -1,1 +1,1 @@
-"""Answers of running servers."""
+"""Queries to running NATS servers, and the decoding of their responses."""

@@ -1,4 +1,4 @@
-"""The state of the servers, by the best means at hand.
+"""Queries to all servers, with the best access that is available.
 
 A user of the system account sees everything: one that was given, else one made from a seed. Without it, the monitoring
 ports and the users of ordinary accounts each see a part.
@@ -40,7 +40,7 @@ class Users(Struct, frozen=True):
 
 
 class ServerQuery(Struct, frozen=True):
-    """One query of all servers. ``tell`` gets what a server reports of itself as soon as that is there."""
+    """One query of all servers. ``tell`` receives the VARZ and ROUTEZ of each server as soon as they arrive."""
 
     finder: ServerFinder
     files: Sequence[NodeFiles]
@@ -58,7 +58,7 @@ class ServerQuery(Struct, frozen=True):
             own = [users.symphony] if users.symphony is not None else []
             service = tasks.begin("service", self._service(own))
             found, used, ordinary = await self._as_system(users)
-            # beside a system user, further credentials have no other purpose
+            # with a system user, further credentials can only be meant for this service, so a failure is reported
             rest = [self._service(ordinary, is_asked=used and len(ordinary) < len(users.given))]
             rest.append(self._extensions([*ordinary, *users.owners]))
             if used:
@@ -70,7 +70,7 @@ class ServerQuery(Struct, frozen=True):
         return [*found, *(each for part in more for each in part)]
 
     async def _as_system(self, users: Users) -> tuple[list[Observation], bool, list[Credentials]]:
-        """Try each user until one is the system account's. Return the answers, whether one was, and the other users."""
+        """Try each user as a system user. Return the responses, whether one succeeded, and the ordinary users."""
         notes: list[Observation] = []
         ordinary: list[Credentials] = []
         failed: list[Observation] = []

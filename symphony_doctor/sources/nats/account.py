@@ -1,4 +1,4 @@
-"""What a user of an ordinary account can see: every server's name, version and clock, and the account's streams."""
+"""Queries as a user of an ordinary account: each server's name, version and clock, and the account's streams."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class AccountView(Struct, frozen=True):
 async def query_account(
     finder: ServerFinder, credentials: Credentials, reading: Reading, seconds: float
 ) -> AccountView:
-    """Log in to every server that greets, and ask through each which servers respond. One lists the streams."""
+    """Log in to every reachable server, and ping all servers through each. One connection lists the streams."""
     async with Session() as own, TaskGroup() as tasks:
         session = reading.session or own
         connections: dict[str, Connection] = {}

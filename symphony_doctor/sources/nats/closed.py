@@ -97,7 +97,7 @@ def connections(connz: Connz) -> list[ClientConnection]:
 def loads(
     pages: dict[str, Evidence[Connz]], read_token: Callable[[str], Token | Flaw], mask: Callable[[str], str]
 ) -> tuple[ClientLoad, ...] | None:
-    """Return the notable clients in the responses, which are by request; ``None`` if one of the first failed."""
+    """Return the slow and the heavy clients in ``pages``; ``None`` if one of ``FIRST_REQUESTS`` failed."""
     if any(isinstance(pages[name], Missing) for name in FIRST_REQUESTS):
         return None
     read = [page.value for name in ("earlier", *FIRST_REQUESTS) if isinstance(page := pages.get(name), Seen)]
@@ -106,7 +106,7 @@ def loads(
         backlog = each.pending_bytes if each.pending_bytes >= _BACKLOG else 0
         is_notable = "Slow" in each.reason if each.stop else backlog or each.subscriptions >= _MANY_SUBSCRIPTIONS
         if is_notable and each.kind in {"", "Client"} and each.name.partition(" ")[0] != OWN_NAME:
-            # asked for the accounts of closed connections, a server would look up the deleted ones
+            # the account comes from the JWT: with the option "auth", the server would look up deleted accounts
             user = read_token(each.jwt)
             account = each.account or ((user.account or user.issuer) if isinstance(user, Token) else "")
             load = (0, 0, 0, each.stop.timestamp()) if each.stop else (each.subscriptions, backlog, each.out_bytes, 0)
@@ -115,5 +115,5 @@ def loads(
 
 
 def _hash(text: str) -> int:
-    """Return a number that tells a few clients apart, and is too small to identify one."""
+    """Return a number that distinguishes a few clients, and is too small to identify one."""
     return 1 + zlib.crc32(text.encode(errors="replace")) % 0xFFFF

@@ -1,9 +1,9 @@
 """Queries to all servers of a cluster through the system account.
 
-Servers are asked by their ids and not by a broadcast: a broadcast has no end mark, so it costs a waiting
-time on a healthy cluster. A server without an address of its own is asked by way of one that has a
-route to it. Where nobody answers for it, its client address is taken from the greetings of the others: a server that
-refuses the credentials there which the others accept is of another cluster.
+Servers are queried by id. A broadcast has no end marker, so it would cost a wait even on a healthy cluster. A server
+without a known address is queried through a server that has a route to it. If that request has no responder, the doctor
+tries the client addresses that the other servers advertise. A server that rejects credentials which the others accept
+belongs to another cluster.
 """
 
 from __future__ import annotations
@@ -45,23 +45,23 @@ _SILENT = Missing.of(Reason.REQUEST_TIMED_OUT, "CLAIMS.LIST")
 _NOT_ALLOWED = Missing.of(Reason.NOT_ALLOWED, "CLAIMS.LIST")
 
 SETTLED = 0.5
-"""Seconds that servers which were not heard yet are waited for, before they are asked by way of those that were."""
+"""Seconds to wait for the other servers after the first response, before they are queried through routes."""
 
 REFUSING = 2.0
-"""Seconds that a server which nobody answers for is looked for at its client address."""
+"""Seconds to search the advertised client addresses for a server that does not respond through a route."""
 
 AnswersCallback = Callable[[ServerAnswers], None]
 
 
 class _Reached(Struct, frozen=True):
-    """An address: its greeting, and the connection or why there is none."""
+    """The greeting of an address, with the connection or the reason why it failed."""
 
     greeted: ServerAnswers
     connection: Connection | Missing
 
 
 class Inquiry:
-    """Asks every server all about itself, each within ``seconds``, and then those found on the way.
+    """A query of every known server and of the servers that their routes lead to, each within ``seconds``.
 
     Each server is queried as soon as it is discovered. An unresponsive server does not delay the others.
     ``tell`` receives the responses of each server as they arrive.
@@ -105,7 +105,7 @@ class Inquiry:
         if further:
             waiting = partial(asyncio.gather, *further)
             await do("other servers", "connecting through known servers", seconds, waiting, lambda _: [])
-        # those that were heard late
+        # repeat both requests for the servers that responded late
         more_holders, more_clients = await asyncio.gather(self._holders(early), self._clients(early))
         holders, clients = holders | more_holders, clients | more_clients
         self._asked = {key: each.with_clients(clients.get(key)) for key, each in self._asked.items()}
@@ -153,7 +153,7 @@ class Inquiry:
             self._asked[server_id] = replace(answered, jetstream=changed)
 
     async def _add_deleted(self, holders: dict[str, Evidence[frozenset[str]]]) -> None:
-        """Add the accounts that a server has deleted, of those whose JWT or replicas it lacks and others have."""
+        """Add the accounts that each server has deleted. Check only those whose JWT or replicas the server lacks."""
         held = {key: each.value for key, each in holders.items() if isinstance(each, Seen)}
         resolved = frozenset[str]().union(*held.values())
         streams = {
@@ -249,7 +249,7 @@ class Inquiry:
         by_way = self._tasks.has(("server", server_id))
         answers = await self._asking(connection, server_id, deadline, on_answers, greeted.who)
         if by_way and isinstance(answers.server, Missing):
-            # the server that it was asked by way of lost its route to it
+            # the request went through another server, which has lost its route to this one
             answers = await ask(connection, server_id, self._reading, deadline, on_answers, greeted.who)
         self._asked[server_id] = answers
         return _Reached(greeted, connection)
@@ -261,7 +261,7 @@ class Inquiry:
     def _asking(
         self, way: Connection, server_id: str, deadline: Deadline, tell: AnswersCallback, who: str = ""
     ) -> asyncio.Task[ServerAnswers]:
-        """Ask a server once, whichever way is open first."""
+        """Start the query of a server, unless another connection has started it already."""
         return self._tasks.begin(("server", server_id), ask(way, server_id, self._reading, deadline, tell, who))
 
     def _hear(self, server_id: str, heard: ServerAnswers) -> None:
@@ -272,13 +272,13 @@ class Inquiry:
         self._tell(heard)
 
     async def _settled(self, every: asyncio.Task[list[_Reached]]) -> None:
-        """Wait for all; but once a server was heard, no longer than a moment for the others."""
+        """Wait for all servers, but for at most ``SETTLED`` seconds after the first response."""
         heard = self._tasks.begin("heard", self._any_heard.wait())
         await asyncio.wait({every, heard}, return_when=asyncio.FIRST_COMPLETED)
         await asyncio.wait({every}, timeout=SETTLED)
 
     def _ways(self) -> dict[str, tuple[Connection, str]]:
-        """Return the servers that no address led to yet, each with one that has a route to it, and with its name."""
+        """Return the servers without a direct connection: by id, a connection that has a route there, and the name."""
         reached = {connection.server_id for connection in self._connections}
         ways: dict[str, tuple[Connection, str]] = {}
         for connection in self._connections:
@@ -298,9 +298,9 @@ class Inquiry:
         self._asked.setdefault(server_id, replace(answers, routed_as=name))
 
     async def _refusal(self, server_id: str, deadline: Deadline) -> ServerAnswers | None:
-        """Return what a server says that refuses the credentials at its own client address; ``None`` for any other.
+        """Return a server's greeting and refusal if the login fails at its client address, else ``None``.
 
-        Only credentials that sign are shown to it: a password would be given away.
+        Only credentials that sign a nonce are tried. A password would be disclosed to an unknown server.
         """
         if not self._credentials.signs:
             return None
@@ -329,7 +329,7 @@ def _attributed(
     holders: dict[str, Evidence[frozenset[str]]],
     silent: Missing,
 ) -> list[ServerAnswers]:
-    """Put the answers of each server beside the greeting of the address that led to it."""
+    """Combine the responses of each server with the greeting of the address that led to it."""
     complete: list[ServerAnswers] = []
     left = dict(asked)
     for each in reached:

@@ -41,16 +41,16 @@ logging.getLogger("asyncio").addFilter(lambda record: "eof_received" not in reco
 
 
 MOST = 256 * 1024 * 1024
-"""Bytes that one connection may bring in one diagnosis; 50,000 streams with their configuration are a quarter of it."""
+"""Most bytes that one connection may receive per diagnosis. 50,000 streams with their configuration need a quarter."""
 
 _PING_VARZ = "$SYS.REQ.SERVER.PING.VARZ"
 
 _PING_SHARE = 0.2
-"""Of the time for a server, after which a kept connection without a PONG is replaced."""
+"""Share of the remaining time to wait for a PONG, before a reused connection is replaced."""
 
 
 class _Bounded(TcpTransport):
-    """A connection that breaks once more than ``MOST`` bytes came: the client itself keeps whatever comes."""
+    """A transport that aborts after ``MOST`` received bytes, because nats-py buffers without a limit."""
 
     def __init__(self) -> None:
         super().__init__()  # type: ignore[no-untyped-call] # the library has no annotation there
@@ -65,14 +65,14 @@ class _Bounded(TcpTransport):
         return data
 
     def abort(self) -> None:
-        """Let the sockets go at once, as far as they were opened: nothing is waited for."""
+        """Close the open sockets immediately, without flushing."""
         for writer in (self._io_writer, self._bare_io_writer):
             if writer is not None:
                 writer.transport.abort()
 
 
 class _Client(Client):
-    """The client of nats-py, with what it does not offer publicly.
+    """The client of nats-py, extended with operations that its public API lacks.
 
     Its private attributes are used in this module alone. ``pyproject.toml`` allows only versions of nats-py with
     which ``tests/unit/sources/test_system_account.py`` has passed.
@@ -85,7 +85,7 @@ class _Client(Client):
         super().__init__()
 
     async def notice(self, error: Exception) -> None:
-        """Take in an error of the connection: most of them show where its answers are awaited."""
+        """Record a permissions violation. Most other errors reach the caller of the request."""
         if "permissions violation" in str(error).lower():
             self.denied.set()
 
@@ -95,12 +95,13 @@ class _Client(Client):
 
     @_transport.setter
     def _transport(self, new: Transport | None) -> None:
-        # some versions make a transport for each attempt, others for each client: it is always one with a bound
+        # nats-py creates a transport per attempt or per client, depending on its version; replace each with a bounded
+        # one
         if new is not None:
             self._bounded.append(_Bounded())
 
     def abort(self) -> None:
-        """Let all sockets go at once, and end the tasks of subscriptions that a close cut short has left."""
+        """Close all sockets immediately, and cancel the subscription tasks that an interrupted close has left."""
         for each in self._bounded:
             each.abort()
         for subscription in self._subs.values():
@@ -109,7 +110,7 @@ class _Client(Client):
                 task.cancel()
 
     def reset_bound(self) -> None:
-        """Let ``MOST`` bytes come from now on."""
+        """Reset the limit of received bytes to ``MOST``."""
         for each in self._bounded:
             each.left = MOST
 
@@ -123,7 +124,7 @@ class _Client(Client):
 
 
 class RefusedError(Exception):
-    """A connection could not be had; ``missing`` says in which way."""
+    """A connection or a login failed; ``missing`` has the reason."""
 
     def __init__(self, missing: Missing) -> None:
         super().__init__(missing.why)
@@ -152,7 +153,7 @@ async def connect(
         except (TimeoutError, OSError, nats.errors.Error):
             pass
         finally:
-            # also where that was cut short: by an interrupt, or by the end of all that was asked
+            # also if the close was cancelled, by an interrupt or by the end of the task group
             client.abort()
 
 
@@ -171,7 +172,7 @@ async def _open(
             options[name] = value
     try:
         if credentials.nkey_file is not None:
-            # the client reads a bare seed only, and files have it between lines of dashes too
+            # nats-py reads only a bare seed, but a file may have BEGIN and END lines around it
             options["nkeys_seed_str"] = nkey_seed(credentials.nkey_file)
         async with asyncio.timeout(deadline.remaining):
             await client.connect(
@@ -214,7 +215,7 @@ async def _introduce(client: _Client, address: str, credentials: Credentials, gr
         asking.cancel()
         denied.cancel()
     user = envelope.data or UserInfo()
-    # which server this is says its INFO: another one of the cluster may answer USER.INFO (seen of 2.10)
+    # identify the server by its INFO: another server of the cluster may respond to USER.INFO (seen on 2.10)
     permitted = replace(credentials, permissions=user.permissions or credentials.permissions)
     return Connection(client, address, greeting, user.account, permitted)
 
@@ -253,7 +254,7 @@ def _unverified(error: ssl.SSLCertVerificationError, credentials: Credentials) -
 
 
 _NO_ISSUER = frozenset({2, 18, 19, 20, 21})
-"""OpenSSL's codes for a certificate that no known authority signed (x509_vfy.h)."""
+"""OpenSSL's codes for a certificate that no trusted CA signed (x509_vfy.h)."""
 
 
 class _Sent(msgspec.Struct):
@@ -268,8 +269,8 @@ def _sender(reply: bytes) -> str:
 class Connection:
     """A connection to one server. ``greeting`` is that server's: behind a load balancer, it differs each time.
 
-    ``names`` are set where the user may only send requests to all servers: by id, the names of those that are known.
-    ``record`` is given every answer.
+    ``names`` maps the ids of known servers to their names. It is set only if the user may not address a server by id,
+    and must broadcast with a name filter. ``record`` receives the raw responses.
     """
 
     def __init__(
@@ -318,7 +319,7 @@ class Connection:
     ) -> Evidence[V]:
         """Ask one server for one of its monitoring endpoints (``$SYS.REQ.SERVER.<id>.<endpoint>``).
 
-        An answer that holds JWTs of clients is not recorded: some of them are all that a client needs to log in.
+        Pass ``is_recorded=False`` if the response contains client JWTs: a bearer JWT alone is enough to log in.
         """
         subject = f"$SYS.REQ.SERVER.{'PING' if self.names is not None else server_id}.{endpoint}"
         options |= self._filter(server_id)
@@ -327,7 +328,7 @@ class Connection:
             # every monitoring user may ask for VARZ
             return Missing.of(Reason.NOT_ALLOWED, endpoint) if self.permits(_PING_VARZ) else self._not_system()
         try:
-            # none once it is over: a server that answers at once could go on for ever, page after page
+            # no minimum timeout: after the deadline, a fast server could otherwise deliver pages forever
             reply = (await self._client.request(subject, body, timeout=deadline.remaining)).data
             if self.names is not None and _sender(reply) != server_id:
                 reply = await self._reply_of(server_id, subject, body, deadline)
@@ -373,7 +374,7 @@ class Connection:
         return replies[-1]
 
     async def call(self, subject: str, deadline: Deadline, body: bytes = b"") -> Evidence[bytes]:
-        """Ask a service on some subject."""
+        """Send a request to a service, and return the body of its reply."""
         if not self.permits(subject):
             return Missing.of(Reason.NOT_ALLOWED, subject)
         try:

@@ -1,8 +1,8 @@
 """Configuration of the nats command line: saved contexts and environment variables.
 
-The names are those of its own source (natscli ``main.go``, jsm.go ``natscontext``): NATS_URL, NATS_USER (alone it is a
-token), NATS_PASSWORD, NATS_TOKEN, NATS_CREDS, NATS_NKEY, NATS_CERT, NATS_KEY, NATS_CA and NATS_CONTEXT. Where several
-kinds of credentials are set side by side, the first of user, creds, nkey and token counts, as there.
+The names come from its source (natscli ``main.go``, jsm.go ``natscontext``): NATS_URL, NATS_USER (a token, if there is
+no password), NATS_PASSWORD, NATS_TOKEN, NATS_CREDS, NATS_NKEY, NATS_CERT, NATS_KEY, NATS_CA and NATS_CONTEXT. The
+precedence of credentials is also the same: user, creds, nkey, token.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _WHO = frozenset({"user", "password", "token", "creds", "nkey"})
 
 
 class Context(Struct, frozen=True):
-    """Where to connect and who connects. ``credentials`` is ``None`` where nothing says who; ``tls`` stands beside."""
+    """The servers, credentials and TLS files for a connection. ``credentials`` is ``None`` if none are configured."""
 
     servers: tuple[str, ...]
     credentials: Credentials | None
@@ -51,7 +51,7 @@ class Context(Struct, frozen=True):
 
 
 class Settings(msgspec.Struct):
-    """What a context or the environment sets; an empty text is unset."""
+    """The settings of a context or of the environment. An empty string means unset."""
 
     url: str = ""
     creds: str = ""
@@ -66,12 +66,12 @@ class Settings(msgspec.Struct):
     inbox_prefix: str = ""
 
     def __repr__(self) -> str:
-        """Show nothing: a password may be in it."""
+        """Hide the values, which may include a password."""
         return "Settings()"
 
 
 class NatsEnvironment(Struct, frozen=True):
-    """What the environment gives, and from where: the variable's name, or the context's."""
+    """The settings from the environment, with the name of the variable or context that each came from."""
 
     context: Context
     servers_from: str
@@ -81,10 +81,10 @@ class NatsEnvironment(Struct, frozen=True):
 def read_nats_environment(
     environment: Mapping[str, str], context: str, *, who_is_given: bool = False
 ) -> NatsEnvironment:
-    """Join the variables with a saved context (empty: none); variables go before it. Raises ``InputError``.
+    """Merge the variables over the saved ``context``, which may be empty. Raises ``InputError``.
 
-    Credentials of one place replace those of the other as a whole: half of each would be nobody's. Where options
-    give them, ``who_is_given``, those here are not looked at.
+    Credentials in variables replace those of the context as a whole, because a mix would not be valid. With
+    ``who_is_given``, the command line has credentials, and those of both sources are ignored.
     """
     own = Settings(**{field: environment.get(name, "").strip() for field, name in _VARIABLES.items()})
     saved = _saved(context, environment, "NATS_CONTEXT") if context else Settings()
@@ -106,12 +106,12 @@ def nats_context(name: str, environment: Mapping[str, str], option: str = "--con
     """Read a saved context, ``nats/context/NAME.json`` below the user's configuration folder; raise ``InputError``."""
     said_it = f"{option} {name}"
     context = _understood(_saved(name, environment, option), said_it, said_it, f"context {name}")
-    # a context that names nobody connects as nobody: its own way to ask
+    # a context without credentials means an anonymous login
     return replace(context, credentials=context.credentials or Credentials(label=f"context {name}", tls=context.tls))
 
 
 def selected_context(environment: Mapping[str, str]) -> str:
-    """Return the name that ``nats context select`` wrote, empty where there is none."""
+    """Return the name that ``nats context select`` wrote, or an empty string."""
     if not environment.get("XDG_CONFIG_HOME") and not environment.get("HOME"):
         return ""
     found = read_text(_folder(environment) / "context.txt", _LIMIT)
@@ -133,8 +133,8 @@ def saved_contexts(environment: Mapping[str, str]) -> tuple[tuple[str, tuple[str
 
 
 def _understood(settings: Settings, option: str, said_tls: str, label: str) -> Context:
-    """Check the files that settings name; raise ``InputError`` that begins with what ``said`` them."""
-    # as there: a certificate and its key count together or not at all
+    """Validate the files in ``settings``. Raises ``InputError``, which names ``option``, ``said_tls`` or the file."""
+    # as in the nats command line, a certificate or a key alone is ignored
     certificate, key = (settings.cert, settings.key) if settings.cert and settings.key else ("", "")
     tls = checked_tls(_path(settings.ca), _path(certificate), _path(key), said_tls)
     servers = tuple(url.strip() for url in settings.url.split(",") if url.strip())

@@ -1,4 +1,4 @@
-"""Credentials: .creds files, nkey files, and certificates, checked before anything is asked with them."""
+"""Credentials: .creds files, nkey files and certificates, validated before their first use."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ _LIMIT = 1024 * 1024
 
 
 class Tls(Struct, frozen=True):
-    """How servers with TLS are verified, and the doctor to them: files in PEM.
+    """The PEM files for TLS connections to servers.
 
-    ``authority`` replaces the authorities that the system trusts. ``certificate`` and ``key`` are the
-    client's own; they are read by the TLS library alone.
+    ``authority`` is a CA certificate file that replaces the system's trust store. ``certificate`` and ``key`` are the
+    client certificate and its key. Only the TLS library parses them.
     """
 
     authority: Path | None = None
@@ -47,12 +47,12 @@ class Tls(Struct, frozen=True):
     """certificates and CA certificates that the nodes of this machine are configured with: they are trusted, too"""
 
     def over(self, other: Tls) -> Tls:
-        """Return this with what it lacks taken from another; a certificate comes with its own key."""
+        """Return a copy with the unset files taken from ``other``. A certificate and its key stay together."""
         mine = self if self.certificate is not None else other
         return Tls(self.authority or other.authority, mine.certificate, mine.key)
 
     def with_nodes(self, configs: Iterable[NatsConfig]) -> Tls:
-        """Return this with the files of the nodes of this machine, in place of those that were not given."""
+        """Return a copy that uses the TLS files of the local nodes as defaults."""
         own = [each.client_tls for each in configs if each.client_tls is not None]
         paths = tuple(Path(path) for each in own for path in (each.certificate, each.authorities) if path)
         found = replace(self, of_nodes=paths)
@@ -68,9 +68,9 @@ class Tls(Struct, frozen=True):
         return both
 
     def context(self, address: str = "") -> ssl.SSLContext:
-        """Return the context of a connection that verifies. Raises ``InputError`` naming the file."""
+        """Return an SSL context that verifies the server. Raises ``InputError``, which names the file."""
         versions = tuple(map(_written_at, (self.authority, self.certificate, self.key, *self.of_nodes)))
-        # no certificate names loopback, where the node of this machine is
+        # the local node is reached on loopback, which its certificate does not name
         is_local = bool(self.of_nodes) and address.rpartition(":")[0] in LOOPBACK_HOSTS
         checks_name = address not in self.forwarded and not is_local
         return _context(replace(self, forwarded=frozenset()), versions, checks_name=checks_name)
@@ -85,7 +85,7 @@ def _written_at(path: Path | None) -> int:
 
 @lru_cache(maxsize=8)
 def _context(tls: Tls, _versions: tuple[int, ...], *, checks_name: bool) -> ssl.SSLContext:
-    """Return one context for all connections: reading the authorities of the system takes longer than an answer."""
+    """Return a cached SSL context, because loading the system's CA certificates takes longer than a request."""
     try:
         context = client_context(tls.authority, trusts_system=tls.authority is None)
     except (OSError, ValueError):
@@ -108,8 +108,8 @@ def _context(tls: Tls, _versions: tuple[int, ...], *, checks_name: bool) -> ssl.
 class Credentials(Struct, frozen=True):
     """How to authenticate. ``creds_file`` is read by the client when it connects, and not kept.
 
-    ``claims`` are the public ones of its user JWT. ``inbox_prefix`` is that of the subjects that it receives replies
-    on; a user may be restricted to them.
+    ``claims`` are the public claims of the user JWT. ``inbox_prefix`` is the prefix of the reply subjects; a user may
+    be restricted to it.
     """
 
     creds_file: Path | None = None
@@ -124,7 +124,7 @@ class Credentials(Struct, frozen=True):
     made: MadeUser | None = None
     """a user that the doctor has made from a seed"""
     permissions: Permissions = field(default_factory=Permissions)
-    """as far as the JWT has them"""
+    """the permissions in the user JWT, if it has any"""
 
     @property
     def account(self) -> str | None:
@@ -137,12 +137,12 @@ class Credentials(Struct, frozen=True):
         return any(each is not None for each in (self.creds_file, self.nkey_file, self.made))
 
     def __repr__(self) -> str:
-        """Show where they are from, never what they are."""
+        """Show only the label, never a secret."""
         return f"Credentials({self.label!r})"
 
 
 def checked_tls(authority: Path | None, certificate: Path | None, key: Path | None, option: str) -> Tls:
-    """Check that the files of TLS are there and can be used; raise ``InputError`` naming what ``said`` them."""
+    """Validate the TLS files. Raises ``InputError``, which names ``option`` or the file."""
     for path in (authority, certificate, key):
         found = read_file(path, _LIMIT) if path is not None else None
         if isinstance(found, Missing):
@@ -157,7 +157,7 @@ def checked_tls(authority: Path | None, certificate: Path | None, key: Path | No
 
 
 def _unusable(certificate: Path, key: Path | None, error: OSError | ValueError) -> str:
-    """Say what is wrong with a client's certificate and key, without a word of the key."""
+    """Return the error message for an unusable client certificate or key. It never quotes the key."""
     reason = (getattr(error, "reason", None) or "").upper()
     if "MISMATCH" in reason:
         return f"the key in {key} does not belong to the certificate in {certificate}"
@@ -179,7 +179,7 @@ def creds_file(path: Path, option: str = "--creds") -> Credentials:
 
 
 def by_account(credentials: Iterable[Credentials]) -> dict[str, Credentials]:
-    """Return those with a .creds file by the account that their user belongs to; the first for an account counts."""
+    """Return the first credentials with a .creds file for each account, by the public key of the account."""
     found: dict[str, Credentials] = {}
     for each in credentials:
         if each.creds_file is not None and each.claims is not None and each.claims.account is not None:
@@ -188,7 +188,7 @@ def by_account(credentials: Iterable[Credentials]) -> dict[str, Credentials]:
 
 
 def _user(text: str) -> jwt.Jwt | str:
-    """Return the claims of a .creds file's user, or what is wrong with it, without a word of it."""
+    """Return the user claims of a .creds file, or an error message that does not quote the file."""
     try:
         user = jwt.decode(jwt.undecorated(text), "user")
     except jwt.JwtError as error:
@@ -213,9 +213,9 @@ def sign_in(credentials: Credentials) -> dict[str, Callable[..., bytes | bytearr
 
 
 def _from_file(path: Path, user: Token | None) -> dict[str, Callable[..., bytes | bytearray]]:
-    """Return what the client asks for when it connects: the file is read for each answer, and not kept.
+    """Return the login callbacks for nats-py. Each call reads the file again, so that the seed is not kept.
 
-    The client's own reader looks for the end of a file for ever that has other words between its dashes.
+    The reader of nats-py loops forever on a file with unexpected text in its BEGIN lines.
     """
 
     def token() -> bytearray:
@@ -231,7 +231,7 @@ def _from_file(path: Path, user: Token | None) -> dict[str, Callable[..., bytes 
 
 
 def _again(path: Path) -> str:
-    """Return the content of a checked file. Raises ``OSError`` where it is gone by now."""
+    """Read a validated file again. Raises ``OSError`` if it is no longer readable."""
     found = read_text(path, _LIMIT)
     if isinstance(found, Missing):
         raise OSError(found.why)
@@ -246,7 +246,7 @@ def nkey_file(path: Path, option: str = "--nkey") -> Credentials:
 
 
 def nkey_seed(path: Path) -> str:
-    """Return the seed in a checked nkey file, decorated or not. Raises ``OSError`` where it is gone by now."""
+    """Return the seed in a validated nkey file, bare or between BEGIN and END lines. Raises ``OSError``."""
     seeds = nkey.seeds_of(_again(path), nkey.Kind.USER)
     if not seeds:
         raise OSError("the nkey file no longer contains a seed")
@@ -254,7 +254,7 @@ def nkey_seed(path: Path) -> str:
 
 
 def exposure(path: Path) -> str | None:
-    """Say that others may read a file with a secret, where its mode can be changed by who runs this."""
+    """Return a warning if other users have access to a secret file, and the current user can change its mode."""
     try:
         status = path.stat()
     except OSError:

@@ -23,7 +23,7 @@ def brief(seconds: float) -> float:
 
 
 class ServerFinder:
-    """Greets addresses as they become known. Any number of readers get the results as they come."""
+    """A reader of the INFO of each address as it is discovered. Several consumers can iterate over the results."""
 
     def __init__(self, tasks: TaskGroup, greetings: Greetings, control: ProgressControl, seconds: float) -> None:
         self.greetings = greetings
@@ -41,15 +41,15 @@ class ServerFinder:
             self._tasks.begin(key, work()).add_done_callback(self._ended)
 
     def ask(self, address: Address) -> None:
-        """Greet an address that was given or is configured. It is a result also if it does not respond."""
+        """Read the INFO of a specified or configured address. A failure is a result, too."""
         self.search(("greet", address.text), partial(self._ask, address))
 
     def follow(self, address: Address, server_id: str = "") -> None:
-        """Greet an address that may be a server's. It is a result only if a further server greets, with that id."""
+        """Try a guessed address. It is a result only if a new server responds, with ``server_id`` if that is set."""
         self.search(("greet", address.text), partial(self._follow, address, server_id))
 
     async def results(self) -> AsyncIterator[ServerAnswers]:
-        """Yield the greeting of each address, or why there is none, until nothing more can be found."""
+        """Yield the greeting or the failure of each address, until all searches have ended."""
         at = 0
         while at < len(self._found) or self._pending:
             if at < len(self._found):

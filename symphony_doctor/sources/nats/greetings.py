@@ -1,4 +1,4 @@
-"""The greeting of each address, read once a look and within one deadline, whoever wants to know it first."""
+"""The greeting (INFO) of each address, read once per sample and shared by all callers."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from symphony_doctor.sources.task_group import TaskGroup
 
 
 def unreachable_address(address: Address, missing: Missing) -> ServerAnswers:
-    """Return what is known of an address that was not heard."""
+    """Return the observation for an address that did not respond."""
     return ServerAnswers(address.text, address.directory, missing)
 
 
 class Greetings:
-    """Greetings by address; ``tls`` has the certificate that servers may ask for."""
+    """A cache of greetings by address. ``tls`` has the client certificate."""
 
     def __init__(self, together: TaskGroup, seconds: float, tls: Tls | None) -> None:
         self._tasks = together
@@ -35,11 +35,11 @@ class Greetings:
     async def of(self, address: Address) -> ServerAnswers:
         """Return the greeting of an address."""
         reading = self._tasks.begin(("greeting", address.text), self._read(address))
-        # whoever waits for it may give up: it is of others, too
+        # the task is shared, so a cancelled caller must not cancel it
         return replace(await asyncio.shield(reading), directory=address.directory)
 
     async def as_they_come(self, addresses: Iterable[Address]) -> AsyncIterator[tuple[str, Greeting]]:
-        """Give the addresses at which a server greets, and what it says: the quickest first."""
+        """Yield each address that responds with its greeting, in the order of arrival."""
         for next_one in asyncio.as_completed([self.of(each) for each in addresses]):
             found = await next_one
             if isinstance(found.greeting, Seen):

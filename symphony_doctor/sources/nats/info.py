@@ -1,8 +1,8 @@
 """INFO, the greeting of NATS ports: evidence that needs no credentials.
 
-A client port says INFO at once and then speaks TLS where it says so; one with ``handshake_first``, and any
-route port with TLS, says nothing before the handshake. So a port that is silent for a moment is greeted
-with a handshake on a second connection, while the first one goes on listening.
+A client port sends INFO immediately, and then starts TLS if INFO announces it. A client port with ``handshake_first``
+and a route port with TLS send nothing before the handshake. So if a port sends nothing for a moment, a second
+connection tries a handshake while the first one keeps waiting.
 """
 
 from __future__ import annotations
@@ -53,22 +53,25 @@ class Info(msgspec.Struct, frozen=True):
 
 
 class PortGreeting(Struct, Generic[T_co], frozen=True):
-    """What a port said of itself, and the certificate that it showed: absent where it has no TLS."""
+    """The greeting of a port and its certificate, which is missing if the port has no TLS."""
 
     greeting: Evidence[T_co]
     certificate: Evidence[Certificate]
 
 
 Understand: TypeAlias = Callable[[Info | None, bool], T | str]
-"""INFO, ``None`` where it stays unsaid to who has no certificate, and whether TLS came first -> the greeting."""
+"""Converts INFO, and whether TLS came first, to a greeting or an error message.
+
+INFO is ``None`` if the server closed the connection after the handshake, as it does without a client certificate.
+"""
 
 
 async def greet(
     host: str, port: int, deadline: Deadline, own: tuple[Path, Path | None] | None = None
 ) -> PortGreeting[Greeting]:
-    """Read the greeting of a client port and see its certificate. Nothing else is sent.
+    """Read the greeting and the certificate of a client port. Send nothing but a TLS handshake.
 
-    ``own`` are a certificate and its key: a server may say nothing to who has none.
+    ``own`` is a client certificate and its key. A server may require them before it sends INFO.
     """
 
     def understand(info: Info | None, tls_first: bool) -> Greeting | str:  # noqa: FBT001
@@ -101,7 +104,9 @@ async def greet_route(
 ) -> PortGreeting[RouteGreeting]:
     """Read the greeting of a route port: it names the server behind the address.
 
-    One with TLS shows its certificate, and its name only to a server that the cluster trusts.
+    A port with TLS presents its certificate, but sends INFO only to a trusted server. With ``is_plain``, no TLS is
+    expected, so the handshake is tried only after half of the time. A server that is merely slow would log the
+    handshake as a rejected route login.
 
     With ``is_plain`` the port should have no TLS, and half of the time passes before a handshake is tried. A server
     that is only slow would log the handshake as a refused login of a route.
@@ -144,7 +149,7 @@ async def _read(
 
 
 async def _plain(host: str, port: int, deadline: Deadline, understand: Understand[T]) -> PortGreeting[T]:
-    """Wait for the line that a port says by itself."""
+    """Connect without TLS and read the INFO line. Then read the certificate, if INFO announces TLS."""
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
@@ -189,7 +194,7 @@ async def _tls_first(
     understand: Understand[T],
     own: tuple[Path, Path | None] | None,
 ) -> PortGreeting[T] | None:
-    """Say TLS hello to a port that is silent; ``None`` if it does not respond with TLS."""
+    """Connect and start with a TLS handshake. Return ``None`` if the port does not respond with TLS."""
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
@@ -205,14 +210,14 @@ async def _tls_first(
 async def _inside(
     stream: tls.TlsStream, where: str, deadline: Deadline, understand: Understand[T]
 ) -> PortGreeting[T] | None:
-    """Shake hands and read what is said then; ``None`` where the other side does not speak TLS."""
+    """Do the TLS handshake and read the INFO line. Return ``None`` if the handshake fails."""
     try:
         async with asyncio.timeout(deadline.remaining):
             certificate = tls.parse_certificate(await stream.handshake(), where)
     except OSError:
         return None
     try:
-        # a server that wants a certificate of ours ends the connection now, without INFO
+        # a server that requires a client certificate closes the connection now, without INFO
         async with asyncio.timeout(deadline.remaining / 2):
             line = await stream.readline(MOST)
     except TimeoutError:

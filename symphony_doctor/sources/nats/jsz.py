@@ -1,6 +1,6 @@
-"""The system account's answer on JetStream: JSON of JSZ, page by page -> values of the model.
+"""Decoding of JSZ responses, page by page, into values of the model.
 
-Only what is used is declared; unknown fields are ignored, a wrong type is an error that names the path.
+Only the fields in use are declared, and others are ignored. A wrong type raises an error that names the JSON path.
 """
 
 import re
@@ -32,7 +32,7 @@ from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 _TENTH = 100_000_000
 """Nanoseconds in a tenth of a second."""
 _LASTING = 3600
-"""Seconds of an inactive threshold from which on a client expects to find its consumer again after a pause."""
+"""Smallest inactive threshold, in seconds, at which a client expects its consumer to survive a pause."""
 _NEEDED_LEVEL = re.compile(rb'"_nats\.req\.level":"(\d{1,4})"')
 
 
@@ -224,7 +224,7 @@ class JszConsumers(msgspec.Struct):
 
 
 def consumers(page: JszConsumers) -> Iterator[Consumer]:
-    """Yield the consumers that the server leads: it names all members of a group but itself."""
+    """Yield the consumers that the server leads or that have no leader. It lists every replica except itself."""
     for account in page.account_details or ():
         for stream in account.stream_detail or ():
             for each in stream.consumer_detail or ():
@@ -274,13 +274,13 @@ def _delivery(consumer: _ConsumerDetail, stream: _End) -> Delivery:
 
 
 def _repeated(acknowledged: _Position, delivered: _Position) -> int:
-    """Count deliveries that must be repetitions: there were more than messages of the stream."""
+    """Return a lower bound of redeliveries: the deliveries since the ack floor, minus the messages in that range."""
     deliveries = delivered.consumer_seq - acknowledged.consumer_seq
     return counted(max(0, deliveries - (delivered.stream_seq - acknowledged.stream_seq)))
 
 
 def _unheard(consumer: _ConsumerDetail) -> Iterator[str]:
-    """Yield the servers, or their ids, whose replicas the leader does not hear; a new one has not heard any yet."""
+    """Yield the names or ids of the replicas that the leader cannot reach. A new leader gets time for first contact."""
     group = consumer.cluster or _StreamCluster()
     is_new = (
         group.leader_since is None
@@ -342,11 +342,11 @@ class JszPages:
 
     @property
     def total(self) -> int:
-        """Return the number of accounts that the first page says there are; 0 before it."""
+        """Return the total number of accounts that the first page reports, or 0 if no page was added."""
         return self._first.total if self._first is not None else 0
 
     def jetstream(self) -> JetStream:
-        """Return what was added."""
+        """Return the JetStream state of all added pages."""
         first = self._first or Jsz()
         return JetStream(
             enabled=not first.disabled,
@@ -366,7 +366,7 @@ class JszPages:
         )
 
     def _shared(self, replicas: tuple[_ClusterReplica, ...]) -> tuple[Replica, ...]:
-        """Return the replicas of a stream, heard to a tenth of a second: most streams share them with others then."""
+        """Return interned replicas. The last contact is rounded up to 0.1 s, so that most streams share one tuple."""
         for each in replicas:
             each.active = -(-each.active // _TENTH) * _TENTH
         key = tuple(map(astuple, replicas))
@@ -409,7 +409,7 @@ class JszPages:
 
 
 def _sharing(stream: StreamState, earlier: Mapping[str, StreamState]) -> StreamState:
-    """Return an equal state with the values of the earlier one: of most streams, only the last contacts change."""
+    """Return ``stream``, reusing the objects of its earlier sample to save memory. Usually only contacts change."""
     before = earlier.get(stream.config.name)
     if before is None:
         return stream

@@ -1,6 +1,6 @@
-"""The system account's answers: JSON of VARZ, ROUTEZ, RAFTZ, HEALTHZ -> values of the model (JSZ: see ``jsz``).
+"""Decoding of VARZ, ROUTEZ, RAFTZ, HEALTHZ and CONNZ into values of the model. For JSZ, see ``jsz``.
 
-Only what is used is declared; unknown fields are ignored, a wrong type is an error that names the path.
+Only the fields in use are declared, and others are ignored. A wrong type raises an error that names the JSON path.
 """
 
 from collections.abc import Callable, Iterator
@@ -23,10 +23,10 @@ from symphony_doctor.model.server import Health, Listener, LostClient, RaftLog, 
 T = TypeVar("T")
 
 Time: TypeAlias = Annotated[datetime, msgspec.Meta(tz=True)]
-"""A time as servers write it. One without a zone would be of this machine's."""
+"""A timestamp with a time zone. Without one, it would be read as local time."""
 
 Whole: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-"""A number of 64 bits: JSON may have others, which no report could be written with."""
+"""A signed 64-bit integer. JSON allows larger numbers, which a report could not encode."""
 
 _MOST = 2**64 - 1
 
@@ -35,7 +35,7 @@ _SECONDS = {"s": 1.0, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
 
 
 def counted(number: int) -> int:
-    """Return an unsigned number of 64 bits; where servers counted below zero it is very large."""
+    """Clamp a counter to the unsigned 64-bit range. A counter that underflowed on the server stays very large."""
     return number if 0 <= number <= _MOST else min(max(number, 0), _MOST)
 
 
@@ -62,7 +62,7 @@ class Envelope(msgspec.Struct, Generic[T]):
 
 
 class UserInfo(msgspec.Struct):
-    """``$SYS.REQ.USER.INFO``: which user and account the credentials are of."""
+    """The response to ``$SYS.REQ.USER.INFO``: the user and the account of the connection."""
 
     user: str = ""
     account: str = ""
@@ -163,7 +163,7 @@ class _RoutezRoute(msgspec.Struct):
 
 
 class Routez(msgspec.Struct):
-    """ROUTEZ: one entry a connection."""
+    """ROUTEZ, with one entry per connection."""
 
     routes: tuple[_RoutezRoute, ...] | None = ()
     now: Time | None = None
@@ -215,7 +215,7 @@ class ConnzEntry(msgspec.Struct):
 
     @property
     def is_not_nats(self) -> bool:
-        """Tell whether other bytes came first. A server that requires a login takes them for a failed one."""
+        """Tell whether the client used another protocol. A server with authentication reports a failed login then."""
         return not self.has_connect and self.reason in {"Authentication Failure", "Protocol Violation", "Parse Error"}
 
 
@@ -255,7 +255,7 @@ class RaftGroup(msgspec.Struct):
 
 
 def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: float, answered_at: float) -> Server:
-    """Return what VARZ says of a server; asked and answered are by the clock of this machine (Unix seconds)."""
+    """Convert VARZ to a ``Server``. ``asked_at`` and ``answered_at`` are Unix seconds on the local clock."""
     tokens = tuple(token for text in varz.trusted_operators_jwt if isinstance(token := read_token(text), Token))
     claimed = (claim.get("sub") for claim in varz.trusted_operators_claim)
     keys = tuple(dict.fromkeys([*(t.subject for t in tokens), *(key for key in claimed if isinstance(key, str))]))
@@ -278,7 +278,7 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         config_digest=varz.config_digest,
         slow_consumers=varz.slow_consumers,
         slow_routes=varz.slow_consumer_stats.routes,
-        # the server looked at its clock somewhere between question and answer: the middle is the best guess
+        # the server read its clock between request and response, so the midpoint is the best estimate
         clock_offset=varz.now.timestamp() - (asked_at + answered_at) / 2,
         round_trip=answered_at - asked_at,
         listeners=tuple(_listeners(varz)),
@@ -300,7 +300,7 @@ def _gateways(gateway: _VarzGateway) -> tuple[str, ...] | None:
 
 
 def _settings(varz: Varz) -> Iterator[tuple[str, str]]:
-    """Yield settings of nats.config that VARZ has, as the file is read: sizes in bytes, durations in seconds."""
+    """Yield the nats.config settings in VARZ, in the units of the config parser: bytes and seconds."""
     for key in ("max_connections", "max_subscriptions", "max_payload", "max_pending", "max_control_line", "ping_max"):
         yield key, str(getattr(varz, key))
     for key in ("ping_interval", "write_deadline"):
@@ -320,7 +320,7 @@ def _listeners(varz: Varz) -> Iterator[Listener]:
 
 
 def routes(routez: Routez) -> tuple[Route, ...]:
-    """Group ROUTEZ's connections by remote: a pool and the pinned accounts make several a remote."""
+    """Group the connections of ROUTEZ by remote server. Pooling and pinned accounts open several to each."""
     by_remote = by_key(((route.remote_name, route.remote_id), route) for route in routez.routes or ())
     return tuple(
         Route(
@@ -359,10 +359,10 @@ def raft_logs(raftz: dict[str, dict[str, RaftGroupLog]] | None) -> tuple[RaftLog
 
 
 def was_checked(healthz: Healthz) -> bool:
-    """Tell whether a server looked at itself.
+    """Tell whether the server really ran its health check.
 
-    It gives itself 1 ms to look at its ports. On a busy machine that can be over before it has begun: then it lists no
-    port that is not ready, and is healthy a moment later (``readyForConnections`` of nats-server).
+    The server allows 1 ms for checking its ports. On a busy machine, that time can pass before the check starts. The
+    error then lists no port, and the server is healthy a moment later (``readyForConnections`` in nats-server).
     """
     return not any(
         each.startswith("failed to be ready for connections") and each.endswith(": ") for each in _words(healthz)
@@ -370,7 +370,7 @@ def was_checked(healthz: Healthz) -> bool:
 
 
 def health(healthz: Healthz) -> Health:
-    """Return HEALTHZ's verdict with the server's own words."""
+    """Return the status of HEALTHZ, with the errors that the server reported."""
     return Health(healthz.status == "ok", _words(healthz))
 
 
@@ -395,9 +395,9 @@ LOSSES = frozenset(
 def lost_clients(
     connz: Connz, read_token: Callable[[str], Token | Flaw], mask: Callable[[str], str], own: str
 ) -> tuple[LostClient, ...]:
-    """Return the clients that a server refused or disconnected, but for those named ``own``.
+    """Return the clients that a server rejected or disconnected, except those whose name starts with ``own``.
 
-    Programs can write anything into their names: what looks like a secret is masked.
+    A client name can contain any text, so possible secrets in it are masked.
     """
     found: dict[tuple[str, str, str, str], LostClient] = {}
     for each in connz.connections or ():

@@ -81,7 +81,7 @@ class Signers(Struct, frozen=True):
 
 
 async def find_signers(nodes: Sequence[NodeFiles], systems: Mapping[str, FileSystem], deadline: Deadline) -> Signers:
-    """Return the seeds of the first node that has any. If identities differ, that of most nodes comes first."""
+    """Return the seeds of the first node that has any. Prefer the operator and system account of most nodes."""
     identities = Counter(map(_identity, nodes))
     for node in sorted(nodes, key=lambda each: -identities[_identity(each)]):
         if isinstance(node.symphony_config, Missing) or not node.symphony_config.value.seeds:

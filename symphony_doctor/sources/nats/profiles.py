@@ -20,7 +20,7 @@ GOROUTINES: Final = "goroutine.txt"
 CPU_SECONDS: Final = 5
 
 _OPTIONS: Final[Mapping[str, Mapping[str, int | str]]] = {
-    # equal stacks are counted: one stack for each goroutine can exceed what a server sends to a client
+    # debug=1 groups equal stacks: one stack per goroutine can exceed the size that a server sends to a client
     GOROUTINES: {"name": "goroutine", "debug": 1},
     "heap.pprof": {"name": "heap"},
     "cpu.pprof": {"name": "cpu", "duration": CPU_SECONDS * 10**9},
@@ -41,7 +41,7 @@ class Profiles(Struct):
     async def fetch(
         self, connections: Sequence[Connection], servers: Mapping[str, ServerAnswers], seconds: float
     ) -> None:
-        """Ask the servers side by side, each for one profile after the other."""
+        """Fetch the profiles of all servers concurrently, one profile at a time per server."""
 
         async def of(server_id: str, answers: ServerAnswers) -> None:
             own = [each for each in connections if each.server_id == server_id]

@@ -29,7 +29,7 @@ from symphony_doctor.sources.reading import Reading
 T = TypeVar("T")
 
 UNRESOLVED = 16
-"""Accounts that a server is asked about one by one."""
+"""Most accounts that a server is queried about individually."""
 
 _EXPIRING = 60.0
 """Seconds before its expiry from which a JWT may count as expired on a server."""
@@ -71,7 +71,7 @@ async def resolver_accounts(
     seconds: float,
     known: Collection[str] = (),
 ) -> dict[str, Evidence[frozenset[str]]]:
-    """Ask which accounts each resolver holds, but for those that are ``known``."""
+    """Return the accounts in the resolver of each server, by server id. Do not wait for the servers in ``known``."""
 
     def read(reply: bytes) -> tuple[str, frozenset[str]]:
         held = msgspec.json.decode(reply, type=_Held)
@@ -96,7 +96,7 @@ async def account_connections(
     seconds: float,
     known: Collection[str] = (),
 ) -> dict[str, tuple[tuple[str, int], ...]]:
-    """Ask how many clients of each account every server has, but for those servers that are ``known``.
+    """Return the number of clients per account, by server id. Do not wait for the servers in ``known``.
 
     A server without clients does not respond to this request (events.go, STATZ), so it is not waited for.
     """
@@ -148,15 +148,15 @@ async def _ask_all(
     seconds: float,
     known: Collection[str],
 ) -> dict[str, T]:
-    """Ask all servers at once, and return what each replied by its id.
+    """Broadcast a request, and return the responses by server id.
 
-    A broadcast reaches the server it is sent to and those that have a route to it, so who will answer is
-    known, and nobody is waited for in vain; a server that it does not reach is asked by its own connection.
+    A broadcast reaches the connected server and those with a route to it, so only these are awaited. The request is
+    repeated on further connections for the servers that it did not reach.
     """
     found: dict[str, T] = {}
     alive = answering(asked).difference(known)
     deadline = Deadline.after(seconds)
-    # a server behind a cut route is silent, and is asked by its own connection afterwards
+    # a server behind a broken route does not respond, so leave time to query it on its own connection
     wait = max(_SHORTEST_WAIT, seconds * _WAIT_SHARE)
 
     def enough(awaited: set[str], replies: list[bytes]) -> bool:

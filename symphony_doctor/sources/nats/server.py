@@ -1,4 +1,4 @@
-"""All that one server is asked of itself."""
+"""The monitoring requests to one server."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ PAGE = 256
 """Accounts in one page of JSZ: the server holds a lock while it makes one."""
 
 MOST_CONSUMERS = 10_000
-"""Consumers that one server is asked about: they take it 0.3 s and 6 MB."""
+"""Most consumers that are requested from one server. That many cost it 0.3 s and 6 MB."""
 
 MOST_LOGS = 4
-"""Accounts whose Raft groups a server is asked about, and logs that are kept of them."""
+"""Most accounts whose Raft groups are requested from one server, and most Raft logs that are kept."""
 
 MUCH_WRITTEN = 32 * 2**20
 """Bytes that the streams of an account must have received before the size of their Raft logs matters."""
@@ -76,10 +76,10 @@ async def ask(
     tell: Callable[[ServerAnswers], None],
     who: str = "",
 ) -> ServerAnswers:
-    """Ask all at once; what is not answered is missing with its reason.
+    """Query all endpoints of a server concurrently. A failed request becomes ``Missing``, with its reason.
 
-    ``tell`` is given what the server is and its routes as soon as these are known: the rest may take its time. ``who``
-    is it whom progress is told of.
+    ``tell`` receives VARZ and ROUTEZ as soon as they arrive, because the rest can be slow. ``who`` names the server in
+    the progress display.
     """
     asked_at = time.time()
 
@@ -102,7 +102,7 @@ async def ask(
         _meta_group(way, server_id, deadline),
         _health(way, server_id, reading.pacer, deadline),
         _connections(way, server_id, reading, deadline),
-        # last, as a server answers one question after the other, and this is the long one
+        # last, because a server handles requests in order, and this one is the slowest
         _current_jetstream(way, server_id, reading, deadline, who or f"server {server_id[:8]}"),
     )
     if isinstance(server, Seen):
@@ -162,7 +162,7 @@ async def _raft_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[
 
 
 async def _meta_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
-    """Return the meta group; where changes wait to be applied, ask again for a moment until one was."""
+    """Return the meta group. If committed entries are not applied yet, poll briefly to see whether it is stuck."""
     first: answers.RaftGroup | None = None
     last: Evidence[MetaGroup] = NOT_ASKED
     asked_at = time.time()
@@ -231,7 +231,7 @@ async def _current_jetstream(
 async def _applied_index(way: Way, server_id: str, deadline: Deadline) -> int | None:
     """Return the last entry of the meta group that a server has applied; ``None`` if that is unknown.
 
-    While it applies further entries, its configurations are those of no single one: the result is negative then.
+    Return -1 while it applies further entries, because its stream configurations then match no single index.
     """
     found = await _raft_group(way, server_id, deadline)
     group = found.value if isinstance(found, Seen) else None
@@ -243,7 +243,7 @@ async def _applied_index(way: Way, server_id: str, deadline: Deadline) -> int | 
 async def _jetstream(
     way: Way, server_id: str, reading: Reading, deadline: Deadline, who: str, pages: jsz.JszPages
 ) -> Evidence[JetStream]:
-    """Ask page after page; those that arrived are kept where the next one does not."""
+    """Read JSZ page by page. If a page fails, return the earlier pages as partial evidence."""
     asked: list[tuple[_Selection, list[str]]] = []
 
     async def read(selection: _Selection) -> Evidence[jsz.Jsz]:
@@ -279,7 +279,7 @@ async def _jetstream(
     if not asked:
         return page
     accounts, total = pages.accounts, pages.total
-    # a server may tell no number, or a wrong one
+    # a server may report no total, or a wrong one
     what = f"the streams of {accounts:,} of {total:,}" if total > accounts else f"only the streams of {accounts:,}"
     lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.seconds)
     return Seen(pages.jetstream(), "JSZ", lacking, read_at)

@@ -18,7 +18,7 @@ from symphony_doctor.sources.nats.own_users import CLUSTER_INFO
 async def cluster_info(
     finder: ServerFinder, credentials: Iterable[Credentials], seconds: float
 ) -> Evidence[ClusterInfo]:
-    """Ask for the replica count that extensions are told, with the first credentials that get an answer."""
+    """Request the replica count that Symphony reports to extensions. Try each user until one succeeds."""
     missing = Missing.of(Reason.NO_CONNECTION, CLUSTER_INFO, "no server is reachable")
     left = list(credentials)
     deadline: Deadline | None = None

@@ -25,7 +25,7 @@ LIFETIME: Final = 600.0
 """Seconds after which everything is dropped: only a new login shows that a server still accepts one."""
 
 PATHS_LIFETIME: Final = 60.0
-"""Seconds after which the paths of clients are walked again."""
+"""Seconds after which the client paths are tested again."""
 
 StreamConfigs: TypeAlias = Mapping[tuple[str, str], tuple[StreamConfig, int]]
 """By account and name of a stream: its configuration, and the API level that it needs."""
@@ -90,7 +90,7 @@ class Session:
     async def paths(
         self, state: object, walk: Callable[[], Awaitable[tuple[ClientPath, ...]]]
     ) -> tuple[ClientPath, ...]:
-        """Return the paths of clients. Walk them again if one was broken, they are old, or ``state`` has changed."""
+        """Return the cached client paths. Call ``walk`` if one was broken, they are old, or ``state`` has changed."""
         if self._paths is not None:
             at, before, paths = self._paths
             is_broken = any(each.failure is not None and each.is_public and not each.is_unreachable for each in paths)

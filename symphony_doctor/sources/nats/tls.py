@@ -1,7 +1,7 @@
-"""TLS as far as to see whom it is spoken to: the certificate of a port, and what is said inside.
+"""Unverified TLS connections that read the certificate and the first line of a port.
 
-Nothing is verified here: an expired certificate, or one for another host, is what is looked for. Nothing
-secret is sent over such a connection.
+Certificates are not verified, because the checks must see expired ones and those for another host. No secret is sent
+over such a connection.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _CHUNK = 16 * 1024
 
 
 class TlsStream:
-    """The client's side of TLS over an open connection, so that a handshake that fails still tells something."""
+    """A TLS client on an open connection. It drives the handshake itself, so that a failure still yields evidence."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class TlsStream:
         host: str,
         own: tuple[Path, Path | None] | None = None,
     ) -> None:
-        """Take over a connection; ``own`` are a certificate and its key, for servers that ask for them."""
+        """Wrap an open connection. ``own`` is a client certificate and its key."""
         self._reader, self._writer = reader, writer
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = unverified_context(own).wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
@@ -53,11 +53,11 @@ class TlsStream:
                 return presented_chain(self._tls)
 
     async def readline(self, limit: int) -> bytes:
-        """Return the first line that is said inside, or what there is of it when the connection ends."""
+        """Return the next decrypted line, or its beginning if the TLS session ends or ``limit`` is reached."""
         line = bytearray()
         while not line.endswith(b"\n") and len(line) < limit:
             try:
-                # byte by byte from memory: what comes after the line is not looked at
+                # read single bytes from the buffer, so that nothing after the line is consumed
                 line += self._tls.read(1)
             except ssl.SSLWantReadError:
                 await self._exchange()
@@ -92,10 +92,10 @@ def unverified_context(own: tuple[Path, Path | None] | None) -> ssl.SSLContext:
     context = client_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    # a weak certificate is to be seen too
+    # the checks must see weak certificates, too
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
     if own is not None:
-        # checked before; the key itself is not sent
+        # the files were validated earlier; the handshake does not send the key
         with contextlib.suppress(OSError, ValueError):
             context.load_cert_chain(*own, password="")
     return context
@@ -110,7 +110,7 @@ def parse_certificate(chain: tuple[bytes, ...], where: str) -> Evidence[Certific
 
 
 def handshake_failure(error: OSError, where: str) -> Missing:
-    """Say why a handshake did not come to a certificate."""
+    """Return the reason why a handshake yielded no certificate."""
     if isinstance(error, ssl.SSLError):
         why = (error.reason or "handshake").replace("_", " ").lower()
         return Missing.of(Reason.UNEXPECTED_RESPONSE, where, f"no certificate: {why}")
@@ -119,7 +119,7 @@ def handshake_failure(error: OSError, where: str) -> Missing:
 
 
 async def certificate_at(host: str, port: int, deadline: Deadline) -> Evidence[Certificate]:
-    """Say TLS hello to a port and return its certificate."""
+    """Do a TLS handshake with a port, and return its certificate."""
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
