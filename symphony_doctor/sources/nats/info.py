@@ -107,9 +107,6 @@ async def greet_route(
     A port with TLS presents its certificate, but sends INFO only to a trusted server. With ``is_plain``, no TLS is
     expected, so the handshake is tried only after half of the time. A server that is merely slow would log the
     handshake as a rejected route login.
-
-    With ``is_plain`` the port should have no TLS, and half of the time passes before a handshake is tried. A server
-    that is only slow would log the handshake as a refused login of a route.
     """
 
     def understand(info: Info | None, tls_first: bool) -> RouteGreeting | str:  # noqa: FBT001
