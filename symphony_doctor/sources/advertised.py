@@ -19,7 +19,7 @@ KnownGreeting = Callable[[Address], Awaitable[ServerAnswers] | None]
 """Returns the greeting of an address that the run connects to anyway; ``None`` for any other address."""
 
 _OWN_NAME = "127.0.1.1"
-"""What Debian resolves the name of the machine itself to. Other machines get another address."""
+"""The address that Debian resolves the local host name to. Other machines resolve that name differently."""
 
 
 async def greet_advertised(

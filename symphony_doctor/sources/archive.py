@@ -1,7 +1,7 @@
-"""Reads the files of a bundle, one after the other, without unpacking: bounded, nothing is written anywhere.
+"""Streaming reader of support bundles. It limits memory use and writes nothing to disk.
 
-What it may unpack to follows from its own size: real bundles are packed to a tenth, and one that becomes a thousand
-times as large was made to take the reader's memory.
+The limit of the unpacked size depends on the size of the archive. Real bundles compress to a tenth, so one that expands
+a thousand times is a decompression bomb.
 """
 
 from __future__ import annotations
@@ -30,32 +30,32 @@ from symphony_doctor.sources.files import packed as packing
 _MB: Final = 1024 * 1024
 
 FILE_LIMIT: Final = 1024 * _MB
-"""Bytes of one file in it, unpacked."""
+"""Largest unpacked size of one file, in bytes."""
 
 TOTAL_LIMIT: Final = 2 * FILE_LIMIT
-"""Bytes of all files in it, unpacked."""
+"""Largest unpacked size of all files, in bytes."""
 
 # Evidence is packed to a tenth, logs that repeat themselves to a thirtieth.
 _FILE: Final = (10 * _MB, 16)
 _TOTAL: Final = (16 * _MB, 40)
-"""Bytes that it may unpack to however small it is, and how many for each of its own."""
+"""Limits of the unpacked size: a base in bytes, and the further bytes allowed per byte of the archive."""
 
 _MANIFEST_LIMIT: Final = 4 * 1024 * 1024
 _MOST_FILES: Final = 10_000
 _BLOCK: Final = 1024 * 1024
 _HEADERS: Final = 64 * 1024
-"""Bytes that may stand between two files: headers, and what the archive's reader takes ahead."""
+"""Bytes allowed between two files, for tar headers and the read-ahead of ``tarfile``."""
 
 _UNPACK: Final = "If it is an archive of a node directory, unpack it and use --node DIR"
 
 
 Read: TypeAlias = Callable[[int], bytes]
 Make: TypeAlias = Callable[[Read, int], Any]
-"""Makes the evidence of what is read of it, block by block, in a schema. Raises ``BundleError``."""
+"""Decodes the evidence, given a read function and the schema version. Raises ``BundleError``."""
 
 
 Visit: TypeAlias = Callable[[str, bytes], None]
-"""Is given each file of a bundle: its name and its content."""
+"""Receives the name and the content of each file of a bundle."""
 
 
 def open_bundle(path: Path, make: Make, visit: Visit | None = None) -> tuple[Manifest, Any]:
@@ -100,7 +100,7 @@ def _compared(files: Iterator[tuple[str, IO[bytes]]], make: Make, visit: Visit |
 
 
 def _made(content: IO[bytes], entry: FileEntry, make: Callable[[Read], Any] | None, visit: Visit | None) -> Any:  # noqa: ANN401
-    """Read a file to its end, compare it with its entry, and return what was made of it, if anything is."""
+    """Read a whole file, verify it against its manifest entry, and return the result of ``make``, if any."""
     hashed = _Hashed(content)
     read: Read = hashed.read
     data, made, problem = b"", None, None
@@ -113,7 +113,7 @@ def _made(content: IO[bytes], entry: FileEntry, make: Callable[[Read], Any] | No
         problem = error
     while hashed.read(_BLOCK):
         pass
-    # that it was damaged is the reason for whatever is wrong with what is in it
+    # report damage first, because it explains any decoding error
     if (hashed.size, hashed.digest.hexdigest()) != (entry.size, entry.sha256):
         raise BundleError(f"{entry.name} does not match its {MANIFEST}: it is damaged or changed")
     if problem is not None:
@@ -126,7 +126,7 @@ def _made(content: IO[bytes], entry: FileEntry, make: Callable[[Read], Any] | No
 def _files(unpacked: _Bounded, size: int) -> Iterator[tuple[str, IO[bytes]]]:
     most, most_of_all = (least + times * size for least, times in (_FILE, _TOTAL))
     total = 0
-    # as a stream: what is read is read once, in order, and no further than was allowed
+    # stream mode reads each byte once, in order, and within the limit
     archive = tarfile.open(fileobj=cast("IO[bytes]", unpacked), mode="r|")  # noqa: SIM115 - it holds nothing that must be closed
     for count, member in enumerate(archive):
         if count >= _MOST_FILES:
@@ -152,7 +152,7 @@ def _files(unpacked: _Bounded, size: int) -> Iterator[tuple[str, IO[bytes]]]:
 
 
 def _refuse_more(after: IO[bytes]) -> None:
-    """Read to the end: what stands behind the last file is of no manifest, and a file that was cut off ends there."""
+    """Read to the end of the archive, to detect truncation and data that the manifest does not cover."""
     try:
         rest = after.read(_HEADERS)
     except gzip.BadGzipFile:
@@ -162,7 +162,7 @@ def _refuse_more(after: IO[bytes]) -> None:
 
 
 class _Hashed:
-    """A file that tells its size and digest when it was read."""
+    """A file wrapper that computes the size and the SHA-256 digest of the bytes read."""
 
     def __init__(self, content: IO[bytes]) -> None:
         self._content = content
@@ -178,9 +178,9 @@ class _Hashed:
 
 
 class _Bounded:
-    """A stream that ends with an error where more is read of it than the files in it account for.
+    """A stream that raises ``BundleError`` if more bytes are read than the sizes of its files explain.
 
-    Without that, the header of a file could be as large as the reader's memory.
+    Without this limit, one tar header could exhaust the memory.
     """
 
     def __init__(self, file: IO[bytes]) -> None:
@@ -188,7 +188,7 @@ class _Bounded:
         self._left = _HEADERS
 
     def allow(self, size: int) -> None:
-        """Let so many more bytes be read."""
+        """Raise the limit by ``size`` bytes."""
         self._left += size
 
     def read(self, size: int) -> bytes:

@@ -118,7 +118,7 @@ def read_backup(folder: Path) -> Backup:
 
 
 def other_backups(backup: Backup) -> Iterator[Backup]:
-    """Yield the usable backups of the same installation beside one, newest first."""
+    """Yield the other usable backups of the same installation in the same directory, newest first."""
     with suppress(OSError):
         for other in (describe(each).backup for each in all_folders(backup.folder.parent) if each != backup.folder):
             if other and other.manifest.system_account == backup.manifest.system_account:
@@ -134,7 +134,7 @@ def is_fuller(old: SavedStream, new: SavedStream) -> bool:
 
 
 def all_folders(directory: Path, most: int | None = None) -> list[Path]:
-    """Return the folders of a directory, newest first; at ``most`` so many of each kind. Raises ``OSError``."""
+    """Return the backup folders of a directory, newest first, up to ``most`` of each kind. Raises ``OSError``."""
     found = (each for suffix in ("", INCOMPLETE, PARTIAL) for each in folders_in(directory, suffix)[:most])
     return sorted(found, key=_age, reverse=True)
 
@@ -153,7 +153,7 @@ def describe(folder: Path) -> Listed:
 
 
 def list_backups(path: Path) -> Iterator[Listed]:
-    """Read one backup, or those of a directory from the newest on. Raises ``BadBackupError`` if there is none."""
+    """Read one backup, or all in a directory, newest first. Raises ``BadBackupError`` if no backup exists."""
     is_backup = os.path.lexists(path / MANIFEST) or WHOLE_NAME.match(path.name)
     try:
         if folders := [path] if is_backup else all_folders(path):

@@ -1,4 +1,4 @@
-"""Support bundles as a source: the observations that a run made, read back; several become one set of evidence."""
+"""Support bundles as a source: read their observations, and merge several bundles into one snapshot."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _Observed = TypeVar("_Observed", bound=Observation)
 
 
 class Bundle(Struct, frozen=True):
-    """A bundle that was read: where from, what it says of itself, and what it holds."""
+    """A loaded bundle: its path, its manifest and its evidence."""
 
     path: Path
     manifest: Manifest
@@ -31,9 +31,9 @@ class Bundle(Struct, frozen=True):
 
 
 def read_bundle(path: Path, visit: Visit | None = None) -> Bundle:
-    """Read one bundle; raise ``InputError`` naming the file and what is wrong with it.
+    """Read one bundle. Raises ``InputError``, which names the file and the problem.
 
-    ``visit`` is given every file in it but the manifest.
+    ``visit`` receives every file except the manifest.
     """
     try:
         status = path.stat()
@@ -64,10 +64,10 @@ _MOST: Final[Mapping[str, tuple[int, int]]] = {
     "StreamDirectory": (120_000, 10),
     "StreamState": (10_000, 30),
 }
-"""How many there may be of something in a bundle of no size, and how many bytes of the bundle each further one needs.
+"""Limits on the number of values of each type: a base count, and the bytes of bundle required per further value.
 
-Of real ones each takes at least twice that, and clusters have some five nodes. Checks compare what there is with each
-other: without this a file of some kilobytes could hold thousands of nodes.
+In real bundles, each value takes at least twice as many bytes, and a cluster has about five nodes. Checks compare the
+values with each other. Without limits, a file of a few kilobytes could make them compare thousands of nodes.
 """
 
 
@@ -84,8 +84,8 @@ def _snapshot(size: int, read: Callable[[int], bytes], schema: int) -> Snapshot:
 def merged(bundles: Iterable[Bundle]) -> Snapshot:
     """Join the evidence of several bundles, as if one run had made it. Raises ``InputError``.
 
-    The network was looked at where any bundle did; that a server does not answer is known where any bundle
-    asked with credentials, as those reach every server. The earlier sample is that of the newest bundle.
+    ``network`` is set if any bundle queried the network. ``credentials`` is set if any bundle did so with credentials,
+    because such a query reaches every server. The earlier sample comes from the newest bundle.
     """
     every = tuple(bundles)
     _refuse_twice(every)
@@ -122,7 +122,7 @@ def _refuse_twice(bundles: tuple[Bundle, ...]) -> None:
 
 
 def _apart(observation: _Observed, path: Path, shared: set[str]) -> _Observed:
-    """Tell a directory from the one of the same path in another bundle: it is what joins a node's evidence."""
+    """Prefix a directory with the bundle's path if another bundle has it too, because it identifies a node."""
     if not isinstance(observation, NodeFiles | ServerAnswers | UiAnswers | PortProbe):
         return observation
     if observation.directory not in shared:
@@ -131,7 +131,7 @@ def _apart(observation: _Observed, path: Path, shared: set[str]) -> _Observed:
 
 
 def _marked(observation: Observation, key: str) -> Observation:
-    """Note of a node's configurations under which key their secrets were fingerprinted."""
+    """Record in a node's configurations which key was used for the fingerprints of their secrets."""
     if not isinstance(observation, NodeFiles):
         return observation
     for name in ("symphony_config", "nats_config"):

@@ -54,9 +54,9 @@ class _UnexpectedError(OSError):
 class Channel:
     """A connection to one endpoint. ``open`` and ``log_in`` raise ``PathError``; reads and writes ``OSError``.
 
-    ``context`` is used wherever TLS is needed. ``address`` is the host to connect to in place of the endpoint's,
-    which remains the name in TLS and HTTP. A WebSocket sends ``origin``: by default its own, and none for ``None``.
-    What was seen before a failure stays in ``response``, ``info`` and ``chain``.
+    ``context`` is used for all TLS. ``address`` overrides the host to connect to; TLS and HTTP still use the name of
+    the endpoint. ``origin`` is the Origin header of a WebSocket: the endpoint's by default, and omitted for ``None``.
+    After a failure, ``response``, ``info`` and ``chain`` keep the data received so far.
     """
 
     _reader: asyncio.StreamReader
@@ -79,9 +79,9 @@ class Channel:
         self._buffer = bytearray()
 
     async def open(self, deadline: Deadline, connect_within: float | None = None) -> None:
-        """Go as far as a client without credentials: to the HTTP response, or to the NATS greeting.
+        """Connect without credentials, up to the HTTP response or the NATS greeting.
 
-        ``connect_within`` limits the seconds for the name and for TCP.
+        ``connect_within`` limits the seconds for name resolution and the TCP handshake.
         """
         async with self._staged(deadline):
             async with asyncio.timeout(connect_within):
@@ -98,7 +98,7 @@ class Channel:
             await self._greet()
 
     async def log_in(self, user: Credentials, deadline: Deadline, **options: object) -> None:
-        """Log in as a user with a JWT, or as nobody. ``options`` are further fields of CONNECT."""
+        """Log in with the user's JWT, or anonymously without one. ``options`` are further fields of CONNECT."""
         async with self._staged(deadline):
             self.stage = Stage.LOGIN
             fields = {"verbose": False, "name": "symphony-doctor", "lang": "python3", "protocol": 1, **options}
@@ -118,7 +118,7 @@ class Channel:
         return await self._receive()
 
     async def readline(self) -> bytes:
-        """Return the next line with its end."""
+        """Return the next line, including its line break."""
         while (end := self._buffer.find(b"\n")) < 0:
             if len(self._buffer) > MOST:
                 raise _UnexpectedError("a line that is too long")
@@ -209,7 +209,7 @@ class Channel:
             self.stage = Stage.GREETING
 
     async def _tls_first(self, greeting: asyncio.Task[ClientInfo], deadline: Deadline) -> bool:
-        """Try a handshake on a second connection while the first one waits. Take that one over if it has TLS."""
+        """Try a TLS handshake on a second connection while the first one waits. Switch to it if it succeeds."""
         other = Channel(self.endpoint, self._context, address=self._address)
         handshake = asyncio.create_task(other._handshake(deadline))
         try:

@@ -1,4 +1,4 @@
-"""Start of child processes that an interrupt cannot leave half done."""
+"""Starting of child processes that is safe against cancellation."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ T = TypeVar("T")
 
 
 async def complete_start(start: Coroutine[Any, Any, T], keep: Callable[[T], object]) -> None:
-    """Start a child process to the end, also when that is cancelled, and give it to ``keep``. Raises ``OSError``.
+    """Finish starting a child process even if cancelled, and pass it to ``keep``. Raises ``OSError``.
 
-    asyncio waits for ever for a process whose start was interrupted before its pipes are connected.
+    asyncio waits forever for a process whose start was cancelled before its pipes were connected.
     """
     starting = asyncio.ensure_future(start)
     try:
         await asyncio.shield(starting)
     finally:
-        # an interrupt just after the start would be raised here, and nobody would know of the process
+        # await only if needed: a cancellation just after the start would be raised here, and leak the process
         if not starting.done():
             await asyncio.wait([starting])
         if starting.exception() is None:

@@ -32,19 +32,19 @@ from symphony_doctor.sources.path_targets import Target
 from symphony_doctor.sources.tls_context import client_context
 
 ATTEMPTS: Final = 3
-"""Connections to each public address: a load balancer that takes turns sends them to three nodes."""
+"""Connections to each public address: a round-robin load balancer sends them to three nodes."""
 
 _INCIDENTAL: Final = 0.2
-"""Seconds for the connection to a port that nobody has asked for. A firewall may drop it in a healthy cluster."""
+"""Connect timeout in seconds for a port that the user did not specify. A firewall may block it on purpose."""
 
 _USUAL_TIMEOUT: Final = 5.0
-"""Whoever gives a longer timeout has a slow network, and wants those ports tried all the same."""
+"""The default timeout in seconds. A longer one indicates a slow network, so ``_INCIDENTAL`` does not apply then."""
 
 _OK: Final = 200
 
 
 class Walker:
-    """Walks the paths of one cluster. ``user`` has just logged in to a node; ``seconds`` is the time for each path."""
+    """A tester of the client paths of a cluster. ``user`` has just logged in to a node; ``seconds`` is per path."""
 
     def __init__(self, cluster: Cluster, tls: Tls, user: Credentials | None, seconds: float) -> None:
         self._cluster = cluster
@@ -58,7 +58,7 @@ class Walker:
         self._ids = [{each.value.server_id for each in every if isinstance(each, Seen)} for every in own]
 
     async def walk_all(self, targets: Sequence[Target]) -> tuple[ClientPath, ...]:
-        """Walk all paths at once."""
+        """Test all paths concurrently."""
         return tuple(await asyncio.gather(*map(self._walk, targets)))
 
     async def _walk(self, target: Target) -> ClientPath:
@@ -74,7 +74,7 @@ class Walker:
         if not any(map(_has_failed, tried)):
             tried[0] = await self._complete(target, tried[0])
         failed = [each for each in tried if _has_failed(each)]
-        # a connection that came about says more than one that did not
+        # a failure after connecting is more informative than an unreachable address
         shown = min(failed, key=lambda each: each.is_unreachable, default=tried[0])
         return replace(
             shown, attempts=ATTEMPTS, failures=ATTEMPTS if shown.stage is Stage.LOGIN and failed else len(failed)
@@ -99,7 +99,7 @@ class Walker:
             if following in seen:
                 return replace(path, is_redirect_loop=True)
             is_same = following is not None and (following.host, following.protocol) == (path.host, path.protocol)
-            # another path is that of a login page
+            # a redirect to another path leads to a login page
             if following is None or not is_same or following.path != target.endpoint.path or len(seen) > MOST_REDIRECTS:
                 return path
             seen.add(following)
@@ -136,7 +136,7 @@ class Walker:
     def _channel(self, target: Target, context: ssl.SSLContext) -> Channel:
         channel = Channel(target.endpoint, context, target.page.origin if target.page else None, target.address)
         if target.source is PathSource.NODE and target.page is not None:
-            # as a proxy passes it on: same_origin compares the two headers
+            # send the Host header that a proxy would forward: same_origin compares it with Origin
             channel.authority = target.page.authority
         channel.expects_tls_first = any(each.tls_first for each in self._greetings.values())
         return channel

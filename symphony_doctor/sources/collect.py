@@ -1,4 +1,4 @@
-"""Gathers all evidence of a run: files first, as they tell the addresses, then the network all at once."""
+"""Collection of all evidence: first the files, which contain the addresses, then all network queries concurrently."""
 
 from __future__ import annotations
 
@@ -62,11 +62,11 @@ async def collect(
     redact: Callable[[str], str] | None = None,
     learn: Callable[[Iterable[Observation]], None] | None = None,
 ) -> list[Observation]:
-    """Return everything that was seen; what could not be had is in it with its reason.
+    """Return all observations. Evidence that could not be read is ``Missing``, with its reason.
 
-    ``hosts`` are where the nodes' files are, where that is used again; else connections are made for this look alone.
-    ``redact`` also takes the secrets out of logs that were read elsewhere by then; else what looks like one is.
-    ``learn`` is told what the directories hold before logs are read: names in them are no secrets there.
+    ``hosts`` has connections to reuse; without it, they are opened for this call only. ``redact`` masks secrets in
+    logs, including those read from other files; without it, only text that looks like a secret is masked. ``learn``
+    receives the node files before the logs are read, so that their names are not masked as secrets.
     """
     if hosts is None:
         async with node_hosts(request.directories, request.environment) as own:
@@ -99,7 +99,7 @@ async def collect(
     ]
     files = await asyncio.gather(
         *(
-            # who interrupts it gets what was read by then
+            # after an interrupt, keep the files read so far
             do(each.node.place, "reading files", seconds, partial(each.collect, deadline), each.found)
             for each in readers
         )
@@ -212,14 +212,14 @@ async def _local_pressure(
 async def _remote_pressure(
     nodes: tuple[NodeDirectory, ...], hosts: NodeHosts, deadline: Deadline
 ) -> dict[str, ProcessPressure]:
-    """Return what the hosts report beside the files; it is there by now, unless a thread waits for a disk."""
+    """Return the process statistics of remote hosts. They have arrived by now, unless a thread waits for a disk."""
     remote = [each for each in nodes if each.host is not None]
     reports = await asyncio.gather(*(hosts.server_processes(each, deadline) for each in remote))
     return {node.place: remote_pressure(report, node) for node, report in zip(remote, reports, strict=True)}
 
 
 def _no_remote_pressure(nodes: tuple[NodeDirectory, ...], missing: Missing) -> dict[str, ProcessPressure]:
-    """Return why nothing is known of the hosts."""
+    """Return unknown process statistics for each remote node, with the reason ``missing``."""
     return {each.place: unknown_pressure(missing) for each in nodes if each.host is not None}
 
 
@@ -258,7 +258,7 @@ def _claims(request: Request) -> list[GivenCredentials]:
 
 
 def _distinct(directories: Iterable[NodeDirectory]) -> tuple[NodeDirectory, ...]:
-    """Take a directory once that was given by several paths, under its name where one was given."""
+    """Remove duplicates of a directory that was specified by several paths. Prefer an entry with a node name."""
     by_place: dict[str, NodeDirectory] = {}
     for each in directories:
         if each.identity not in by_place or by_place[each.identity].name is None:
@@ -267,10 +267,10 @@ def _distinct(directories: Iterable[NodeDirectory]) -> tuple[NodeDirectory, ...]
 
 
 def server_address(text: str, option: str = "--server") -> Address:
-    """Read one URL that something ``said``: ``nats://host:port`` or ``host:port``. Raises ``UsageError``."""
+    """Parse ``nats://host:port`` or ``host:port``. Raises ``UsageError``, which names ``option``."""
     scheme, has_scheme, rest = text.rpartition("://")
     if "@" in rest:
-        # not repeated in the message: what stands before the @ is secret
+        # do not quote the URL: the part before the @ is secret
         raise UsageError(f"{option}: the URL contains a user. Use --creds or --context for credentials")
     found = route_address(rest)
     if found is None or (has_scheme and scheme.lower() not in {"nats", "tls"}):
@@ -298,7 +298,7 @@ def public_address(text: str, option: str = "--url") -> Endpoint:
 
 
 def ui_address(text: str, option: str) -> Address:
-    """Read the URL of a UI that something ``said``: ``http://host:port`` or ``host:port``. Raises ``UsageError``."""
+    """Parse the URL of a UI, ``http://host:port`` or ``host:port``. Raises ``UsageError``, which names ``option``."""
     found = route_address(text.removeprefix("http://").rstrip("/"))
     if "@" in text or "://" in text.removeprefix("http://") or found is None or not found[1]:
         # not repeated in the message: there may be a password in it

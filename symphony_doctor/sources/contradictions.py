@@ -1,8 +1,8 @@
-"""Evidence that contradicts itself, as a cluster that moves gives it: what was seen is true of no single moment.
+"""Detection of evidence that is inconsistent because the cluster changed while it was read.
 
-A server that restarts between two requests is two servers; during an election two servers name different leaders, or
-none; an account that is just being added is in a server's list and was not yet in its directory. What is the same when
-it is looked at once more is a fault for the checks to judge; what is another contradiction by then is no evidence.
+A server that restarts between two requests appears as two servers. During an election, servers report different
+leaders, or none. A new account can be in a server's list, but not yet in its directory. A contradiction that is the
+same in a second sample is a fault, and the checks judge it. One that has changed is dropped from the evidence.
 """
 
 from __future__ import annotations
@@ -21,19 +21,21 @@ from symphony_doctor.sources.observation import NodeFiles, Observation, RoutePro
 _GONE: Final = frozenset(
     {Reason.CONNECTION_LOST, Reason.CONNECTION_FAILED, Reason.NO_RESPONDER, Reason.REFUSED, Reason.RESET}
 )
-"""Why a server that greets is not there to answer afterwards."""
+"""Reasons that show that a server stopped after it sent its greeting."""
 
 _Subject: TypeAlias = tuple[str, ...]
 _Value: TypeAlias = frozenset[tuple[str, str]]
 
 
 class Contradictions(Struct, frozen=True):
-    """What contradicts itself: by subject, who says what. ``restarted`` are the servers' names that had two ids.
+    """The contradictions in one sample.
 
-    ``unlinked`` are pairs of servers that answer and have no route to each other: one may have just started. ``ids``
-    are those of all servers that answer, by name.
-    ``worth_waiting`` is false where all there is to it is that somebody says nothing yet, and a server was silent:
-    looking again would take as long once more.
+    ``leaders`` has the (server, reported leader) pairs of each disputed Raft group. ``restarted`` has the ids of each
+    server name with more than one. ``unlinked`` are pairs of responding servers without a route between them; one may
+    have just started. ``ids`` has the id of each responding server by name.
+
+    ``worth_waiting`` is false if only leaders or routes are missing and a server timed out. A second sample would then
+    cost another timeout.
     """
 
     leaders: Mapping[_Subject, _Value]
@@ -48,7 +50,7 @@ class Contradictions(Struct, frozen=True):
 
 
 def contradictions(observations: Iterable[Observation]) -> Contradictions:
-    """Find what cannot be true of one moment. Pure."""
+    """Return the contradictions among the observations of one sample."""
     every = tuple(observations)
     answers = [each for each in every if isinstance(each, ServerAnswers)]
     leaders = _leaders(answers)
@@ -68,7 +70,7 @@ def contradictions(observations: Iterable[Observation]) -> Contradictions:
 
 
 def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> tuple[Observation, ...]:
-    """Return the second look, without what contradicts itself in another way than the ``first`` time. Pure.
+    """Return the second sample, without the evidence whose contradiction differs from that in the ``first``.
 
     A server that reports no leader is not a contradiction; the checks handle that case.
     """
@@ -83,7 +85,7 @@ def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> 
         for server, _ in said
     }
     restarting = {name for name, ids in now.restarted.items() if first.restarted.get(name) != ids}
-    # of a server that runs since the first look its routes are missing, of another one they are being made
+    # a server with a new id is still connecting its routes; one with the same id really lacks them
     restarting |= {name for pair in now.unlinked for name in pair if first.ids.get(name) != now.ids[name]}
     return tuple(
         _without(each, moving, restarting)
@@ -96,7 +98,7 @@ def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> 
 
 
 def _of_one_start(every: Sequence[Observation], names: set[str]) -> Iterator[Observation]:
-    """Leave out answers that would make a second node of a server that restarted. Those of a directory stay."""
+    """Drop responses that would make a restarted server appear as two nodes. Keep those tied to a directory."""
     answers = [each for each in every if isinstance(each, ServerAnswers) and each.server_name in names]
     answers.sort(key=lambda each: (each.directory is not None, each.address, each.server_id or ""))
     kept = {each.server_name: each.server_id for each in answers}
@@ -130,10 +132,10 @@ def _without(answers: ServerAnswers, moving: Mapping[str, _Subject], restarting:
 
 
 def _leaders(answers: Iterable[ServerAnswers]) -> dict[_Subject, _Value]:
-    """Return who names which leader, of every group on which not all name the same one."""
+    """Return the (server, reported leader) pairs of each group whose leader is disputed or missing."""
     every = tuple(answers)
     first: dict[_Subject, str] = {}
-    # of a large cluster only a few streams are kept with all that is said of them
+    # two passes save memory on a large cluster: only the few disputed groups keep all their reports
     disputed = {
         subject for subject, _, leader in _named(every) if not leader or first.setdefault(subject, leader) != leader
     }
@@ -156,7 +158,7 @@ def _named(answers: Iterable[ServerAnswers]) -> Iterator[tuple[_Subject, str, st
 
 
 def _restarted(answers: Iterable[ServerAnswers]) -> dict[str, frozenset[str]]:
-    """Return the names under which two servers answered, and the servers of which only a part was answered."""
+    """Return the ids of each server name that has several. An empty id marks a server that stopped midway."""
     ids: dict[str, set[str]] = {}
     for each in answers:
         if each.server_name is None:
@@ -191,7 +193,7 @@ def _unlinked(answers: Iterable[ServerAnswers]) -> frozenset[tuple[str, str]]:
 def _half_up(
     answers: Iterable[ServerAnswers], files: Iterable[NodeFiles], probes: Iterable[RouteProbe]
 ) -> dict[str, frozenset[str]]:
-    """Return the servers whose route port greets while their client port refuses: no server runs like that for long."""
+    """Return the servers whose route port responds while their client port refuses. That state is transient."""
     names = {each.directory: each.server_name for each in files}
     refused = {
         names[each.directory]

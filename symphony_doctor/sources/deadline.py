@@ -1,4 +1,4 @@
-"""Deadlines: one a node, shared by everything that is asked of it."""
+"""Deadlines, blocking work in daemon threads, and the reasons for failed connections."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def connection_failure(error: BaseException, where: str) -> Missing:
 
 
 def describe_connection_error(error: BaseException) -> str:
-    """Say in a few words why a connection failed, without its address."""
+    """Return a short reason why a connection failed, without its address."""
     missing = connection_failure(error, "")
     return sentence(missing.reason or Reason.UNREACHABLE, "", missing.detail)
 
@@ -47,9 +47,9 @@ def _reason(error: BaseException) -> Reason:
 
 
 def _codes(error: BaseException) -> set[int]:
-    """Return the error numbers of a connection: several, where a name has several addresses and each one failed.
+    """Return the error numbers of a failed connection. A name with several addresses can have several.
 
-    asyncio joins those errors to one that has no number of its own; they stand in its text as ``[Errno 111]``.
+    asyncio combines those errors into one without ``errno``. Its text contains them, such as ``[Errno 111]``.
     """
     code = getattr(error, "errno", None)
     return {code} if code is not None else set(map(int, _NUMBERS.findall(str(error))))
@@ -57,7 +57,7 @@ def _codes(error: BaseException) -> set[int]:
 
 def _detail(error: BaseException) -> str:
     codes = set() if isinstance(error, ssl.SSLError) else _codes(error)
-    # asyncio puts the address into the text of the error; its number tells what happened
+    # asyncio puts the address into the error text, so describe the error by its number
     text = os.strerror(min(codes)) if codes else getattr(error, "strerror", None)
     return str(text or type(error).__name__).lower()
 
@@ -65,7 +65,7 @@ def _detail(error: BaseException) -> str:
 _NUMBERS: Final = lazy_pattern(r"\[Errno (\d+)\]")
 
 _NOT_USED_HERE: Final = frozenset({errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
-"""Errors of an address whose kind this machine does not use, such as IPv6: they say nothing about the server."""
+"""Errors for an address family that this machine lacks, such as IPv6. They are not evidence about the server."""
 
 _REASONS: Final[tuple[tuple[type[BaseException], Reason], ...]] = (
     (socket.gaierror, Reason.UNRESOLVED),
@@ -83,9 +83,9 @@ P = ParamSpec("P")
 
 
 class Deadline(Struct, frozen=True):
-    """A point in time (seconds of ``clock``) by which an answer must be there.
+    """A point in time, in seconds of ``clock``, by which work must be done.
 
-    ``seconds`` is how long that was when it was set, for messages; 0 where it was set as a point in time.
+    ``seconds`` is the original timeout, or 0 if the deadline was created from a point in time.
     """
 
     at: float
@@ -104,7 +104,7 @@ class Deadline(Struct, frozen=True):
 
 
 class _DaemonThreads(ThreadPoolExecutor):
-    """An executor whose threads nobody waits for at the end."""
+    """An executor with daemon threads, which do not delay the exit."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
@@ -131,7 +131,7 @@ def use_daemon_threads() -> None:
 
 
 def pause_after(used: float, least: float, *, share: float = 1.0) -> float:
-    """Return the seconds to wait before the cluster is read again, after a read that took ``used`` processor seconds.
+    """Return the seconds to wait before the cluster is read again, after a read that took ``used`` CPU seconds.
 
     The wait is at least ``least`` seconds, and long enough that the doctor uses at most ``share`` of a core.
     """
@@ -151,7 +151,7 @@ async def run_in_thread(work: Callable[[], T], deadline: Deadline) -> T:
 def _raisable(error: BaseException) -> BaseException:
     """Return the error, or a ``RuntimeError`` in place of one that means something else to asyncio.
 
-    A future refuses ``StopIteration``, and whoever awaits it would wait until the deadline.
+    A future rejects ``StopIteration``, so the caller would wait until the deadline.
     """
     if not isinstance(error, StopIteration | asyncio.CancelledError):
         return error

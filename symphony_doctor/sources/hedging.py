@@ -1,4 +1,4 @@
-"""Further attempts beside a slow one. Behind a load balancer, the next connection reaches another server."""
+"""Hedged requests: retry while a slow attempt still runs. A load balancer sends the retry to another server."""
 
 from __future__ import annotations
 

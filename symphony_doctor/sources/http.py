@@ -34,13 +34,13 @@ async def ask(
     *,
     connect_seconds: float = math.inf,
 ) -> Evidence[Ui]:
-    """Ask one UI port. A port that refuses is seen; a host that is not reached is missing evidence."""
+    """Query one UI port. A refused connection is ``Seen`` evidence; an unreachable host is ``Missing``."""
     try:
         async with asyncio.timeout(min(deadline.remaining, connect_seconds)):
             _, writer = await asyncio.open_connection(address.host, address.port)
         writer.transport.abort()
     except TimeoutError:
-        # a firewall between here and there says nothing about the instance
+        # a firewall may drop the packets, so a timeout is not evidence about the instance
         return Missing.of(Reason.CONNECT_TIMED_OUT, address.text)
     except (OSError, UnicodeError, OverflowError) as error:
         missing = connection_failure(error, address.text)
@@ -51,7 +51,7 @@ async def ask(
     try:
         responses = await asyncio.gather(*(_get(address, path, fingerprint, deadline) for path in ENDPOINTS))
         answers = tuple(answer for answer, _ in responses)
-        # an instance that is not well has a finding already, and its NATS port may cost another timeout
+        # an unhealthy instance has a finding already, and its NATS port may cost another timeout
         described, body = await asking if all(each.ok for each in answers) else (None, b"")
     finally:
         asking.cancel()

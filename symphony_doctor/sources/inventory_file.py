@@ -1,7 +1,7 @@
 """Finds ``symphony-doctor.toml``: upwards from the working directory, then in the user's configuration folder.
 
-Who can write such a file says whom the doctor connects to, and as whom. So one that is found, and not named, has to be
-the user's own or root's, and closed to others.
+The file decides which hosts the doctor connects to, and with which credentials. So a file that is found by this search
+must belong to the user or to root, and must not be world-writable.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ NAME = "symphony-doctor.toml"
 
 
 class FoundInventory(Struct, frozen=True):
-    """A file that was found; ``refused`` says why it is not used, and is empty where it is."""
+    """An inventory file that was found. ``refused`` is the reason not to use it, or empty."""
 
     path: Path
     refused: str = ""
@@ -36,7 +36,7 @@ def find_inventory(working: Path, environment: Mapping[str, str]) -> FoundInvent
 
 
 def places(working: Path, environment: Mapping[str, str]) -> Iterator[Path]:
-    """Yield where it is looked for, in that order."""
+    """Yield the candidate paths of the inventory, in search order."""
     for folder in (working, *working.parents):
         yield folder / NAME
     home = environment.get("HOME")

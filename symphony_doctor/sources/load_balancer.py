@@ -1,4 +1,4 @@
-"""Configurations of load balancers, told apart by content, with all that nginx includes."""
+"""Reader of load balancer configurations. It detects the format by content, and follows nginx includes."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ _KNOWN: Final = {
     "proxy_params": _HEADERS,
     "conf.d/include/proxy.conf": _HEADERS + b"proxy_pass $forward_scheme://$server:$port$request_uri;\n",
 }
-"""What is in files that Debian and nginx-proxy-manager bring along, as far as it matters here."""
+"""The relevant content of standard files of Debian and nginx-proxy-manager, used if the files are missing."""
 
 
 async def collect(path: Path, fingerprint: Callable[[str], str], deadline: Deadline) -> LoadBalancerFile:
@@ -85,9 +85,9 @@ def _read(path: Path, fingerprint: Callable[[str], str]) -> Evidence[Balancing]:
 
 
 class _Includes:
-    """Reads what ``include`` names: from the directory of the file that was given, or from the one above.
+    """A reader of the files that ``include`` names, relative to the specified file's directory or its parent.
 
-    nginx counts from the directory of nginx.conf, which for a file of conf.d or sites-enabled is the one above.
+    nginx resolves paths from the directory of nginx.conf. For a file in conf.d or sites-enabled, that is the parent.
     """
 
     def __init__(self, path: Path) -> None:
@@ -138,6 +138,6 @@ class _Includes:
 
 
 def _can_list(pattern: Path) -> bool:
-    """Tell whether the directory of a pattern can be read, as far as its name has no wildcard."""
+    """Tell whether the deepest directory of a pattern without a wildcard can be listed."""
     plain = next(each for each in (pattern, *pattern.parents) if not glob.has_magic(str(each)))
     return os.access(plain, os.R_OK | os.X_OK)

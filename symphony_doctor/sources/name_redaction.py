@@ -1,4 +1,4 @@
-"""Names of streams, accounts, files and servers: whoever gave them may have put a secret there, or what looks so."""
+"""Masking of secrets in the names of streams, accounts, files and servers, which users choose freely."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAn
 
 
 def without_secrets(seen: Snapshot, redact: Callable[[str], str]) -> Snapshot:
-    """Return what was seen; where a name holds a secret, with that masked wherever it stands."""
+    """Return the snapshot. If any name contains a secret, mask secrets in all its texts."""
     every = (*seen.observations, *(seen.earlier.observations if seen.earlier is not None else ()))
-    # stores and resolvers of most nodes hold the same, and are then one value
+    # most nodes have equal stores and resolvers, which are interned, so process each object once
     distinct = {id(named): named for each in every for named in _named(each)}
     names = {each.name for named in distinct.values() for each in named if not _is_named_by_key(each)}
     names |= {each.server_name or "" for each in every if isinstance(each, ServerAnswers)}
-    # all at once: there may be a hundred thousand, and hardly ever one such
+    # scan all names in one call: there may be a hundred thousand, and a secret among them is rare
     joined = "\n".join(names)
     return seen if redact(joined) == joined else with_texts(seen, cache(redact))
 
@@ -48,7 +48,7 @@ def names_in(observations: Iterable[Observation]) -> Iterator[str]:
 
 
 def places_in(observations: Iterable[Observation]) -> Iterator[str]:
-    """Yield the names of hosts, servers, users and directories: what stands everywhere is no secret there."""
+    """Yield the names of hosts, servers, users and directories. They are public, and must not be masked."""
     for each in observations:
         if isinstance(each, ServerAnswers):
             yield from filter(None, (each.server_name, each.address, each.address.rpartition(":")[0]))

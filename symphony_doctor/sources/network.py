@@ -1,7 +1,7 @@
-"""All that is asked over the network: each address once, at once as soon as it is known, within its own deadline.
+"""All network queries. Each address is queried once, as soon as it is known, with a separate deadline.
 
-Nothing is put off until something else has answered that need not: hosts that drop all packets cost one deadline,
-however many they are and however many of their ports are asked. Only the paths of clients come last.
+No query waits for an unrelated one. Hosts that drop all packets therefore cost one timeout in total, regardless of the
+number of hosts and ports. Only the client paths are tested afterwards.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ _ROUTES_FIRST = 0.5
 async def query_network(
     request: Request, files: Sequence[NodeFiles], outside: AddressMap, reading: Reading, signers: Signers
 ) -> list[Observation]:
-    """Ask all that the request and the nodes' files name, and what is found on the way."""
+    """Query the addresses in the request and in the nodes' files, and those that the responses reveal."""
     async with TaskGroup() as together, TaskGroup() as greetings:
         network = _Network(together, greetings, request, files, outside, reading)
         network.begin(signers)
@@ -97,7 +97,7 @@ class _Network:
         self.found: list[Observation] = []
 
     def begin(self, signers: Signers) -> None:
-        """Begin to ask all that is known so far."""
+        """Start the queries to all addresses that are known so far."""
         files = self._files
         addresses = unique(given_first(self._request.servers, client_addresses(files, self._outside)))
         hosts = {address.directory: address.host for address in addresses if address.directory is not None}
@@ -151,7 +151,7 @@ class _Network:
         return Deadline.after(self._request.seconds)
 
     def _port(self, port: ports.Asked) -> None:
-        # several nodes may be configured with one UI port, and each is told so
+        # several nodes may be configured with the same UI port, and each needs a result
         key = (port.kind, port.host, port.port, port.directory if port.kind is Port.UI else None)
         self._tasks.begin(key, self._certificate(port))
 
@@ -162,15 +162,15 @@ class _Network:
         self.found += [found] if found is not None else []
 
     async def _route(self, host: str, port: int, *, is_plain: bool = False) -> RouteGreeting | None:
-        """Connect to a route address and read who greets there; no word of NATS is sent.
+        """Connect to a route address and read its greeting. Send no NATS command.
 
-        One of containers' own network is asked where it is published, and named as the routes name it.
+        An address in a container network is reached at its published port, but reported as the route names it.
         """
         place = self._outside.route(host, port)
         if not isinstance(place, tuple):
             self.found.append(RouteProbe(format_address(host, port), place))
             return None
-        # a host that SSH has waited for in vain does not get the whole time again
+        # a host on which SSH has timed out gets only a short timeout
         is_silent = any(
             each.host == host and each.nats_config.reason is Reason.TIMED_OUT
             for each in self._files
@@ -290,7 +290,7 @@ class _Network:
         )
 
     def _on_answers(self, answers: ServerAnswers) -> None:
-        """Go on with what a server says of itself: routes that no file named, a WebSocket port with TLS."""
+        """Probe the addresses in a server's VARZ: routes that no file named, and a WebSocket port with TLS."""
         if isinstance(answers.server, Seen):
             listener = answers.server.value.listener(Port.ROUTE)
             is_plain = listener is not None and not listener.tls

@@ -16,14 +16,14 @@ _LOOPBACK: Final = "127.0.0.1"
 
 
 def given_first(given: Iterable[Address], derived: Iterable[Address]) -> list[Address]:
-    """Return the addresses that were given, and of other nodes those that follow from their files."""
+    """Return the specified addresses, then the derived addresses of the other nodes."""
     first = list(given)
     named = {each.directory for each in first if each.directory is not None}
     return [*first, *(each for each in derived if each.directory not in named)]
 
 
 def unique(addresses: Iterable[Address]) -> tuple[Address, ...]:
-    """Ask each address once; a node's own directory goes with the address where both name it."""
+    """Remove duplicate addresses. Prefer the entry that has a node directory."""
     by_text: dict[str, Address] = {}
     for address in addresses:
         known = by_text.get(address.text)
@@ -33,7 +33,7 @@ def unique(addresses: Iterable[Address]) -> tuple[Address, ...]:
 
 
 def client_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Address]:
-    """Return the client port of every node, where its configuration tells it."""
+    """Return the client address of every node whose configuration has one."""
     every = list(files)
     found = []
     for each in every:
@@ -67,15 +67,15 @@ def _client_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -
     found = _host_of(node, files)
     if found is None and len(files) == 1 and is_here(node, outside):
         return _LOOPBACK
-    # where nothing but this machine comes into question, that of a node behind SSH is the other one
+    # for a node behind SSH, a loopback or unknown host means the SSH host
     return outside.hosts.get(node.directory, found) if found is None or found in LOOPBACK_HOSTS else found
 
 
 def ui_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Address]:
-    """Return the UI port of every node: on the host of its client port, as no setting names another.
+    """Return the UI address of every node. It uses the host of the client port, as no setting names another.
 
-    A node without a nats.config, as one that still shows the wizard, is here only if all others are, or if it is the
-    only one.
+    A node without nats.config may still show the setup wizard. It counts as local only if all routes use loopback, or
+    if it is the only node.
     """
     every = list(files)
     hosts = {route.host for each in every for route in _routes(each)}
@@ -92,10 +92,10 @@ def ui_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Addres
 
 
 def _host_of(node: NodeFiles, files: list[NodeFiles]) -> str | None:
-    """Find the host of a node that listens on all interfaces: it is where the others' routes lead.
+    """Infer the host of a node that listens on all interfaces from the routes of the other nodes.
 
-    A node lists the others and not itself, so of all hosts in routes its own is the one that it does not
-    list, or that bears its name, or that is written with its route port.
+    ``cluster.advertise`` decides if it is set. Otherwise, the candidates are the hosts in routes with this node's route
+    port. Choose the one with the node's name, else the one that the node's routes omit: a node does not list itself.
     """
     config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
     if config is None or config.cluster is None:
@@ -124,7 +124,7 @@ def _host_of(node: NodeFiles, files: list[NodeFiles]) -> str | None:
 
 
 def route_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> tuple[tuple[str, int], ...]:
-    """Return where routes lead, but for those that lead to their own machine where that is another one."""
+    """Return the addresses of all routes, except the loopback addresses of remote nodes."""
     return tuple(
         dict.fromkeys(
             (route.host, route.port)

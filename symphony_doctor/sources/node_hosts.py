@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 _RUNS_PER_CACHE: Final = 100
-"""Looks after which decoders begin anew, so that they do not keep for ever what was deleted since."""
+"""Samples after which the decoder caches are reset, so that deleted accounts and streams do not stay in memory."""
 
 
 class NodeHosts:
@@ -109,23 +109,23 @@ class NodeHosts:
         return self._remote[node.place].lost or self._remote[node.place].without_shell or late
 
     def readers(self, fingerprint: Callable[[str], str]) -> tuple[TokenReader, StreamConfigReader]:
-        """Return the decoders for the next look: they keep the JWTs and configurations of the looks before."""
+        """Return the decoders for the next sample. They cache the JWTs and configurations of earlier samples."""
         if self._readers is None or self._runs % _RUNS_PER_CACHE == 0:
             self._readers = TokenReader(), StreamConfigReader(fingerprint)
         self._runs += 1
         return self._readers
 
     def forget(self) -> None:
-        """Let all be read anew by the same connections: a host that hangs costs one deadline, not one a look."""
+        """Clear the cached files, but keep the connections, so that a hung host costs only one timeout in total."""
         self._pods.clear()
         for place, each in tuple(self._remote.items()):
             each.forget()
             if each.lost is not None and is_container(place):
-                # containers start again, and the connection to one ends with it
+                # a restart of a container ends its connection, so connect again
                 self._ended.append(self._remote.pop(place))
 
     async def reconnect(self) -> None:
-        """End the connections to hosts that were lost: the next look connects to them again."""
+        """Close the lost connections, so that the next sample connects again."""
         lost = {place: each for place, each in self._remote.items() if each.lost is not None}
         for place in lost:
             del self._remote[place]
@@ -147,7 +147,7 @@ class NodeHosts:
 
 @asynccontextmanager
 async def node_hosts(nodes: Iterable[NodeDirectory], environment: Mapping[str, str]) -> AsyncIterator[NodeHosts]:
-    """Return where the nodes' files are; connections end with the block, whichever way it ends."""
+    """Provide the file systems of the nodes, and close all connections on exit."""
     hosts = NodeHosts(environment)
     for node in nodes:
         hosts.files(node)

@@ -44,13 +44,13 @@ SYSTEM_ANSWERS: Final = ("server", "routes", "jetstream", "meta_group", "health"
 """The fields of ``ServerAnswers`` and of ``Node`` that the system account is asked for."""
 
 Record: TypeAlias = Callable[[str, str, bytes], None]
-"""Is given each answer as it came: the server's id, the endpoint, the bytes."""
+"""Receives each raw response: the server id, the endpoint and the bytes."""
 
 
 class Address(Struct, frozen=True):
-    """A client port to ask, and the directory of the node whose nats.config names it.
+    """An address to query, and the directory of the node whose configuration names it.
 
-    ``client`` goes with a UI port: the client port of the same node, where that has no directory.
+    ``client`` is set for the UI port of a node without a directory. It is the client address of that node.
     """
 
     host: str
@@ -65,16 +65,15 @@ class Address(Struct, frozen=True):
 
     @property
     def who(self) -> str:
-        """Return whom progress is told of: the node by its directory, where that is known."""
+        """Return the name in progress reports: the node's directory if known, else the address."""
         return self.directory or self.text
 
 
 class NodeFiles(Struct, frozen=True):
     """A node's directory. ``given_name`` is the NAME of ``--node NAME=DIR``.
 
-    ``host`` is the name of the machine that the node runs on; empty for a container, and for what may be a copy.
-    ``log_base`` is the directory that a relative ``logfile`` counts from. A node ``is_presumed`` if only a route names
-    its host (``--ssh``).
+    ``host`` is the name of the node's machine; it is empty for a container or a possible copy. A relative ``logfile``
+    is resolved from ``log_base``. A node ``is_presumed`` if only a route names its host (``--ssh``).
     """
 
     given_name: str | None
@@ -114,11 +113,10 @@ class NodeFiles(Struct, frozen=True):
 
 
 class ServerAnswers(Struct, frozen=True):
-    """What one address, or one server found through another, answered.
+    """The responses of one address, or of one server that was found through a route.
 
-    ``address`` is ``host:port`` of the client port, empty for a server that was asked by way of another.
-    ``directory`` is that of the node whose nats.config named the address; ``routed_as`` the name under which the
-    server that was asked instead has a route to it.
+    ``address`` is ``host:port`` of the client port, or empty if the server was queried through a route. ``routed_as``
+    is then its name in that route. ``directory`` belongs to the node whose nats.config names the address.
     """
 
     address: str
@@ -135,7 +133,7 @@ class ServerAnswers(Struct, frozen=True):
     lost_clients: Evidence[tuple[LostClient, ...]] = NOT_ASKED
     ping: Evidence[Ping] = NOT_ASKED
     is_found: bool = False
-    """a route or a greeting led to the address: it was not given"""
+    """the address was discovered through a route or a greeting"""
 
     @property
     def server_name(self) -> str | None:
@@ -164,12 +162,12 @@ class ServerAnswers(Struct, frozen=True):
 
     @property
     def is_silent_on_routes(self) -> bool:
-        """Tell whether it was asked by way of a server with a route to it, and did not answer in time."""
+        """Tell whether the server was queried through a route and timed out."""
         return bool(self.routed_as) and isinstance(self.server, Missing) and self.server.state is State.TIMED_OUT
 
     @property
     def is_given(self) -> bool:
-        """Tell whether the address was given as such, and not found in files or on the way."""
+        """Tell whether the user specified the address, as opposed to a file or a server."""
         return bool(self.address) and self.directory is None and not self.is_found
 
     @property
@@ -180,12 +178,12 @@ class ServerAnswers(Struct, frozen=True):
 
     @property
     def is_unanswered(self) -> bool:
-        """Tell whether NATS itself said that nobody answers for it, or that it cannot be reached."""
+        """Tell whether the server is unreachable, or NATS reported no responders for it."""
         return isinstance(self.server, Missing) and self.server.state is State.UNREACHABLE
 
 
 class RouteProbe(Struct, frozen=True):
-    """What answered at a route's ``host:port``, asked from where the doctor runs."""
+    """The response of a route's ``host:port`` to a connection from the doctor's machine."""
 
     address: str
     answer: Evidence[RouteGreeting]
@@ -193,7 +191,7 @@ class RouteProbe(Struct, frozen=True):
 
 
 class PortProbe(Struct, frozen=True):
-    """The certificate of a WebSocket or UI port: of the node with that directory, else of that server."""
+    """The certificate of a WebSocket or UI port. ``directory`` or ``server_id`` identifies the node."""
 
     found: PortCertificate
     directory: str | None = None
@@ -207,7 +205,7 @@ class ResolverPack(Struct, frozen=True):
 
 
 class LoadBalancerFile(Struct, frozen=True):
-    """One configuration of a load balancer, as it was read; which server is which node is not told yet."""
+    """One load balancer configuration, before its backends are matched to nodes."""
 
     balancer: LoadBalancer
 
@@ -221,7 +219,7 @@ class GivenLog(Struct, frozen=True):
 
 
 class UiAnswers(Struct, frozen=True):
-    """What the UI port of the node with that directory answered; without one, of that with the client address."""
+    """The responses of a UI port. ``directory`` identifies the node, else its ``client`` address."""
 
     directory: str
     ui: Evidence[Ui]
@@ -229,7 +227,7 @@ class UiAnswers(Struct, frozen=True):
 
 
 class ServiceAnswer(Struct, frozen=True):
-    """What ``cirata.services.cluster.info`` answered."""
+    """The response of ``cirata.services.cluster.info``."""
 
     info: Evidence[ClusterInfo]
 
@@ -278,7 +276,7 @@ Observation: TypeAlias = (
 
 
 class Sample(Struct, frozen=True):
-    """What the servers said at an earlier look of the same run. ``observed_at`` in Unix seconds."""
+    """The responses of the servers at an earlier time of the same run. ``observed_at`` is in Unix seconds."""
 
     observed_at: float
     observations: tuple[ServerAnswers, ...]
@@ -290,9 +288,9 @@ class Sample(Struct, frozen=True):
 
 
 class Snapshot(Struct, frozen=True):
-    """All that a run has seen, and what it was asked to look at. ``observed_at`` in Unix seconds.
+    """All observations of a run, and the kinds of access that it used. ``observed_at`` is in Unix seconds.
 
-    ``earlier`` is what the servers said some seconds before, where a run looks more than once.
+    ``earlier`` has the servers' responses from a few seconds before, if the run took several samples.
     """
 
     observed_at: float

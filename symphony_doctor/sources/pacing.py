@@ -14,7 +14,7 @@ from typing import Final
 from symphony_doctor.sources.deadline import Deadline
 
 _PAUSE_FACTOR: Final = 300
-"""A pause is so many times as long as the round before it."""
+"""Length of a pause, as a multiple of the preceding round."""
 
 _SHORTEST_PAUSE: Final = 0.75
 """Seconds. Servers that are found through routes join the first round meanwhile."""

@@ -164,7 +164,7 @@ def _has_websocket_tls(node: Node) -> bool:
 
 
 def _responds(node: Node) -> bool:
-    """Tell whether a server has just responded. Nobody waits a second time for one that has not."""
+    """Tell whether a server has just responded. An unresponsive one must not cost a second timeout."""
     if isinstance(node.greeting, Seen):
         return True
     return isinstance(node.server, Seen) and node.greeting.state is State.NOT_ASKED

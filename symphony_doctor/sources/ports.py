@@ -1,4 +1,4 @@
-"""Certificates of WebSocket and UI ports: only of those that have TLS, by configuration or by their own word."""
+"""Certificates of WebSocket and UI ports. A handshake is tried only if the port appears to use TLS."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from symphony_doctor.sources.observation import NodeFiles, PortProbe, ServerAnsw
 
 
 class Asked(Struct, frozen=True):
-    """A port whose certificate is to be seen: where, which one, and of which directory's node, or of which server."""
+    """A port whose certificate is needed. ``directory`` or ``server_id`` identifies the node."""
 
     host: str
     port: int
@@ -29,7 +29,7 @@ class Asked(Struct, frozen=True):
 
 
 async def certificate_of(asked: Asked, deadline: Deadline) -> PortProbe:
-    """See the certificate of a port."""
+    """Read the certificate of a port."""
     where = format_address(asked.host, asked.port)
     certificate: Evidence[Certificate]
     plain = await _plain_http(asked.host, asked.port, deadline) if asked.kind is Port.UI else None
@@ -38,7 +38,7 @@ async def certificate_of(asked: Asked, deadline: Deadline) -> PortProbe:
 
 
 def websockets_of_files(files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: AddressMap) -> Iterator[Asked]:
-    """Give the WebSocket ports that have TLS by a nats.config; ``hosts`` are those of the nodes' client ports."""
+    """Yield the WebSocket ports with TLS in each nats.config. ``hosts`` has the client host by node directory."""
     for each in files:
         config = each.nats_config.value if isinstance(each.nats_config, Seen) else None
         if config is None or config.websocket is None or not config.has_websocket_tls:
@@ -50,7 +50,7 @@ def websockets_of_files(files: Iterable[NodeFiles], hosts: Mapping[str, str], ou
 
 
 def websocket_of_server(answers: ServerAnswers, outside: AddressMap) -> Asked | None:
-    """Return the WebSocket port that has TLS by a server's own word."""
+    """Return the WebSocket port of a server, if its VARZ reports TLS there."""
     server = answers.server.value if isinstance(answers.server, Seen) else None
     listener = server.listener(Port.WEBSOCKET) if server else None
     if server is None or listener is None or not listener.tls:
@@ -62,7 +62,7 @@ def websocket_of_server(answers: ServerAnswers, outside: AddressMap) -> Asked | 
 
 
 def interfaces(files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: AddressMap) -> Iterator[Asked]:
-    """Give the UI ports, which are on the hosts of the client ports."""
+    """Yield the UI ports, which are on the same hosts as the client ports."""
     for each in files:
         config = each.symphony_config.value if isinstance(each.symphony_config, Seen) else None
         if config is not None and config.ui_port and each.directory in hosts:
@@ -72,7 +72,7 @@ def interfaces(files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: Ad
 
 
 async def _plain_http(host: str, port: int, deadline: Deadline) -> Missing | None:
-    """Ask a port in plain HTTP; ``None`` where what it answers is not that, so that TLS is worth a try."""
+    """Send a plain HTTP request. Return ``None`` if the port may use TLS, else why it has no certificate."""
     where = format_address(host, port)
     try:
         response = await get(host, port, "/api/v1/ping", deadline)
@@ -81,7 +81,7 @@ async def _plain_http(host: str, port: int, deadline: Deadline) -> Missing | Non
     except (ConnectionResetError, NotHttpError):
         return None
     except ConnectionRefusedError:
-        # that the interface is down is not for its certificate to say
+        # a UI that is down is not a certificate problem
         return replace(Missing.of(Reason.REFUSED, where), state=State.ABSENT)
     except (OSError, UnicodeError, OverflowError) as error:
         return connection_failure(error, where)

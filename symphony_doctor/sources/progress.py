@@ -15,7 +15,7 @@ from symphony_doctor.model.server import Route, Server
 T = TypeVar("T")
 
 _LET_GO: Final = 0.3
-"""Seconds that work which was interrupted has to end its connections."""
+"""Seconds that cancelled work gets to close its connections."""
 
 INTERRUPTED: Final = Missing.of(Reason.INTERRUPTED)
 
@@ -24,16 +24,16 @@ class Progress:
     """A receiver of progress events from any thread. Its methods must not block. This base class ignores them."""
 
     def begins(self, who: str, what: str, seconds: float = 0.0) -> None:
-        """Say that ``what`` is waited for: of the node with that directory or address, ``seconds`` at the most."""
+        """Report that the activity ``what`` starts for the node or group ``who``, with a timeout of ``seconds``."""
 
     def counts(self, who: str, files: int, share: float) -> None:
-        """Say how many files of that node were read so far, and which share of all that is, from 0 to 1."""
+        """Report the number of files read of a node, and the completed ``share`` from 0 to 1."""
 
     def ends(self, who: str, what: str) -> None:
-        """Say that it is waited for no more."""
+        """Report that an activity has ended."""
 
     def finds(self, server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) -> None:
-        """Report a first result: a server with its routes, or why an address has none that can be asked."""
+        """Report an early result: a server with its routes, or why an address cannot be queried."""
 
 
 NO_PROGRESS: Final = Progress()
@@ -47,12 +47,12 @@ class ProgressControl(Struct, frozen=True):
 
     @property
     def is_over(self) -> bool:
-        """Tell whether the gathering is to end with what is there."""
+        """Tell whether the collection was interrupted."""
         return self.stop is not None and self.stop.is_set()
 
     @contextmanager
     def telling(self, who: str, what: str, seconds: float = 0.0) -> Iterator[None]:
-        """Tell of something while it is done."""
+        """Report an activity for the duration of the block."""
         self.progress.begins(who, what, seconds)
         try:
             yield
@@ -67,9 +67,10 @@ class ProgressControl(Struct, frozen=True):
         work: Callable[[], Awaitable[T]],
         instead: Callable[[Missing], T],
     ) -> T:
-        """Do one piece of the work, ``seconds`` at the most; return ``instead`` where it is interrupted.
+        """Run ``work`` and report its progress. If it is interrupted, return the result of ``instead``.
 
-        ``work`` is called once it is begun: what was never begun need not be ended.
+        ``seconds`` is only displayed; ``work`` must enforce its deadline. ``work`` is a callable, so that skipped work
+        leaves no coroutine to close.
         """
         if self.is_over:
             return instead(INTERRUPTED)
@@ -79,7 +80,7 @@ class ProgressControl(Struct, frozen=True):
             return await _first(asyncio.ensure_future(work()), self.stop, instead)
 
     async def pause(self, seconds: float) -> bool:
-        """Wait so long, or until it is over; tell whether it is."""
+        """Sleep for ``seconds`` or until an interrupt. Return whether it was interrupted."""
         if self.stop is None:
             await asyncio.sleep(seconds)
             return False

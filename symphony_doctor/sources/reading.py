@@ -18,9 +18,10 @@ from symphony_doctor.sources.progress import ProgressControl
 
 
 class Reading(Struct, frozen=True):
-    """``token`` decodes JWTs, ``stream_config`` configurations of streams, ``fingerprint`` takes a secret's place.
+    """The decoders and the state that all server queries of one sample share.
 
-    ``record`` is given every answer as it came.
+    ``token`` decodes JWTs, ``stream_config`` decodes stream configurations, and ``fingerprint`` replaces a secret.
+    ``record`` receives the raw responses, and ``control`` the progress. ``session`` is set for repeated queries.
 
     ``control`` receives progress updates. ``session`` is set when the same servers are queried repeatedly.
     """

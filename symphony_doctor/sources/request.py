@@ -31,16 +31,15 @@ class Verification(Struct, frozen=True):
 class Request(Struct, frozen=True):
     """Targets and limits of a run. ``seconds`` is the deadline of each node, not the sum of them.
 
-    Where there are ``further_credentials``, the servers tell which are the system account's; the others see
-    their own account. The servers are asked ``samples`` times, ``interval`` seconds apart.
-    ``record`` is given each answer of
-    the last time as it came: the server's id, the endpoint, the bytes; ``keep_log`` each log of a node that was read,
-    and the file system that it is in. Of logs, complaints that ended before ``logs_since`` (Unix seconds) are left
-    out. Without ``read_data``, only configurations are read of a node's directory, and neither accounts nor streams.
-    ``uis`` are addresses of UI ports that were given: of the node with that directory, or with that client
-    address. ``judging`` is how what was seen is to be judged.
-    ``control`` is told what is waited for, and may end it. ``repair_credentials`` are for remedies, and for the
-    streams of their accounts.
+    With ``further_credentials``, a login shows which user belongs to the system account; the others see only their
+    account. ``repair_credentials`` are for remedies, and for the streams of their accounts. The servers are queried
+    ``samples`` times, ``interval`` seconds apart. ``uis`` are the UI addresses that the user specified.
+
+    ``record`` receives each raw response of the last sample: server id, endpoint and bytes. ``keep_log`` receives each
+    node log that was read, with its file system. ``control`` receives the progress, and can interrupt the run.
+
+    Log complaints that ended before ``logs_since`` (Unix seconds) are omitted. Without ``read_data``, only the
+    configuration files of a node are read. ``judging`` has the settings for the checks.
     """
 
     directories: tuple[NodeDirectory, ...] = ()
@@ -102,5 +101,5 @@ class Request(Struct, frozen=True):
 
     @property
     def is_live(self) -> bool:
-        """Tell whether it looks at anything besides bundles."""
+        """Tell whether the request has any source other than bundles."""
         return any((self.directories, self.servers, self.urls, self.load_balancers, self.logs, self.credentials))

@@ -12,7 +12,7 @@ T = TypeVar("T")
 class TaskGroup:
     """Concurrent tasks by key; a key that was started before is not started again.
 
-    Nothing waits behind something else that is silent: each piece has a deadline of its own from when it is known.
+    Each task starts immediately, so one that hangs does not delay the others. The tasks enforce their deadlines.
     """
 
     def __init__(self) -> None:
@@ -27,7 +27,7 @@ class TaskGroup:
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     def begin(self, key: Hashable, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Begin a piece of work, unless one of that key was begun before; return it."""
+        """Return the task for ``key``. Start ``work`` if the key is new, else discard it."""
         if key in self._tasks:
             work.close()
         else:
@@ -35,11 +35,11 @@ class TaskGroup:
         return self._tasks[key]
 
     def has(self, key: Hashable) -> bool:
-        """Tell whether a piece of that key was begun."""
+        """Tell whether a task with that key was started."""
         return key in self._tasks
 
     async def done(self) -> None:
-        """Wait for all, also for what is begun meanwhile. Raises what a piece raised."""
+        """Wait for all tasks, including those started meanwhile. Propagate the error of a task that fails meanwhile."""
         while running := [task for task in self._tasks.values() if not task.done()]:
             finished, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
             for task in finished:
