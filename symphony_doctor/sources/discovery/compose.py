@@ -1,7 +1,7 @@
-"""``--docker [PROJECT]``: the nodes that a compose file describes, found by what their services mount.
+"""``--docker [PROJECT]``: the nodes of a Compose project, identified by the mounts of its services.
 
-Files are read without Docker. Where volumes are not in their usual place, or files refer to others, the docker program
-is asked; what it cannot tell is said.
+The files can be read without Docker. If docker is available, it resolves includes and finds volumes outside the default
+directory. Anything that stays unresolved is reported as a notice.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ class _Files(Struct, frozen=True):
 
 
 def find_docker(root: Path, working: Path, project: str, environment: Mapping[str, str], docker: Docker) -> Search:
-    """Look for the nodes of the compose project that ``working`` is in, or that ``project`` names or leads to.
+    """Find the nodes of the Compose project that contains ``working``, or whose name or path is ``project``.
 
-    Raises ``InputError`` for files that are no compose files.
+    Raises ``InputError`` for an invalid Compose file.
     """
     search = Search(root)
     if "/" in project:
-        # no name of a project has one
+        # a project name cannot contain a slash, so this is a path
         files, project = _at(search, working / project, environment), ""
     else:
         files = _files(search, working, project, environment, docker)
@@ -71,10 +71,10 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
             f"skipped, because it has no nats.config: {each.why}" for each in nodes if each not in complete
         ]
         nodes = complete
-    # Traefik on this machine can reach no node of another one: what a single node's labels leave out is not known
+    # Traefik's labels cover only this machine, so those of a single node do not show that others are missing
     labelled = _labelled(described, nodes) if len(nodes) > 1 else False
     for found in nodes:
-        # one node is named by its server: its service has the same name on every machine
+        # a single node takes its server name, because the service has the same name on every machine
         node = found.node if len(nodes) > 1 else replace(found.node, name=None)
         if labelled and node.container is not None:
             node = replace(node, container=replace(node.container, labelled_in=files.paths[0]))
@@ -133,7 +133,7 @@ def _files(
 
 
 def _at(search: Search, place: Path, environment: Mapping[str, str]) -> _Files | None:
-    """Return the compose file that a path is, or that is in the directory that it is."""
+    """Return the Compose files at ``place``, which is a file or a directory."""
     found = (place,) if place.is_file() else _in_folder(place)
     search.note(str(place))
     return _with_variables(found, environment) if found else None
@@ -152,20 +152,20 @@ def _own_variables(directory: Path) -> dict[str, str]:
 
 def _with_variables(paths: tuple[Path, ...], environment: Mapping[str, str]) -> _Files:
     directory = paths[0].parent
-    # the shell's variables go before those of the file, and may be used in it
+    # the shell's variables override those of .env, and .env may refer to them
     own = _own_variables(directory)
     return _Files(paths, directory, values_of(own, environment), _resolved(own.items(), {}))
 
 
 def _resolved(written: Iterable[tuple[str, str]], variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables whose value is certain; those of the shell that started a project are not known here."""
+    """Return the variables whose value is certain. Those of the shell that started the project are unknown."""
     found: dict[str, str] = {}
     for name, value in written:
         try:
             found[name] = interpolate(value, {**found, **variables}, all_set=True)
         except ValueError:
             found.pop(name, None)
-    # swarm fills in templates such as {{.Task.Slot}}, for each task another
+    # Swarm expands templates such as {{.Task.Slot}} differently for each task
     return {name: value for name, value in found.items() if "{{" not in value}
 
 
@@ -175,7 +175,7 @@ def _described(files: _Files, project: str, docker: Docker, search: Search) -> c
         variables = {**files.variables, **({"COMPOSE_PROJECT_NAME": project} if project else {})}
         read_other = partial(_read_other, files.directory)
         described = compose_file.parse(contents, variables, read_other, _normalized(files.directory.absolute().name))
-        # the program reads files as the project does; what is here serves where there is none
+        # prefer the result of `docker compose config`; the parser above is the fallback
         whole = docker.resolved(files.paths, project)
         complete = _complete(whole, described) if isinstance(whole, bytes) else None
         if complete is not None:
@@ -191,13 +191,13 @@ def _described(files: _Files, project: str, docker: Docker, search: Search) -> c
 
 
 def _complete(whole: bytes, described: compose_file.Project) -> compose_file.Project | None:
-    """Return what `docker compose config` prints, with what it leaves out; ``None`` where that is not a project."""
+    """Parse the output of `docker compose config`, and complete it from ``described``. Return ``None`` if invalid."""
     try:
         complete = compose_file.parse([(whole, "docker compose config")], {})
     except FormatError:
         return None
     written = {each.name: each for each in described.services}
-    # the program puts variables of the doctor's own environment there, and those of env_file among the others
+    # keep the variables as written: docker mixes in the doctor's environment and the content of env_file
     services = [
         replace(each, environment=written[each.name].environment, env_files=written[each.name].env_files)
         if each.name in written
@@ -230,7 +230,7 @@ class _Places(Struct, frozen=True):
     docker: Docker
 
     def mounted(self, mount: compose_file.Mount) -> Mounted:
-        """Return a mount with its directory here, or why there is none."""
+        """Return a mount with its local directory, or with the reason why it has none."""
         if not mount.is_volume:
             written = mount.source.replace("~", self.files.variables.get("HOME", "~"), 1)
             return Mounted(mount.target, self._here(written))
@@ -262,7 +262,7 @@ def _clean(path: Path) -> Path:
 
 
 def _of_service(places: _Places, service: compose_file.Service) -> Iterator[FoundNode]:
-    """Yield the node of a service, if what it mounts is one."""
+    """Yield the node of a service, if one of its mounts contains a node's configuration."""
     looks_like = bool(SYMPHONY.search(service.name) or SYMPHONY.search(service.image))
     if not service.mounts:
         if looks_like:
@@ -288,7 +288,7 @@ def _of_service(places: _Places, service: compose_file.Service) -> Iterator[Foun
             yield FoundNode(NodeDirectory(directory, service.name, container), f"{said} {by}")
             return
     if looks_like:
-        # its arguments and variables may hold secrets: they are not repeated
+        # do not quote its arguments and variables, which may contain secrets
         for mount in container.mounts:
             if mount.source is not None:
                 places.search.note(f"{mount.source} (mounted by service {service.name} of {places.files.paths[0]})")
@@ -298,7 +298,7 @@ def _of_service(places: _Places, service: compose_file.Service) -> Iterator[Foun
 
 
 def _by_mounted_files(name: str, container: Container) -> NodeDirectory | None:
-    """Return the node whose nats.config is mounted by itself, whatever it is called outside."""
+    """Return the node whose nats.config is a single-file mount. The file may have any name on the host."""
     config = next(
         (each for each in container.mounts if each.target.name == "nats.config" and _is_file(each.source)), None
     )
@@ -327,11 +327,11 @@ def _is_file(path: Path | None) -> bool:
 
 
 def _environment(places: _Places, service: compose_file.Service) -> dict[str, str]:
-    """Return the variables of a service: those that it sets go before those of its files."""
+    """Return the variables of a service. ``environment`` overrides ``env_file``."""
     own = {"COMPOSE_PROJECT_NAME": places.name, **places.files.own}
     written = [item for file in service.env_files for item in _templates(places, file).items()]
     set_here = dict(service.environment)
-    # variables of its files are not known where it sets others
+    # values in `environment` cannot refer to the variables of env_file
     found = {name: value for name, value in _resolved(written, own).items() if name not in set_here}
     for name, value in service.environment:
         found |= _resolved([(name, value)], own)

@@ -14,7 +14,7 @@ from symphony_doctor.model.names import format_address
 
 
 class Mounted(Struct, frozen=True):
-    """A directory of a container: its path inside, and outside, or why there is none here."""
+    """A mount: its ``target`` in the container, and its ``source`` on this machine or ``why`` it has none."""
 
     target: PurePosixPath
     source: Path | None
@@ -22,11 +22,11 @@ class Mounted(Struct, frozen=True):
 
 
 class Container(Struct, frozen=True):
-    """``names`` are those that other containers know it by; ``ports`` are (port inside, host, port outside).
+    """The mounts, network and environment of a node's container.
 
-    ``environment`` holds those variables of its processes that are known. ``address`` is where all its ports are
-    reached from here, published or not. ``project`` and ``service`` are those of Compose. ``labelled_in`` is the
-    Compose file where the project has labels of Traefik for its nodes.
+    ``names`` are its host names for other containers. ``ports`` are (container port, host, published port).
+    ``environment`` has the known variables. ``address`` reaches all its ports from here, published or not. ``project``
+    and ``service`` come from Compose. ``labelled_in`` is the Compose file with Traefik labels for the nodes, if any.
     """
 
     names: frozenset[str] = frozenset()
@@ -44,9 +44,9 @@ class Container(Struct, frozen=True):
     """as a path inside; empty if it is unknown"""
 
     def outside(self, written: str, directory: Path) -> Path | Missing | None:
-        """Find what a path in a node's configuration leads to; relative ones count from the node's ``directory``.
+        """Translate a path in the container to one on this machine. A relative path starts at ``directory``.
 
-        ``None`` where it is not known where that directory is in the container.
+        Return ``None`` for a relative path if the location of ``directory`` in the container is unknown.
         """
         inside = PurePosixPath(written)
         if not inside.is_absolute():
@@ -84,7 +84,7 @@ class Container(Struct, frozen=True):
 
 
 class AddressMap(Struct, frozen=True):
-    """How addresses that nodes are configured with are reached from here: by the containers, where they are in some.
+    """A translation of the nodes' configured addresses to addresses that this machine can reach.
 
     ``hosts`` are the addresses of the hosts behind SSH, by the place of the node.
     """
@@ -93,12 +93,12 @@ class AddressMap(Struct, frozen=True):
     hosts: Mapping[str, str] = field(default_factory=dict)
 
     def is_for_itself(self, directory: str | None, host: str | None) -> bool:
-        """Tell whether an address is of a node's own machine alone, and that is another one."""
+        """Tell whether ``host`` is the loopback of a node on another machine."""
         other = self.hosts.get(directory or "")
         return other is not None and other not in LOOPBACK_HOSTS and host in LOOPBACK_HOSTS
 
     def place(self, directory: str | None, host: str | None, port: int) -> tuple[str, int] | None:
-        """Return where a node's own port is reached, ``None`` where that is not known or not from here."""
+        """Return the address that reaches a node's port from here; ``None`` if it is unknown or unreachable."""
         if self.is_for_itself(directory, host):
             return None
         container = self.containers.get(directory or "")

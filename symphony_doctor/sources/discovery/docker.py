@@ -1,4 +1,4 @@
-"""The docker program, where there is one: asked for what no file tells. A daemon may be absent."""
+"""Queries through the docker command line. The program or its daemon may be absent."""
 
 from __future__ import annotations
 
@@ -89,10 +89,10 @@ class _Inspected(Struct, rename="pascal"):
 
     @property
     def pod(self) -> Pod:
-        """Return how it runs, as checks read it."""
+        """Return the state of the container as a ``Pod``, which the checks read."""
         state = self.state
         is_stopped = state.status == "exited" and state.exit_code in _STOPPED and not state.oom_killed
-        # a container that never ended has the first year there is
+        # Docker reports the year 1 for a container that has never exited
         ended = None if state.finished_at.startswith("0001") else seconds_of(state.finished_at)
         reason = "OOMKilled" if state.oom_killed else "Error" if state.exit_code else "Completed"
         return Pod(
@@ -122,7 +122,7 @@ class _Inspected(Struct, rename="pascal"):
 
     @property
     def container(self) -> Container:
-        """Return how the container is reached from the daemon's machine, and what its processes know."""
+        """Return the container's environment, and its addresses as seen from the daemon's machine."""
         networks = tuple(self.network_settings.networks.values())
         ports = [
             (int(inside.partition("/")[0]), each.host_ip, int(each.host_port))
@@ -144,7 +144,7 @@ class _Inspected(Struct, rename="pascal"):
 
 
 class DockerVolumes(Struct, frozen=True):
-    """How the files of a container are changed where it cannot do that itself.
+    """The data needed to change a container's files from outside.
 
     ``outside`` are the mounts that are read-only or one file, which cannot be replaced in the container, with their
     path on this machine. While the container is stopped, another one with the same ``image`` and ``user`` changes files
@@ -158,14 +158,14 @@ class DockerVolumes(Struct, frozen=True):
 
 
 class Docker(Struct, frozen=True):
-    """The program at a path, or none and why; ``environment`` is what it is run with."""
+    """The docker command line. If ``program`` is ``None``, ``why`` has the reason."""
 
     program: str | None
     environment: Mapping[str, str]
     why: str = "docker is not installed"
 
     def mountpoint(self, volume: str) -> Path | str:
-        """Return the directory of a volume on the daemon's machine, or why it is not known."""
+        """Return the directory of a volume on the daemon's machine, or an error message."""
         if volume.startswith("-"):
             return "docker would interpret this name as an option"
         output = self._ask("volume", "inspect", "--format", "{{.Mountpoint}}", volume)
@@ -175,7 +175,7 @@ class Docker(Struct, frozen=True):
         return Path(text) if text.startswith("/") else "docker volume inspect returned no mountpoint"
 
     def compose_files(self, project: str) -> tuple[tuple[str, tuple[str, ...]], ...] | str:
-        """Return the projects that have containers, each with its compose files, or why they are not known."""
+        """Return the projects that have containers, each with its Compose files, or an error message."""
         label = "com.docker.compose.project"
         wanted = f"{label}={project}" if project else label
         shown = f'{{{{.Label "{label}"}}}}\t{{{{.Label "{label}.config_files"}}}}'
@@ -187,18 +187,18 @@ class Docker(Struct, frozen=True):
         return tuple((name, tuple(files.split(","))) for name, files in pairs if name and files)
 
     def resolved(self, files: tuple[Path, ...], project: str) -> bytes | str:
-        """Return compose files as one that refers to no other, or why that cannot be had; it needs no daemon."""
+        """Return the merged Compose configuration as JSON, or an error message. This needs no daemon."""
         options = [part for file in files for part in ("--file", str(file))]
         named = ["--project-name", project] if project else []
         return self._ask("compose", *options, *named, "config", "--format", "json")
 
     def container(self, name: str) -> Container | str:
-        """Return how a container is reached, or why that is not known."""
+        """Return the network and the environment of a container, or an error message."""
         found = self._inspected(name)
         return found if isinstance(found, str) else found.container
 
     def pod(self, name: str) -> Evidence[Pod]:
-        """Return how a container runs."""
+        """Return the state of a container."""
         found = self._inspected(name)
         where = f"container {name}"
         return Missing.of(Reason.NO_CONNECTION, where, found) if isinstance(found, str) else Seen(found.pod, where)
@@ -211,7 +211,7 @@ class Docker(Struct, frozen=True):
         return (*(found.host_config.tmpfs or ()), *(each.destination for each in found.mounts if each.type == "tmpfs"))
 
     def volumes(self, name: str) -> DockerVolumes:
-        """Return how files of a container are changed; nothing is known of one that does not exist."""
+        """Return the mounts, image and user of a container; all empty if it cannot be inspected."""
         found = self._inspected(name)
         if isinstance(found, str):
             return DockerVolumes()
@@ -228,7 +228,7 @@ class Docker(Struct, frozen=True):
 
     @property
     def is_local(self) -> bool:
-        """Tell whether the daemon runs on this machine, so that its paths are those of here."""
+        """Tell whether the daemon runs on this machine, so that its paths are local."""
         found = self._ask("context", "inspect", "--format", "{{.Endpoints.docker.Host}}")
         return isinstance(found, bytes) and found.startswith(b"unix://")
 
@@ -246,7 +246,7 @@ class Docker(Struct, frozen=True):
         return min(names, key=lambda name: (f"{service}-run-" in name, name))
 
     def pod_of_service(self, project: str, service: str) -> Evidence[Pod]:
-        """Return how the container of a Compose service runs; its volumes were found by its Compose file."""
+        """Return the state of a Compose service's container. Its mounts count as persistent: discovery found them."""
         name = self.name_of_service(project, service)
         pod = self.pod(name) if isinstance(name, str) else name
         volumes = (PodMount("/", "volume", "", is_persistent=True),)
@@ -289,7 +289,7 @@ class Docker(Struct, frozen=True):
         answer = ask(self.program, arguments, self.environment, asked, _MOST)
         if isinstance(answer, str) or not answer.status:
             return answer if isinstance(answer, str) else answer.output
-        # its words may hold values of the files: only what is known of them is passed on
+        # do not quote docker's error, which may contain secrets from the files
         words = answer.errors.lower()
         if "daemon" in words or "connect" in words:
             return f"{asked}: the docker daemon does not respond, or this user has no access to it"
@@ -297,7 +297,7 @@ class Docker(Struct, frozen=True):
 
 
 def docker_of(environment: Mapping[str, str], *, offline: bool = False) -> Docker:
-    """Return the docker program that the environment leads to; its daemon may be another machine's."""
+    """Return the docker program in ``PATH``. Its daemon may run on another machine."""
     if offline:
         return Docker(None, environment, "--offline does not use docker")
     return Docker(shutil.which("docker", path=environment.get("PATH", "")), environment)
@@ -306,9 +306,9 @@ def docker_of(environment: Mapping[str, str], *, offline: bool = False) -> Docke
 def with_running_containers(
     nodes: Iterable[NodeDirectory], environment: Mapping[str, str]
 ) -> tuple[NodeDirectory, ...]:
-    """Return the nodes, those of ``docker://`` with what their daemon knows of the container.
+    """Return the nodes, with the daemon's description added to each ``docker://`` node.
 
-    Where it cannot tell, reading the files fails too, and says why.
+    Errors are ignored here, because reading the node's files then fails too and reports the reason.
     """
     docker = docker_of(environment)
     found = []

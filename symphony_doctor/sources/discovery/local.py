@@ -20,7 +20,7 @@ _MOST_PROCESSES = 200_000
 
 
 def find_local(root: Path, home: Path | None, working: Path) -> Search:
-    """Look for the nodes of this machine below ``root``; ``home`` and ``working`` are places as they are."""
+    """Find the nodes of this machine below ``root``. ``home`` and ``working`` are not relative to ``root``."""
     search = Search(root)
     _by_units(search)
     _by_processes(search)

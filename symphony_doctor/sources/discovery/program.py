@@ -1,4 +1,4 @@
-"""Programs that describe containers: docker and kubectl, asked once, with a deadline and a limit of bytes."""
+"""Calls of docker and kubectl, with a timeout and a limit on the size of the output."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from msgspec import Struct
 from symphony_doctor.sources.child_environment import child_environment
 
 SECONDS: Final = 10.0
-"""How long one answer is waited for: a daemon that hangs is none."""
+"""Timeout of one call. A daemon that hangs counts as absent."""
 
 MOST: Final = 64 * 1024 * 1024
 
@@ -29,7 +29,7 @@ class Answer(Struct, frozen=True):
 def ask(
     program: str, arguments: tuple[str, ...], environment: Mapping[str, str], title: str, most: int = MOST
 ) -> Answer | str:
-    """Run a program and return its answer, or why there is none; ``title`` names it in that sentence."""
+    """Run a program and return its result, or an error message that calls it ``title``."""
     try:
         process = subprocess.Popen(
             [program, *arguments],
@@ -48,7 +48,7 @@ def ask(
             return f"{title} did not respond within {SECONDS:g} s"
         finally:
             if process.returncode is None:
-                # docker starts plugins, which would go on without it
+                # kill the whole group, because docker's plugins would outlive it
                 os.killpg(process.pid, signal.SIGKILL)
     if len(output) > most:
         return f"{title} returned more than {most:,} bytes"

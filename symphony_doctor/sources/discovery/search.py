@@ -30,9 +30,9 @@ class FoundNode(Struct, frozen=True):
 
 
 class Search(Struct):
-    """A search under way. ``root`` stands before every absolute path: ``/``, or a tree that a test has built.
+    """The state of a search. ``root`` is the prefix of every absolute path: ``/``, or a directory in tests.
 
-    ``notices`` is what is to be known of nodes that were found; ``files`` are those of the machine.
+    ``notices`` are messages for the user about the nodes found. ``files`` is the file system to search.
     """
 
     root: Path
@@ -42,11 +42,11 @@ class Search(Struct):
     files: FileSystem = LOCAL
 
     def at(self, path: str | PurePosixPath | Path) -> Path:
-        """Return where an absolute path of the system is."""
+        """Return an absolute path, relocated below ``root``."""
         return self.root / str(path).lstrip("/")
 
     def is_node(self, directory: Path) -> bool:
-        """Tell whether a directory holds a configuration; where that is forbidden to see, note it."""
+        """Tell whether a directory contains a configuration file. Record it if permission is denied."""
         for name in FILES:
             try:
                 if stat.S_ISREG((directory / name).stat().st_mode):
@@ -59,7 +59,7 @@ class Search(Struct):
         return False
 
     def take(self, directory: Path, why: str, name: str | None = None) -> bool:
-        """Take a directory if it is a node's, once; tell whether it is one."""
+        """Add a node directory, unless it was found before. Return whether it is a node directory."""
         if not self.is_node(directory):
             return False
         place = os.path.realpath(directory)
@@ -68,15 +68,15 @@ class Search(Struct):
         return True
 
     def note(self, where: str) -> None:
-        """Remember where was looked, for who is told that nothing was found."""
+        """Record a searched location, for the message that no node was found."""
         if where not in self.searched:
             self.searched.append(where)
 
 
 def directories_in(words: list[str], base: str | None) -> list[str]:
-    """Return the directories that words of a command line may mean: paths, and those of files that are named.
+    """Return the candidate directories in command-line arguments: each path, and its parent if it may be a file.
 
-    ``--option=PATH`` is looked into; relative paths count from ``base``.
+    The value of ``--option=PATH`` counts too. Relative paths start at ``base``.
     """
     found: list[str] = []
     for word in words:
@@ -86,7 +86,7 @@ def directories_in(words: list[str], base: str | None) -> list[str]:
             continue
         path = posixpath.normpath(PurePosixPath(base or "/") / text)
         found.append(path)
-        # a word without a slash may be anything: a file only by its name
+        # an argument without a slash counts as a file only if it has the suffix of a configuration
         if "/" in text or text.endswith((".config", ".conf")):
             found.append(posixpath.dirname(path))
     return list(dict.fromkeys(found))

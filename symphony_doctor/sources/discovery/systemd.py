@@ -1,4 +1,4 @@
-"""The units of systemd that start Symphony: what they and their drop-ins say of its directory."""
+"""The systemd units that start Symphony, and the directories that they and their drop-ins name."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ _VARIABLE = lazy_pattern(r"\$(?:\{(\w+)\}|(\w+))")
 
 
 class SymphonyUnit(Struct, frozen=True):
-    """A unit that starts Symphony: the directories it may mean, best first, each with the setting that says so.
+    """A unit that starts Symphony, with its candidate directories: best first, each with the setting that names it.
 
-    ``environment`` holds the variables that it sets. ``name`` is that of the service, without its ending.
+    ``environment`` has the variables that the unit sets. ``name`` is the unit name without ``.service``.
     """
 
     path: Path
@@ -48,7 +48,7 @@ class SymphonyUnit(Struct, frozen=True):
 def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:
     """Yield the units of Symphony, those of a template once for each instance.
 
-    With ``by_name`` only files with symphony in their name are read, where reading takes long.
+    With ``by_name``, read only units with symphony in their name. That saves time on remote hosts.
     """
     entries = {folder: frozenset(_names(search, folder)) for folder in map(search.at, FOLDERS)}
     # of two files with one name, that of the earlier folder counts
@@ -71,7 +71,7 @@ def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:
 
 
 def _enabled(search: Search, entries: Mapping[Path, Iterable[str]]) -> set[str]:
-    """Return the names of services that targets want: instances of templates stand nowhere else."""
+    """Return the services in .wants and .requires directories. Instances of templates appear only there."""
     return {
         name
         for folder, names in entries.items()
@@ -83,7 +83,7 @@ def _enabled(search: Search, entries: Mapping[Path, Iterable[str]]) -> set[str]:
 
 
 def _drop_ins(search: Search, entries: Mapping[Path, Container[str]], name: str, template: str | None) -> list[Path]:
-    """Return the drop-ins of a unit in the order of their names, which count over all folders."""
+    """Return the drop-ins of a unit, sorted by file name across all folders."""
     found: dict[str, Path] = {}
     for unit in filter(None, (name, template)):
         for folder, names in entries.items():
@@ -134,7 +134,7 @@ def _directories(
 
 
 def _environment(search: Search, unit: Unit, read: Callable[[str], str]) -> dict[str, str]:
-    """Return the variables that the unit sets, and those of its files, which go before."""
+    """Return the variables of a unit. ``EnvironmentFile`` overrides ``Environment``."""
     found = dict(each.partition("=")[::2] for each in map(read, unit.words("Environment")) if "=" in each)
     for file in map(read, unit.words("EnvironmentFile")):
         found |= variables_of(_text(search, search.at(file.lstrip("-"))))
