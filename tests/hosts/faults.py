@@ -138,8 +138,12 @@ def diagnose(lab: HostLab, made: MadeFault, access: str, place: str) -> Done:
 @cache
 def documented() -> dict[str, tuple[str, ...]]:
     """Return the table of the documentation: by fault, from where each kind of access finds it."""
-    rows = re.findall(r"^\| `([a-z0-9-]+)` \| [A-Z]{2}\d{3} \|(.*)\|$", PAGE.read_text(), re.MULTILINE)
-    return {fault: tuple(cell.strip() for cell in cells.split("|")) for fault, cells in rows}
+    rows = re.findall(r"^\| ((?:`[a-z0-9-]+` \([A-Z]{2}\d{3}\),? )+)\|(.*)\|$", PAGE.read_text(), re.MULTILINE)
+    return {
+        fault: tuple(cell.strip() for cell in cells.split("|"))
+        for faults, cells in rows
+        for fault in re.findall(r"`(.+?)`", faults)
+    }
 
 
 def _places(fault: str) -> dict[str, str]:

@@ -34,7 +34,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostLab]:
 
 def test_every_command_succeeds_on_a_healthy_cluster(lab: HostLab, documented: Documented) -> None:
     node1 = lab["node1"]
-    (sudoers,) = re.findall(r"^op ALL=.+$", (ROOT / "docs/ssh.md").read_text(), re.MULTILINE)
+    (sudoers,) = re.findall(r"^op ALL=.+$", (ROOT / "docs/access.md").read_text(), re.MULTILINE)
     for machine in lab.machines.values():
         machine.sh(
             "echo 'op:*:1001:1001::/:/bin/sh' >> /etc/passwd; echo 'op:*:1::::::' >> /etc/shadow; "

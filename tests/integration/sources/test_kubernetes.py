@@ -1,4 +1,8 @@
-"""Nodes in pods of a real Kubernetes: found, read and asked with nothing but kubectl."""
+"""Nodes in pods of a real Kubernetes: found, read and asked with nothing but kubectl.
+
+The cluster has one machine, with kubelet and containerd. Volumes are ``hostPath`` or claims of local volumes, and
+Ingress objects have no controller.
+"""
 
 from __future__ import annotations
 
