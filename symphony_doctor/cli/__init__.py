@@ -1,1 +1,1 @@
-"""The command line: options, inventory, output, progress, prompts, exit status."""
+"""The command line: entry point, shared options, inventory, discovery of nodes, and exit status."""

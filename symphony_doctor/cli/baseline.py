@@ -1,4 +1,4 @@
-"""``run --baseline``: only what is new since a report, and what is gone."""
+"""``run --baseline``: only the findings that are new or resolved since an earlier report."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LIMIT = 256 * 1024 * 1024
 
 
 def read_report(path: Path) -> ReportV1:
-    """Read what `run --format json` wrote; raise ``InputError`` naming the file and what is wrong with it."""
+    """Read a report from `run --format json`. Raises ``InputError`` if it is unreadable or invalid."""
     import msgspec
 
     from symphony_doctor.reports.json_v1 import ReportV1
@@ -36,7 +36,7 @@ def read_report(path: Path) -> ReportV1:
 
 BASELINE = Option(
     "--baseline",
-    # read before anything is looked at: a wrong file costs no run
+    # read while the options are parsed, so that an invalid file fails before the diagnosis
     type=lambda text: read_report(Path(expanded(text))),
     metavar="REPORT",
     help="Show only new and resolved findings since this JSON report.",
@@ -44,7 +44,7 @@ BASELINE = Option(
 
 
 def narrow(report: Report, baseline: ReportV1 | None) -> Report:
-    """Leave in a report what is new since the baseline, if there is one."""
+    """Return the report with only the changes since the baseline; the whole report without a baseline."""
     if baseline is None:
         return report
     from symphony_doctor.reports.baseline import narrowed

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class _Bash(BashComplete):
-    """Takes ``n1 = ./node1`` for the one word that it was, where it stands before what is completed."""
+    """Completion that rejoins earlier arguments such as ``n1=./node1``, which bash splits at the equals sign."""
 
     def get_completion_args(self) -> tuple[list[str], str]:
         words, typed = super().get_completion_args()
@@ -27,18 +27,18 @@ class _Bash(BashComplete):
             else:
                 joined.append(word)
         if joined and joined[-1].endswith("="):
-            # what is completed is the rest of this word
+            # the cursor is in the value after the equals sign
             return words, typed
         return joined, typed
 
 
 def register() -> None:
-    """Let click ask this class for bash."""
+    """Replace click's completion for bash with ``_Bash``."""
     add_completion_class(_Bash)
 
 
 _PATIENCE = 1.0
-"""Seconds in which directories are read for their names: somebody waits with a finger on the key."""
+"""Timeout in seconds for reading the names of nodes. It is short, because the user waits at the prompt."""
 
 
 def complete_codes(_context: click.Context, _parameter: click.Parameter, typed: str) -> list[CompletionItem]:
@@ -62,9 +62,9 @@ def complete_faults(_context: click.Context, _parameter: click.Parameter, typed:
 
 
 def complete_nodes(context: click.Context, _parameter: click.Parameter, typed: str) -> list[CompletionItem]:
-    """Complete the name of a node of the directories and bundles that the line names; hosts are not asked for it."""
+    """Complete a node name from the local directories and the bundles on the command line, without the network."""
     names: dict[str, str] = {}
-    # half a command line can name anything; a shell has no place for what is wrong with it
+    # an unfinished command line can be invalid in any way, and completion cannot show an error
     with suppress(Exception):
         names = _node_names(context.params)
     return [CompletionItem(name, help=about) for name, about in names.items() if name.startswith(typed)]
@@ -112,5 +112,5 @@ def _node_names(options: dict[str, Any]) -> dict[str, str]:
         seconds=_PATIENCE,
     )
     cluster = asyncio.run(observe(request, new_secrets()))
-    # a shell puts a name into the line as it is
+    # the shell inserts a completion unquoted, so omit names that need quotes
     return {node.name: node.directory or "" for node in cluster.nodes if node.name == shlex.quote(node.name)}

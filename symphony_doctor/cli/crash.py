@@ -32,7 +32,7 @@ _LONGEST: Final = 2000
 def traceback_of(error: BaseException, invocation: Invocation) -> str:
     """Return the tracebacks of an error and of its causes, without secrets."""
     text = "".join(_paragraphs(error, invocation.registries, set()))
-    # the last one masks what looks like a secret, also where nothing was read yet
+    # the empty registry masks by pattern, which also covers a crash before any secret was read
     for known in (*invocation.registries, Secrets(secrets.token_bytes(32))):
         text = known.redact(text)
     return text
@@ -65,7 +65,7 @@ class _Formatter(logging.Formatter):
 def write_crash_log(
     error: BaseException, invocation: Invocation, arguments: Sequence[str], directory: Path
 ) -> Path | None:
-    """Write the traceback to a file of this user; return its path, or ``None`` where it cannot be written.
+    """Write the traceback to a file of this user; return its path, or ``None`` if it cannot be written.
 
     The same crash has the same file name, so that a doctor that runs every minute does not fill the disk. Nothing
     is written below the directory of a node.
@@ -91,13 +91,13 @@ def write_crash_log(
 
 
 def _is_in_a_node(directory: Path) -> bool:
-    """Tell whether a directory belongs to a Symphony instance: the home of its user is often the instance's own."""
+    """Tell whether a directory is inside a node's directory, which is often the home of the service user."""
     real = directory.resolve()
     return any((each / name).exists() for each in (real, *real.parents) for name in _CONFIGURATIONS)
 
 
 def _without_values(arguments: Sequence[str]) -> str:
-    """Return the command and the names of its options. Their values may be secret, and a crash log is sent away."""
+    """Return the command and the names of its options. Their values may be secret, and users share crash logs."""
     command = next((each for each in arguments if re.fullmatch(r"[a-z][a-z-]{1,15}", each)), "")
     options = [each.partition("=")[0] for each in arguments if re.match(r"--?[a-z][a-z-]*(=|$)", each)]
     return " ".join(["symphony-doctor", command, *options]).strip()
@@ -123,10 +123,10 @@ def _paragraphs(error: BaseException, registries: Sequence[Secrets], shown: set[
 
 
 def _message(error: BaseException, registries: Sequence[Secrets]) -> str:
-    """Return the message of an error with the names that the code contains, and without values that were read."""
+    """Return the message of an error. Quoted text is masked, unless it is a name or a constant of the code."""
     try:
         text = str(error)[:_LONGEST]
-    except Exception:  # noqa: BLE001 - the message of an error is code of somebody else
+    except Exception:  # noqa: BLE001 - the __str__ of a third-party error can raise anything
         return ""
     names = {*dir(builtins), "NoneType", str(getattr(error, "name", "")), type(getattr(error, "obj", None)).__name__}
     names.update(name for code, _ in _places(error.__traceback__) for name in _names(code))
@@ -135,7 +135,7 @@ def _message(error: BaseException, registries: Sequence[Secrets]) -> str:
         return names.issuperset(part[1:-1] for part in _PART.findall(quoted))
 
     if any(known.is_in(_QUOTED.sub("", text)) for known in registries):
-        # to mask the word alone would tell it to everybody who knows the sentence
+        # if the secret is an ordinary word of a known message, masking only that word would reveal it
         return "(message omitted: it contains a secret)"
     return _QUOTED.sub(lambda match: match[0] if is_harmless(match[0]) else "'...'", text)
 

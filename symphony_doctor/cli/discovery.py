@@ -24,9 +24,9 @@ ROOT = Path("/")
 def add_discovered(
     given: tuple[NodeDirectory, ...], *, local: bool, docker: str | None, kubernetes: str | None, offline: bool
 ) -> tuple[NodeDirectory, ...]:
-    """Return the directories given and those that are found. Raises ``UsageError`` that says where was looked.
+    """Return the given nodes and the discovered ones. Raises ``UsageError`` if a search finds none.
 
-    What is described in a compose file goes before the same directory elsewhere: its ports and mounts are known.
+    If ``--docker`` and ``--local`` find the same directory, the first wins: it has the node's ports and mounts.
     """
     nodes = list(given)
     for option, search in _searches(local=local, docker=docker, kubernetes=kubernetes, offline=offline):
@@ -50,10 +50,10 @@ def add_discovered(
 
 
 def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[NodeDirectory, ...]:
-    """Return the nodes to diagnose where the command line names none, and say which.
+    """Find the nodes to diagnose if the command line names none, and list them on standard error.
 
-    The first of these that has any: the current directory, the nodes of this machine, the Compose project here.
-    Credentials can come with servers, by a context or by NATS_URL. If these are of another cluster, no node is taken.
+    The first place with a node wins: the current directory, the nodes of this machine, the Compose project here.
+    Return no node if credentials are given, and their context or NATS_URL names the servers of another cluster.
     """
     searched: list[str] = []
     for search in _places(offline=offline):
@@ -79,7 +79,7 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
 def with_peers(
     known: tuple[NodeDirectory, ...], servers: tuple[Address, ...], user: str, *, sudo: bool, seconds: float
 ) -> tuple[NodeDirectory, ...]:
-    """Return the nodes with those on the other hosts, for ``--ssh [USER]``. Raises ``UsageError``."""
+    """Return the known nodes and their peers on other hosts, for ``--ssh [USER]``. Raises ``UsageError``."""
     from symphony_doctor.sources.discovery.peers import find_peers
 
     if user and not is_user_name(user):
@@ -94,7 +94,7 @@ def with_peers(
 
 
 def _places(*, offline: bool) -> Iterator[Search]:
-    """Yield the searches one after the other: a later one costs nothing where an earlier one has found a node."""
+    """Yield the searches lazily, so that the caller can stop at the first one that finds a node."""
     from symphony_doctor.formats.services.compose_file import NAMES
 
     here = Search(ROOT)
@@ -139,6 +139,6 @@ def labelled_in(nodes: tuple[NodeDirectory, ...]) -> tuple[Path, ...]:
 
 
 def _distinct_name(node: NodeDirectory, others: list[NodeDirectory]) -> NodeDirectory:
-    """Leave a name away that another node has: its server has one of its own."""
+    """Return the node without its name if another node has the same. It is then named after its server."""
     taken = any(node.name == other.name for other in others if other.name is not None)
     return replace(node, name=None) if taken else node

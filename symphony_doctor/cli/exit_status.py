@@ -20,11 +20,11 @@ UNPROVEN = 3
 INTERRUPTED, TERMINATED = 130, 143
 
 _LONGEST = 2000
-"""Characters of a line: what is said of a file may repeat a path in it, however long that is."""
+"""Maximum characters in a line of an error message, which can quote a path of any length from a file."""
 
 
 def report_failure(message: str, status: int, arguments: Sequence[str], reason: str = "") -> int:
-    """Say why nothing came of a run, and return the status; a monitoring system is told in its own way."""
+    """Print why a command failed, and return the exit status. With ``--format nagios``, print and return UNKNOWN."""
     if message:
         from symphony_doctor.formats.printable import printable
 
@@ -32,16 +32,16 @@ def report_failure(message: str, status: int, arguments: Sequence[str], reason: 
     if "--format=nagios" in arguments or ("--format", "nagios") in pairwise(arguments):
         from symphony_doctor.reports.nagios import PluginStatus, unknown
 
-        print(unknown(reason or message), end="")  # noqa: T201 - the one line that such a system reads
+        print(unknown(reason or message), end="")  # noqa: T201 - Nagios reads standard output
         return PluginStatus.UNKNOWN.value
     return status
 
 
 def redact_message(message: str) -> str:
-    """Return a message without what looks like a secret, and without the rest of lines that nobody would read."""
+    """Return a message with possible secrets masked, and with overlong lines truncated."""
     from symphony_doctor.formats.secrets.find import mask
 
-    # what follows the name of an option for a file is a path, not the value of an assignment
+    # "--creds: PATH" looks like the assignment of a secret; splitting there keeps the path visible
     parts = re.split(r"(?<=creds: )|(?<=nkey: )|(?<=tlskey: )", message)
     message = "".join(mask(each, lambda _: "***") for each in parts)
     return "\n".join(line if len(line) <= _LONGEST else f"{line[:_LONGEST]}…" for line in message.split("\n"))
@@ -77,7 +77,7 @@ def exit_status(
 
     It is 1 for findings and for a repair that failed.
 
-    In the format ``nagios`` it is that of a plugin, whatever the threshold.
+    The format ``nagios`` has the statuses of a Nagios plugin, and ignores the threshold.
     """
     if format_ == "nagios":
         from symphony_doctor.reports.nagios import status_of

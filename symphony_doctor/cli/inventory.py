@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 def no_cluster_error(loaded_inventory: LoadedInventory | None) -> str:
-    """Say that nothing is named that could be looked at."""
+    """Return the error message for a command that has neither nodes nor servers."""
     text = (
         "No cluster specified and no node found here. Use --node DIR for the Symphony directory of each node, "
         "or --server URL for live NATS"
@@ -54,7 +54,7 @@ def inventory_lines(
     *,
     is_named: bool,
 ) -> Iterator[str]:
-    """Say what is taken from the inventory."""
+    """Yield a notice that lists the inventory's values in use. ``said`` has the login options that it supplied."""
     if loaded_inventory is None:
         return
     names = [each.name or each.place for each in nodes]
@@ -76,13 +76,13 @@ def inventory_lines(
 
 
 def print_notices(lines: Iterable[str]) -> None:
-    """Say what belongs to no document."""
+    """Print lines to standard error, so that they stay out of the report."""
     for line in lines:
         click.echo(line, err=True)
 
 
 def login_options_from(loaded_inventory: LoadedInventory, given: LoginOptions) -> LoginOptions:
-    """Return the servers and who asks them: those of the inventory where options do not say it."""
+    """Return the login options, with missing servers, credentials and TLS files filled in from the inventory."""
     choice = loaded_inventory.choice
     found: dict[str, Any] = {}
     said: dict[str, str] = {}
@@ -107,7 +107,7 @@ def _value(loaded_inventory: LoadedInventory, name: str, value: str | tuple[str,
 
 
 def each_of(value: str | tuple[str, ...] | None, path: TomlPath) -> Iterator[tuple[str, TomlPath]]:
-    """Yield each text of a setting that is one text or a list, with its place."""
+    """Yield each string of a setting that is a string or a list, with its key path."""
     if isinstance(value, str):
         yield value, path
     else:
@@ -115,21 +115,21 @@ def each_of(value: str | tuple[str, ...] | None, path: TomlPath) -> Iterator[tup
 
 
 class LoadedInventory(Struct, frozen=True):
-    """An inventory under a profile, and the file that it is in."""
+    """The path of an inventory, and its content with the selected profile applied."""
 
     path: Path
     choice: Choice
 
     def said(self, path: TomlPath) -> str:
-        """Return where something stands, harmless for a terminal."""
+        """Return the file name and the key path for a message, safe to print on a terminal."""
         return printable(self.choice.file.said(path))
 
     def wrong(self, path: TomlPath, text: str) -> UsageError:
-        """Make the error that something is not what it should be."""
+        """Return the error for an invalid value at a key path."""
         return UsageError(f"{self.said(path)}: {printable(text)}")
 
     def path_of(self, written: str) -> Path:
-        """Return a path of this machine: one that is not absolute counts from where the inventory is."""
+        """Return a local path with ``~`` expanded. A relative path starts at the inventory's directory."""
         return self.path.parent / Path(written).expanduser()
 
     @property
@@ -140,7 +140,7 @@ class LoadedInventory(Struct, frozen=True):
 
     @property
     def judging(self) -> Judging:
-        """Return how it wants the cluster to be judged."""
+        """Return the inventory's thresholds, mutes and required extensions."""
         return Judging(
             tuple(Threshold(code, name, value, self.said(path)) for code, name, value, path in self.choice.thresholds),
             tuple(
@@ -203,7 +203,7 @@ class InventoryTargets(Struct, frozen=True):
 
 
 def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bool = False) -> InventoryTargets:
-    """Take all that is to be looked at; raises ``UsageError`` with the key path."""
+    """Validate and return the targets of an inventory. Raises ``UsageError`` with the key path."""
     nodes = tuple(
         (name, node, (*loaded_inventory.choice.path("nodes"), name))
         for name, node in loaded_inventory.choice.value("nodes").items()
@@ -245,7 +245,7 @@ def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bo
 
 
 def named_node(loaded_inventory: LoadedInventory | None, name: str, *, sudo: bool) -> tuple[NodeDirectory, str | None]:
-    """Return a node to be joined, and its service command: of the inventory, or ``[NAME=]DIR`` as it is written."""
+    """Return a node for `join`, and its service command. ``name`` is a node of the inventory, or ``[NAME=]DIR``."""
     node = loaded_inventory.choice.value("nodes").get(name) if loaded_inventory is not None else None
     if loaded_inventory is None or node is None or node.dir is None or Path(name).exists():
         return new_node(name, sudo=sudo), None

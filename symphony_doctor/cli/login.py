@@ -1,9 +1,9 @@
 """Servers and credentials from options, else from the environment variables of the nats command line.
 
-Which servers are asked (NATS_URL, NATS_CONTEXT, the context that was selected) is taken from the environment only where
-the command line names nothing to look at: variables of another cluster must not lead there. Who asks (NATS_CREDS,
-NATS_NKEY, NATS_USER, NATS_CA ...) goes for what the command line names as well, and is said on standard error. The
-credentials of a context that only the environment names are never sent to what --node leads to.
+The environment supplies servers (NATS_URL, NATS_CONTEXT, the selected context) only if no target is known otherwise,
+because it may describe another cluster. Its credentials and TLS files (NATS_CREDS, NATS_NKEY, NATS_USER, NATS_CA ...)
+apply to every target, and a notice on standard error names the credentials. If only the environment selects a context,
+its credentials are never sent to the servers of --node.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from symphony_doctor.sources.observation import Address
 
 
 class LoginOptions(Struct, frozen=True):
-    """Options on servers and credentials, as they were written.
+    """The options for servers and credentials, not yet validated.
 
-    ``said`` has where those of an inventory stand, by name.
+    ``said`` maps each field that came from an inventory to its file name and key path.
     """
 
     servers: tuple[str, ...] = ()
@@ -37,19 +37,19 @@ class LoginOptions(Struct, frozen=True):
     said: Mapping[str, str] = field(default_factory=dict)
 
     def place(self, name: str) -> str:
-        """Return what gave a value: the option, or where it stands in the inventory."""
+        """Return the origin of a field for a message: its option, or its key path in the inventory."""
         return self.said.get(name, f"--{name}")
 
     @property
     def is_any(self) -> bool:
-        """Tell whether they name a server or credentials."""
+        """Tell whether the options name a server or credentials."""
         return bool(self.servers or self.creds or self.nkey is not None or self.context is not None)
 
 
 class Login(Struct, frozen=True):
-    """Servers and credentials, of which the first are the system account's unless servers tell otherwise.
+    """Validated servers, credentials and TLS files. The credentials are tried in order for the system account.
 
-    ``said`` are lines for standard error.
+    ``said`` contains notices for standard error.
     """
 
     servers: tuple[Address, ...]
@@ -59,7 +59,7 @@ class Login(Struct, frozen=True):
 
 
 def log_in(wanted: LoginOptions, environment: Mapping[str, str], *, named: bool) -> Login:
-    """Join options and environment; ``named`` tells that there are directories or bundles to look at.
+    """Merge the options with the environment, without connecting. ``named`` is true if nodes or bundles are known.
 
     Raises ``UsageError`` or ``InputError``.
     """
@@ -94,7 +94,7 @@ def log_in(wanted: LoginOptions, environment: Mapping[str, str], *, named: bool)
 
 
 def exposure_warnings(credentials: Iterable[Credentials]) -> tuple[str, ...]:
-    """Warn of files with secrets that others may read."""
+    """Return a warning for each credentials or key file that other users can read."""
     files = [path for each in credentials for path in (each.creds_file, each.nkey_file, each.tls.key)]
     return tuple(filter(None, (exposure(path) for path in dict.fromkeys(files) if path is not None)))
 
@@ -111,7 +111,7 @@ def _check(wanted: LoginOptions) -> None:
 
 
 def _context_around(environment: Mapping[str, str], *, named: bool, asked: bool) -> str:
-    """Name the context of the environment; the selected one goes only where nothing else names a server."""
+    """Return NATS_CONTEXT, or else the selected context if no server is given. Return "" if nodes are ``named``."""
     if named:
         return ""
     name = environment.get("NATS_CONTEXT", "").strip()

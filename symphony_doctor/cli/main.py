@@ -64,7 +64,7 @@ _SUBCOMMANDS = {
     "undo": "fix undo",
     "break": "lab break",
 }
-"""Commands of groups that are looked for among the others."""
+"""The full command to suggest if a user types a subcommand without its group."""
 
 FAILED = 4
 
@@ -83,9 +83,9 @@ symphony-doctor --help lists all commands.
 
 
 def build_details(commit: str) -> str:
-    """Name what this copy of the program was built from, and how."""
+    """Return the commit, the kind of installation and the version of Python, for ``--version``."""
     known = (_installed_commit() if commit.startswith("$") else commit)[:12]
-    # the single executable file sets it, as other programs that contain Python do
+    # the executable file sets sys.frozen, as other programs that embed Python do
     kind = "executable file" if getattr(sys, "frozen", False) else "Python package"
     return f"commit {known}, {kind}, Python {'.'.join(map(str, sys.version_info[:3]))}"
 
@@ -96,7 +96,7 @@ def _installed_commit() -> str:
     from importlib.metadata import distributions
     from pathlib import Path
 
-    # only beside this package: another installation may be of another commit
+    # search only this package's directory: another installation may have another commit
     for installed in distributions(name="symphony-doctor", path=[str(Path(__file__).parents[2])]):
         try:
             return str(json.loads(installed.read_text("direct_url.json") or "")["vcs_info"]["commit_id"])
@@ -112,7 +112,7 @@ def _show_version(context: click.Context, _option: click.Parameter, is_wanted: b
 
 
 class _Commands(click.Group):
-    """Imports a subcommand's module only when that subcommand is asked for."""
+    """The root group, which imports the module of a subcommand only when it is used."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
         return list(COMMANDS)
@@ -192,7 +192,7 @@ def cli(context: click.Context, *, debug: bool) -> None:
 
 
 def _nearest(written: str, options: Sequence[str]) -> list[str]:
-    """Return the one option that is most like what was written."""
+    """Return a list with only the option that is most similar to the mistyped one."""
     import difflib
 
     return [max(options, key=lambda each: difflib.SequenceMatcher(None, written, each).ratio())]
@@ -201,7 +201,7 @@ def _nearest(written: str, options: Sequence[str]) -> list[str]:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command line and end the process with its status; no traceback reaches a user."""
     status = run(arguments)
-    # the process ends here: what it still holds need not be searched for garbage once more
+    # skip the garbage collection at exit, which only costs time
     gc.freeze()
     sys.exit(status)
 
@@ -221,10 +221,10 @@ def run(arguments: Sequence[str] | None = None) -> int:
     except click.exceptions.Exit as error:
         return error.exit_code
     except (click.Abort, KeyboardInterrupt):
-        # click has turned Ctrl-C into the first, and ended the line that the terminal shows it on
+        # click turns Ctrl-C into Abort, and has already printed a newline after the ^C
         return report_failure("interrupted", INTERRUPTED, given)
     except SystemExit as ended:
-        # click ends so when the reader of the pipe has gone; there is nobody left to tell anything
+        # apart from SIGTERM, this is click's exit after a broken pipe, which needs no message
         return report_failure("terminated", TERMINATED, given) if ended.code == TERMINATED else 0
     except click.ClickException as error:
         if isinstance(error, click.NoSuchOption) and error.possibilities:
@@ -240,13 +240,13 @@ def run(arguments: Sequence[str] | None = None) -> int:
 
             sys.stderr.write(traceback_of(error, invocation))
         return report_failure(str(error), error.exit_code, given)
-    except Exception as error:  # noqa: BLE001 - the last line: what nobody foresaw becomes a crash log
+    except Exception as error:  # noqa: BLE001 - any unexpected error becomes a crash log
         return _report_unforeseen(error, given, invocation)
     return status
 
 
 def _report_unforeseen(error: Exception, given: Sequence[str], invocation: Invocation) -> int:
-    """Report a crash, unless standard output leads to a full disk: an error of a file would name it."""
+    """Report a crash. A full disk without a file name is reported as a failed write to standard output instead."""
     if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT} and error.filename is None:
         from symphony_doctor.console.output import discard_output, os_error_message
 

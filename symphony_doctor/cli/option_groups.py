@@ -1,4 +1,4 @@
-"""Help with options in groups: what to diagnose comes first, what few people need comes last."""
+"""Help with options in groups: the selection of the cluster comes early, and rarely used options last."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ GROUPS: Final = {
 
 
 def hide_options(command: click.Command, *names: str) -> None:
-    """Leave options out of the help of a command in which they mean nothing. It still accepts them."""
+    """Hide options that have no effect on a command from its help. The command still accepts them."""
     for parameter in command.params:
         if parameter.name in names and isinstance(parameter, click.Option):
             parameter.hidden = True
@@ -37,7 +37,7 @@ def hide_options(command: click.Command, *names: str) -> None:
 
 class _GroupedHelp(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the groups that the command has options of, then the other options."""
+        """Write each group that is not empty, then the options without a group."""
         left = {id(each): each for each in self.get_params(ctx)}
         for title, names in GROUPS.items():
             found = [each for name in names for each in left.values() if each.name == name]
@@ -65,7 +65,7 @@ class GroupedCommand(_GroupedHelp):
     """A command whose help has its options in groups."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the arguments; raise ``UsageError`` with the option that a directory needs, where it has none."""
+        """Parse the arguments. An extra argument raises a ``UsageError`` that suggests ``--node``."""
         ctx.allow_extra_args = True
         rest = super().parse_args(ctx, args)
         if ctx.args:

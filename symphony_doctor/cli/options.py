@@ -46,7 +46,7 @@ def codes(options: tuple[str, ...]) -> list[str]:
 
 
 def size(option: str, text: str) -> int:
-    """Return the bytes that an option asks for; raise ``UsageError``."""
+    """Parse a size such as ``20M`` into bytes, with units of 1024. Raises ``UsageError``."""
     found = _SIZE.fullmatch(text.strip().lower())
     if found is None or not int(found[1]):
         raise UsageError(f"{option}: {text!r} is not a valid size. Expected a number of bytes or, for example, 20M")
@@ -56,7 +56,7 @@ def size(option: str, text: str) -> int:
 class Option:
     """A decorator that adds one option to a command. It takes the arguments of ``click.option``."""
 
-    def __init__(self, *declarations: str, **settings: Any) -> None:  # noqa: ANN401 - those of click
+    def __init__(self, *declarations: str, **settings: Any) -> None:  # noqa: ANN401 - passed on to click
         self.name = declarations[-1].lstrip("-").replace("-", "_")
         self._declarations, self._settings = declarations, settings
 

@@ -25,7 +25,7 @@ _MOST_NAMED: Final = 5
 
 
 def balancer_file(path: Path, option: str = "--load-balancer") -> Path:
-    """Check that there is something at a path that ``said`` names."""
+    """Return the path of a load balancer's configuration. Raises ``UsageError`` if it does not exist."""
     if not os.path.lexists(path):
         raise UsageError(f"{option}: {path} does not exist. Expected the configuration of a load balancer")
     return path
@@ -36,7 +36,7 @@ def log_file(text: str) -> LogFile:
     name, file = _named(text)
     path = Path(expanded(file))
     found = directory_at(path)
-    # a file that may not be read is named in the report, with the rest of the diagnosis
+    # a denied permission does not stop the diagnosis: the report names the file
     if not os.path.isfile(path) and not (isinstance(found, Missing) and found.state is State.DENIED):  # noqa: PTH113
         what = "does not exist" if not os.path.exists(path) else "is not a file"  # noqa: PTH110 - it does not raise
         raise UsageError(
@@ -47,7 +47,7 @@ def log_file(text: str) -> LogFile:
 
 
 def _named(text: str) -> tuple[str | None, str]:
-    """Split ``[NAME=]PATH``: a path with an equals sign in it is a path, unless what stands before could be a name."""
+    """Split ``[NAME=]PATH``. The text before the first equals sign is a name only if it contains no slash."""
     name, given, path = text.partition("=")
     return (name, path) if given and name and "/" not in name else (None, text)
 
@@ -62,7 +62,7 @@ def in_full(text: str) -> str:
 
 
 def _node(text: str, *, sudo: bool) -> NodeDirectory:
-    # a URL may have an equals sign in it, and no name has a colon
+    # an equals sign inside an ssh:// URL does not separate a name
     name, directory = (None, text) if is_remote(text) else _named(text)
     if not directory:
         raise UsageError(f"--node {text!r} has no directory; check for an unset shell variable")
@@ -70,7 +70,7 @@ def _node(text: str, *, sudo: bool) -> NodeDirectory:
 
 
 def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--node") -> NodeDirectory:
-    """Return the node of a directory, here or on another host, that ``said`` names; raises ``UsageError``."""
+    """Return the node at a local path, an SSH URL or a container URL. A ``UsageError`` names the ``option``."""
     try:
         if is_container(directory):
             container, path = parse_container(directory)
@@ -119,7 +119,7 @@ def _is_node(path: Path) -> bool:
 
 
 def _nodes_in(path: Path) -> list[Path]:
-    """Return the directories of nodes in a directory, by name; nothing where it cannot be read."""
+    """Return the sorted subdirectories that are nodes; none if the directory cannot be read."""
     try:
         return sorted(each for each in path.iterdir() if _is_node(each))
     except OSError:
@@ -127,7 +127,7 @@ def _nodes_in(path: Path) -> list[Path]:
 
 
 def new_node(text: str, *, sudo: bool) -> NodeDirectory:
-    """Return a node whose directory may not exist yet, of ``[NAME=]DIR``; raises ``UsageError``."""
+    """Parse ``[NAME=]DIR`` for a node whose directory may not exist yet. Raises ``UsageError``."""
     name, directory = (None, text) if is_remote(text) else _named(text)
     if not directory:
         raise UsageError(f"{text!r} has no directory; check for an unset shell variable")
@@ -141,9 +141,9 @@ def new_node(text: str, *, sudo: bool) -> NodeDirectory:
 def node_directories(
     texts: tuple[str, ...], *, sudo: bool = False, has_peers: bool = False
 ) -> tuple[NodeDirectory, ...]:
-    """Read every ``--node``; one directory, or one name, is one node.
+    """Parse every ``--node``. Raises ``UsageError`` if a directory or a name occurs twice.
 
-    ``sudo`` is how those of other hosts are read, and the peers of ``--ssh``.
+    ``sudo`` needs an ssh:// node, or ``has_peers``, which is true with ``--ssh``.
     """
     found: list[NodeDirectory] = []
     places: dict[str, str] = {}

@@ -70,7 +70,6 @@ LOST: Final = Option(
 ALLOW_PAUSE: Final = Option(
     "--allow-pause", is_flag=True, help="Accept that streams with 1 or 2 replicas pause with their node."
 )
-"""A command gets this one as an argument of its own."""
 
 
 def change_options(*members: Option) -> OptionSet:
@@ -82,7 +81,7 @@ def _read(
     yes_destructive: tuple[str, ...] = (),
     repair_creds: tuple[Path, ...] = (),
     services: tuple[str, ...] = (),
-    **fields: Any,  # noqa: ANN401 - those that need no conversion
+    **fields: Any,  # noqa: ANN401 - the options that need no conversion
 ) -> RepairOptions:
     """Read the options; raise ``InputError`` for invalid credentials."""
     credentials = tuple(creds_file(path, "--repair-creds") for path in repair_creds)
@@ -96,6 +95,6 @@ def _read(
 
 
 def by_name(options: Iterable[str]) -> dict[str, str]:
-    """Return the values of ``[NAME=]VALUE`` by name; one without a name is for all others."""
+    """Return the values of ``[NAME=]VALUE`` by name. A value without a name is the default, under the key ""."""
     matches = map(_NAMED.fullmatch, options)
     return {found[1] or "": found[2] for found in matches if found}

@@ -56,7 +56,7 @@ class Target(Struct, frozen=True):
 
 
 def request_of(target: Target) -> Request:
-    """Return what the options ask for; raise ``UsageError`` or ``InputError``."""
+    """Build the request from options, inventory and discovered nodes. Raises ``UsageError`` or ``InputError``."""
     ssh, sudo, bundles, offline = target.ssh, target.sudo, target.bundles, target.offline
     docker = target.docker and expanded(target.docker)
     wanted = given = target.login
@@ -65,11 +65,11 @@ def request_of(target: Target) -> Request:
     if offline and target.urls:
         raise UsageError("--offline cannot be used with --url")
     public = tuple(dict.fromkeys(map(public_address, target.urls)))
-    # what was seen elsewhere says nothing of what is to be reached from here
+    # the addresses in a bundle belong to another network, so connect only if servers or credentials are given
     offline = offline or bool(bundles and not wanted.is_any)
     loaded_inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
     is_searched = target.local or docker is not None or target.kubernetes is not None
-    # where the command line says what to look at, the inventory says no more than how to judge it
+    # if the command line selects the cluster, the inventory supplies only thresholds, mutes and extensions
     is_named = bool(target.nodes or is_searched or given.servers or bundles)
     if loaded_inventory is None or is_named:
         taken = InventoryTargets()
@@ -106,7 +106,7 @@ def request_of(target: Target) -> Request:
         "no-seeds": target.no_seeds, "offline": offline, "tlsca": given.tlsca, "tlscert": given.tlscert,
         "tlskey": given.tlskey, "url": target.urls,
     }  # fmt: skip
-    # what cannot be read or parsed is found out later, and said in the report
+    # only existence is checked here; the report names files that cannot be read or parsed
     balancers = tuple(dict.fromkeys(map(balancer_file, target.load_balancers)))
     return Request(
         directories=directories,
@@ -136,7 +136,7 @@ def request_of(target: Target) -> Request:
 
 
 def _in_full(options: Mapping[str, Any], logs: tuple[str, ...]) -> dict[str, object]:
-    """Return the options that name files, with full paths. A later command examines the running cluster."""
+    """Return the overrides for a follow-up command: absolute paths, and no ``--offline``, as it needs the servers."""
     paths = {name: each.absolute() for name, each in options.items() if isinstance(each, Path)}
     return paths | {
         "creds": tuple(each.absolute() for each in options["creds"]),

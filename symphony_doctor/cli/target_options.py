@@ -84,7 +84,7 @@ _HOSTS: Final = OptionSet(
     Option("--timeout", type=DURATION, default=5.0, metavar="S", help="Timeout for each node.  [default: 5s]"),
 )
 ACCESS: Final = _HOSTS.plus(_LOGIN, *INVENTORY, NO_SEEDS)
-"""For a command whose arguments are the nodes."""
+"""The access options alone, for a command that takes its nodes as arguments."""
 
 NODES: Final = _HOSTS.plus(
     _LOGIN.plus(

@@ -17,7 +17,7 @@ def expanded(text: str) -> str:
 class UserPath(click.Path):
     """The type of every option and argument that is a path on this machine."""
 
-    def __init__(self, **conditions: Any) -> None:  # noqa: ANN401 - those of click.Path
+    def __init__(self, **conditions: Any) -> None:  # noqa: ANN401 - passed on to click.Path
         super().__init__(path_type=Path, **conditions)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:  # noqa: ANN401
