@@ -104,6 +104,7 @@ def test_fewer_than_one_odd_phrase_in_a_thousand_words(texts: Callable[[], Itera
 ODD_IN_DOCSTRINGS = {
     "api.py": 0,
     "changes": 0,
+    "cli": 0,
     "jetstream": 0,
     "join": 0,
     "model": 0,
