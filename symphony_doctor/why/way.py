@@ -43,8 +43,8 @@ class Note(Struct, frozen=True):
 def failed(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: bool = True) -> Note:
     """Return a fault of this request. It has no check code, because a healthy cluster can have it."""
     finding = Finding(title, detail, Subject("request", title), (node,) if node else (), (), (Remedy(fix, ()),))
-    cause = ReportedFinding("", "", "", Severity.ERROR if is_sure else Severity.WARNING, finding, None, "docs/why.md")
-    return Note(title, node, LinkState.FAILED if is_sure else LinkState.PASSED, cause)
+    severity, state = (Severity.ERROR, LinkState.FAILED) if is_sure else (Severity.WARNING, LinkState.PASSED)
+    return Note(title, node, state, ReportedFinding("", "", "", severity, finding, None, "docs/troubleshooting.md"))
 
 
 def possible(title: str, fix: str, detail: str = "") -> Note:

@@ -1,4 +1,4 @@
-"""The table of limits in docs/input.md has the values of the code."""
+"""The table of limits in docs/limits.md has the values of the code."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from importlib import import_module
 from pathlib import Path
 
-PAGE = (Path(__file__).parents[2] / "docs" / "input.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "limits.md").read_text()
 UNITS = {"": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
 CONSTANTS = {
     "`nats.config`, each of its includes, `symphony.config`: size": "sources.node.directory.CONFIG_LIMIT",
@@ -45,7 +45,7 @@ def constant(name: str) -> object:
 
 
 def test_each_row_has_the_value_of_its_constants() -> None:
-    rows = re.findall(r"^\| (.+) \| ([\d,]+) ?(\w*) \|$", PAGE.partition("## Limits")[2], re.MULTILINE)
+    rows = re.findall(r"^\| (.+) \| ([\d,]+) ?(\w*) \|$", PAGE.partition("## Sizes of input")[2], re.MULTILINE)
 
     documented = {title: {int(number.replace(",", "")) * UNITS[unit]} for title, number, unit in rows}
 

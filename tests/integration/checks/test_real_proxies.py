@@ -1,4 +1,7 @@
-"""Verdicts on the files of load balancers against the real programs, before and after the remedy."""
+"""Verdicts on the files of load balancers against the real programs, before and after the remedy.
+
+The timeouts in docs/client-paths.md were established with nginx 1.22.1, HAProxy 2.6.12, Caddy 2.11.2 and Traefik 3.7.1.
+"""
 
 from __future__ import annotations
 
