@@ -22,8 +22,6 @@ class Reading(Struct, frozen=True):
 
     ``token`` decodes JWTs, ``stream_config`` decodes stream configurations, and ``fingerprint`` replaces a secret.
     ``record`` receives the raw responses, and ``control`` the progress. ``session`` is set for repeated queries.
-
-    ``control`` receives progress updates. ``session`` is set when the same servers are queried repeatedly.
     """
 
     token: Callable[[str], Token | Flaw]

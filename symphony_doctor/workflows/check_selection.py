@@ -14,7 +14,7 @@ from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 
 
 def load_checks(directories: tuple[Path, ...], judging: Judging = DEFAULT_JUDGING) -> Loaded:
-    """Load the installed checks and those of the directories named; what is to be judged otherwise has to be theirs."""
+    """Load the installed checks and those in ``directories``. Raises ``UnknownCode`` if ``judging`` names another."""
     loaded = load(providers(directories))
     try:
         check_judging(judging, loaded.catalogue)
@@ -29,12 +29,12 @@ def providers(directories: tuple[Path, ...]) -> tuple[Provider, ...]:
 
 
 def not_loaded(loaded: Loaded) -> tuple[str, ...]:
-    """Say of each provider or check that cannot be used which it is and why."""
+    """Return a message for each provider or check that failed to load."""
     return tuple(f"checks of {broken.origin}: {broken.error}" for broken in loaded.broken)
 
 
 def choose(loaded: Loaded, wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
-    """Choose of the checks that were loaded; a code that no check has may be that of one that could not be."""
+    """Select from the loaded checks. Raises ``UnknownCode``, which also lists the checks that failed to load."""
     wanted = tuple(wanted)
     for each in loaded.of_probe:
         if any(pattern.upper() in {each.code, each.code[:2]} or pattern == each.name for pattern in wanted):
