@@ -1,1 +1,1 @@
-"""Files of a node, wherever they are: bounded reads in turns."""
+"""File system access for the readers of a node, with limits on size and time."""

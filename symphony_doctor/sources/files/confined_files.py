@@ -1,8 +1,8 @@
-"""The files of a node on this machine as root reads them: only trusted ``links`` lead out of its directory.
+"""Local file access as root, which follows only trusted symbolic links out of a node's directory (see ``links``).
 
-Who may write there need not be root. A link of theirs to a file that they may not read would have root read it for
-them, and the opening alone of some devices does something. So what is at a path is looked at before it is opened, and
-what is read is what was looked at, whatever is swapped in meanwhile.
+An unprivileged user may be able to write there. A link could make root read a file that this user cannot read, or open
+a device, which can have side effects. So each path is inspected through a descriptor and then read through that same
+descriptor. Replacing the file in between has no effect.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ _DESCRIPTORS: Final = "/proc/self/fd"
 class ConfinedFiles(LocalFiles):
     """The files of ``directory`` on this machine.
 
-    A path out of it is what a setting names, such as a store on another disk: that is read, and once it was listed the
-    same holds for its links.
+    A path outside it comes from a setting, such as a store on another disk, and is allowed. Once such a directory was
+    listed, the links in it are restricted in the same way.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -45,9 +45,9 @@ class ConfinedFiles(LocalFiles):
             return files.read_failure(error, where, "a file")
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
-        """Read many files below a folder, each where its name says; what is behind a link as ``read_file`` does.
+        """Read many files below a folder. Fall back to ``read_file`` for a path that contains a link.
 
-        The opening of each is what looks at it: that halves the calls.
+        Each file is opened first and its real path is checked afterwards, which halves the system calls.
         """
         begin, plain = f"{os.fspath(folder)}{os.sep}", self._open_plain(folder)
         if plain is None:
@@ -71,7 +71,7 @@ class ConfinedFiles(LocalFiles):
 
     @contextmanager
     def opened(self, folder: Path) -> Iterator[int]:
-        """Give the descriptor of a directory. Raises as ``os.open``, and where a link leads out."""
+        """Provide a directory's descriptor. Raises as ``os.open`` does, and for an untrusted link."""
         with self._opened(folder) as (same, _, _), LOCAL.opened(Path(same)) as handle:
             yield handle
 
@@ -86,7 +86,7 @@ class ConfinedFiles(LocalFiles):
         try:
             with self._opened(path) as (same, real, mode):
                 if stat.S_ISDIR(mode) and (self._home(path) is None or not self._is_at_home(real)):
-                    # another thread may be looking into the one that was
+                    # replace the dict, because another thread may be iterating over it
                     self._homes = {_absolute(path): real, **self._homes}
                 return files.list_directory(same, limit, where)
         except (OSError, ValueError) as error:
@@ -100,7 +100,7 @@ class ConfinedFiles(LocalFiles):
             return LOCAL.open_log(Path(same))
 
     def _home(self, path: Path | str) -> str | None:
-        """Return the directory that a path is in as it is written, itself without links; ``None`` for none known."""
+        """Return the real path of the confined directory that lexically contains ``path``, or ``None``."""
         text = _absolute(path)
         return next((real for home, real in self._homes.items() if _within(text, home)), None)
 
@@ -108,9 +108,9 @@ class ConfinedFiles(LocalFiles):
         return any(_within(real, each) for each in self._homes.values())
 
     def _open_plain(self, folder: Path | str) -> tuple[int, str] | None:
-        """Open a folder that lies just where its path says, with no link on the way; ``None`` for all else.
+        """Open a folder in a confined directory, if no link leads to it from there. Otherwise return ``None``.
 
-        Return its descriptor, and how the paths of what is in it begin.
+        Return its descriptor, and its real path with a trailing slash.
         """
         text = _absolute(folder)
         try:
@@ -126,12 +126,12 @@ class ConfinedFiles(LocalFiles):
 
     @contextmanager
     def _opened(self, path: Path | str) -> Iterator[tuple[str, str, int]]:
-        """Yield another name of what is at a path now, its path without links, and its mode. Raises ``OSError``."""
+        """Pin the file at ``path``. Yield its /proc/self/fd path, its real path and its mode. Raises ``OSError``."""
         handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
         try:
             same, real = f"{_DESCRIPTORS}/{handle}", _real(handle)
             home = self._home(path)
-            # links from a directory that a setting names back into the node's own are no way out
+            # a link from one confined directory into another is allowed
             is_outside = home is not None and not self._is_at_home(real)
             # a link that was swapped since the opening leads elsewhere now
             if is_outside and trusted_target(os.path.join(os.getcwd(), path), str(home), local_entry) != real:  # noqa: PTH109, PTH118
@@ -153,7 +153,7 @@ def _absolute(path: Path | str) -> str:
 
 
 def _real(handle: int) -> str:
-    """Return the path without links of what is open."""
+    """Return the real path of an open descriptor."""
     return os.readlink(f"{_DESCRIPTORS}/{handle}")  # noqa: PTH115 - there are tens of thousands
 
 

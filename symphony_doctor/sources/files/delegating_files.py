@@ -1,4 +1,4 @@
-"""The files of another file system, for what changes one thing about them."""
+"""Base class for wrappers of a file system."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class DelegatingFiles(FileSystem):
-    """Asks ``files`` for everything; what derives from it says what is different."""
+    """A file system that forwards every call to ``files``. Subclasses override single methods."""
 
     def __init__(self, files: FileSystem) -> None:
         self.files = files
@@ -34,11 +34,11 @@ class DelegatingFiles(FileSystem):
         return self.files.read_streams(folder, limit)
 
     def read_ahead(self, store: Path) -> None:
-        """Say that the streams of a store are read next."""
+        """Announce that the streams of a store are read next."""
         self.files.read_ahead(store)
 
     def give_way(self) -> None:
-        """Let other readers of the same machine get on."""
+        """Let other readers on the same machine run."""
         self.files.give_way()
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
@@ -46,11 +46,11 @@ class DelegatingFiles(FileSystem):
         return self.files.list_directory(path, limit)
 
     def exists(self, path: Path | str) -> bool:
-        """Tell whether there is anything at a path, be it a link to nothing."""
+        """Tell whether a path exists, even as a dangling link."""
         return self.files.exists(path)
 
     def kind(self, path: Path | str) -> Kind | None:
-        """Tell what is at a path, links followed."""
+        """Return the file type at a path, following links."""
         return self.files.kind(path)
 
     def resolve(self, path: Path) -> Path:
@@ -70,7 +70,7 @@ class DelegatingFiles(FileSystem):
         return self.files.disk(path)
 
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
-        """Say which logs are opened next."""
+        """Announce the logs that are opened next."""
         self.files.prepare_logs(paths, budget)
 
     def open_log(self, path: Path) -> OpenLog:
@@ -78,5 +78,5 @@ class DelegatingFiles(FileSystem):
         return self.files.open_log(path)
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Do what reads these files. Raises as that of ``files``."""
+        """Run ``work`` through the wrapped file system, and propagate its errors."""
         return await self.files.settle(work, deadline)

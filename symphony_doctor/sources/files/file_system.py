@@ -1,4 +1,4 @@
-"""The one seam between readers of a node's files and where these are: this machine, or a host behind SSH."""
+"""The interface through which a node's files are read, locally or remotely, and its local implementation."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ MOST_ENTRIES: Final = 500_000
 
 
 class AccountStreams(Struct, frozen=True):
-    """What the streams of an account hold: the name of each, and its ``meta.inf``.
+    """The streams of one account. ``read`` returns the name and the ``meta.inf`` of each.
 
-    Where there is a ``digest``, those with the same are the same, so that ``read`` need not be called for each.
+    Equal non-empty digests mean equal content, so a caller can reuse an earlier result and skip ``read``.
     """
 
     digest: bytes
@@ -41,7 +41,7 @@ class AccountStreams(Struct, frozen=True):
 
 
 class UnreachedError(Exception):
-    """The host of the files cannot be reached, or the connection broke; ``missing`` is what to say of all of them."""
+    """The host is unreachable, or the connection broke. ``missing`` is the reason for all its files."""
 
     def __init__(self, missing: Missing) -> None:
         super().__init__(missing.why)
@@ -61,12 +61,12 @@ class OpenLog(Struct, frozen=True):
     read: Callable[[int, int], bytes]
     """returns at most a number of bytes from an offset on; fewer at the end"""
     stream: Callable[[], BinaryIO]
-    """returns all that can be read; of a packed log that is the whole"""
+    """opens the available bytes as a file; for a compressed log, that is the whole file"""
     close: Callable[[], None]
     offset: int = 0
     """the first byte that can be read: of a log on another host, only the end is fetched"""
     changed_at: float | None = None
-    """when this file was last changed or made, which no copy takes over"""
+    """the ctime of the file, which a copy does not preserve"""
 
 
 def log_in_memory(end: bytes, size: int, inode: int, written_at: float = 0.0, *, is_regular: bool = True) -> OpenLog:
@@ -74,31 +74,31 @@ def log_in_memory(end: bytes, size: int, inode: int, written_at: float = 0.0, *,
     offset = size - len(end)
 
     def read(count: int, at: int) -> bytes:
-        # the first bytes are asked for in any case: they tell whether a file is packed
+        # callers always request the first bytes to detect compression, even if only the end is available
         return end[max(0, at - offset) : max(0, at - offset + count)]
 
     return OpenLog(is_regular, size, written_at, (0, inode), read, partial(BytesIO, end), lambda: None, offset)
 
 
 class LogFiles(Protocol):
-    """Where logs are opened."""
+    """A source of log files."""
 
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
-        """Say that these logs are opened next, the newest first, and no more than ``budget`` bytes of all of them."""
+        """Announce the logs that are opened next, newest first. At most ``budget`` bytes are read in total."""
 
     def open_log(self, path: Path) -> OpenLog:
         """Open a log. Raises ``OSError`` or ``ValueError`` as ``os.open``."""
 
 
 class FileSystem(ABC):
-    """Where the files of a node are. Nothing is written; only ``open_log`` and ``settle`` raise."""
+    """Read-only access to the files of a node. Only ``open_log`` and ``settle`` raise errors."""
 
     @abstractmethod
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file of at most ``limit`` bytes."""
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
-        """Read many files below a folder, in this order; their names are such that no device bears."""
+        """Read many files below a folder, in order. Pass only names that no device has, such as ``meta.inf``."""
         return (self.read_file(f"{folder}/{name}", limit) for name in names)
 
     def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
@@ -115,10 +115,10 @@ class FileSystem(ABC):
         return Seen(AccountStreams(b"", read), folder)
 
     def read_ahead(self, store: Path) -> None:  # noqa: B027 - optional
-        """Say that the streams of every account in a store are read next, in the order of the accounts' names."""
+        """Announce that the streams of all accounts in a store are read next, sorted by account."""
 
     def give_way(self) -> None:  # noqa: B027 - optional
-        """Let other readers of the same machine get on, where there are any: said between two files of many."""
+        """Let other readers on the same machine run. Call it between the files of a long read."""
 
     @abstractmethod
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
@@ -126,11 +126,11 @@ class FileSystem(ABC):
 
     @abstractmethod
     def kind(self, path: Path | str) -> Kind | None:
-        """Tell what is at a path, links followed; ``None`` where nothing is to be seen."""
+        """Return the file type at a path, following links; ``None`` if it is missing or inaccessible."""
 
     @abstractmethod
     def exists(self, path: Path | str) -> bool:
-        """Tell whether there is anything at a path, be it a link to nothing."""
+        """Tell whether a path exists, even as a dangling link."""
 
     @abstractmethod
     def resolve(self, path: Path) -> Path:
@@ -138,7 +138,7 @@ class FileSystem(ABC):
 
     @abstractmethod
     def written_at(self, path: Path) -> float | None:
-        """Return when a file that was read was last written, in Unix seconds; ``None`` where it cannot be told."""
+        """Return the modification time of a file that was read, in Unix seconds; ``None`` if it is unknown."""
 
     @abstractmethod
     def entry(self, path: Path) -> Entry | None:
@@ -146,29 +146,30 @@ class FileSystem(ABC):
 
     @abstractmethod
     def disk(self, path: Path) -> Disk | None:
-        """Return the file system that a directory is on, ``None`` where it cannot be told."""
+        """Return the file system that a directory is on; ``None`` if it is unknown."""
 
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:  # noqa: B027 - optional
-        """Say which logs are opened next, as in ``LogFiles``."""
+        """Announce the logs that are opened next, as in ``LogFiles``."""
 
     @abstractmethod
     def open_log(self, path: Path) -> OpenLog:
         """Open a log. Raises ``OSError`` or ``ValueError`` as ``os.open``."""
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Do what reads these files, also beside other work of that kind.
+        """Run ``work``, a blocking function that reads these files. Several calls may run concurrently.
 
-        Raises ``TimeoutError``, or ``UnreachedError`` where they cannot be reached.
+        A remote file system calls ``work`` repeatedly, until all files that it needs are fetched. Raises
+        ``TimeoutError``, or ``UnreachedError`` if the host is unreachable.
         """
-        # a file system that does not answer is left behind
+        # in a thread, so that a hung file system can be abandoned
         return await run_in_thread(work, deadline)
 
 
 def shared_directory(kind: str, source: str, mounted_at: str, path: str) -> str:
-    """Return a directory as its NFS server has it, which is the same on each host; nothing for other file systems.
+    """Return a directory's path on its NFS server, which is the same on each host; empty for other file systems.
 
-    ``source`` is what is mounted, ``HOST:/PATH``. Other network file systems do not tell which of their directories
-    a container has got.
+    ``source`` is the mount source, ``HOST:/PATH``. Other network file systems do not report which subdirectory a
+    container has mounted.
     """
     inside = f"{path.rstrip('/')}/".removeprefix(f"{mounted_at.rstrip('/')}/")
     is_nfs = kind.startswith("nfs") and ":/" in source
@@ -198,7 +199,7 @@ def _local_mount(path: Path) -> tuple[str, str, str]:
     except (OSError, ValueError):
         return "", "", ""
     holding = [each for each in mount_entries(table) if f"{real}/".startswith(f"{each.directory.rstrip('/')}/")]
-    # the last of several at one place hides the others
+    # of several mounts on one directory, the last hides the others
     found = max(reversed(holding), key=lambda each: len(each.directory), default=None)
     if found is None:
         return "", "", ""
@@ -230,7 +231,7 @@ class LocalFiles(FileSystem):
 
     @contextmanager
     def opened(self, folder: Path) -> Iterator[int]:
-        """Give the descriptor of a directory. Raises as ``os.open``."""
+        """Provide the descriptor of a directory. Raises as ``os.open`` does."""
         handle = files.open_for_reading(folder, os.O_DIRECTORY)
         try:
             yield handle
@@ -238,9 +239,9 @@ class LocalFiles(FileSystem):
             os.close(handle)
 
     def kind(self, path: Path | str) -> Kind | None:
-        """Tell what is at a path, links followed."""
+        """Return the file type at a path, following links."""
         try:
-            mode = os.stat(path).st_mode  # noqa: PTH116 - a Path costs more than the question
+            mode = os.stat(path).st_mode  # noqa: PTH116 - creating a Path costs more than the call
         except (OSError, ValueError):
             return None
         return "directory" if stat.S_ISDIR(mode) else "file" if stat.S_ISREG(mode) else "other"
@@ -255,7 +256,7 @@ class LocalFiles(FileSystem):
     def written_at(self, path: Path) -> float | None:
         """Return when a file was last written, in Unix seconds."""
         try:
-            return float(int(path.stat().st_mtime))  # in whole seconds, as tar tells it of other hosts
+            return float(int(path.stat().st_mtime))  # whole seconds, as tar reports for remote hosts
         except (OSError, ValueError):
             return None
 
@@ -269,7 +270,7 @@ class LocalFiles(FileSystem):
             found = os.statvfs(path)
         except OSError:
             return None
-        # as df counts: what is kept for root is neither used nor free
+        # as in df, the blocks reserved for root are neither used nor free
         usable = found.f_blocks - found.f_bfree + found.f_bavail
         size, free = usable * found.f_frsize, found.f_bavail * found.f_frsize
         share, mount, source = _local_mount(path)
@@ -278,7 +279,7 @@ class LocalFiles(FileSystem):
         )
 
     def open_log(self, path: Path) -> OpenLog:
-        """Open a log without waiting for its other end."""
+        """Open a log without blocking, even if it is a FIFO."""
         handle = files.open_for_reading(path)
         try:
             status = os.fstat(handle)

@@ -30,7 +30,7 @@ class Entry(Struct, frozen=True):
 
 
 def local_entry(path: str) -> Entry | None:
-    """Return the entry at a path of this machine; ``None`` if there is none."""
+    """Return the entry at a local path; ``None`` if it is missing or inaccessible."""
     try:
         found = os.lstat(path)
         target = os.readlink(path) if stat.S_ISLNK(found.st_mode) else ""  # noqa: PTH115 - the text as it is written
@@ -42,7 +42,7 @@ def local_entry(path: str) -> Entry | None:
 def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]) -> str | None:
     """Return an absolute path without its links, if root may follow all of them.
 
-    ``home`` is the directory that the path is in, itself without links. Its owner is the node's.
+    ``home`` is the real path of the directory that contains ``path``. Its owner counts as the owner of the node.
     """
     owner = entry_at(home)
     real, rest, writers = "/", path.split("/"), {0}

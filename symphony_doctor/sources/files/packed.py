@@ -1,4 +1,4 @@
-"""Compressed files and archives, told by their first bytes, and the content of those that hold one file."""
+"""Detection of compressed files and archives by their first bytes, and unpacking of those with one file."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from collections.abc import Generator
 from typing import IO, Final, cast
 
 HEAD: Final = 512
-"""Bytes at the beginning of a file that tell its format."""
+"""Leading bytes of a file that are needed to detect its format."""
 
 SUFFIXES: Final = (".gz", ".bz2", ".xz", ".zst", ".zip")
-"""Of the formats that are unpacked."""
+"""File name suffixes of the formats that can be unpacked."""
 
 _MARKS: Final = {
     "gzip": (b"\x1f\x8b",),

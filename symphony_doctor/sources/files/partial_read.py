@@ -15,38 +15,38 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import FileSystem
 
 PATIENCE: Final = 0.1
-"""The share of the time for all files after which a single one is left behind, and the next one is read."""
+"""Share of the total time after which a single hung file is skipped."""
 
 _TIMEOUTS: Final = (10, 20, 30, 60, 120, 300, 600, 1200, 1800, 3600)
 """Seconds that are recommended for ``--timeout``."""
 
 
 class RelievedError(Exception):
-    """Another thread reads in the place of this one, or nobody waits for it any more."""
+    """The current thread must stop reading: another has replaced it, or the caller has stopped waiting."""
 
 
 class Reading(Struct):
-    """What one thread is reading: ``item`` since ``since`` (``time.monotonic``), or nothing where that is ``None``."""
+    """The ``item`` that one thread is reading. ``since`` is the start (``time.monotonic``), or ``None`` if idle."""
 
     item: tuple[str, ...] = ()
     since: float | None = None
 
 
 class PartialRead(ABC):
-    """A part of a node's files.
+    """A resumable read of one part of a node's files.
 
-    A thread that waits for a file system which does not respond cannot be ended: another one takes its place, and goes
-    on behind that file. If it gets its file after all, what it read counts as well.
+    A thread that blocks on a hung file system cannot be killed. Another thread replaces it and continues with the next
+    file. If the blocked read finishes later, its result is kept too.
     """
 
     def __init__(self, files: FileSystem) -> None:
-        """Take the file system; nothing is read yet."""
+        """Store the file system, without reading anything."""
         self.files = files
         self.is_complete = False
         self._reading: Reading | None = None
 
     def read(self) -> None:
-        """Read what was not read yet."""
+        """Read the remaining files."""
         before, mine = self._reading, Reading()
         self._reading = mine
         self.is_complete = False
@@ -62,7 +62,7 @@ class PartialRead(ABC):
         self.is_complete = True
 
     def stop(self) -> None:
-        """Let whoever still reads end with the file that he is at."""
+        """Make all reading threads stop after their current file."""
         self._reading = None
 
     @property
@@ -74,20 +74,20 @@ class PartialRead(ABC):
 
     @abstractmethod
     def _read(self, mine: Reading) -> None:
-        """Read what was not read yet. Raises ``RelievedError`` between two files."""
+        """Read the remaining files. Raises ``RelievedError`` between two files."""
 
     @abstractmethod
     def _leave_out(self, item: tuple[str, ...]) -> None:
-        """Note what is not to be asked for again: the file system does not respond to it."""
+        """Mark an item to be skipped, because reading it hangs."""
 
     def _check(self, mine: Reading) -> None:
-        """Raise ``RelievedError`` where another thread reads by now."""
+        """Raise ``RelievedError`` if this thread was replaced or stopped."""
         if self._reading is not mine:
             raise RelievedError
 
 
 async def settle(part: PartialRead, deadline: Deadline) -> None:
-    """Read a part until it is complete. Raises ``TimeoutError`` or ``UnreachedError``; what was read is in it."""
+    """Read a part to the end. Raises ``TimeoutError`` or ``UnreachedError``; the part keeps its results so far."""
     patience = deadline.remaining * PATIENCE
     readers = {asyncio.create_task(part.files.settle(part.read, deadline))}
     try:
@@ -99,7 +99,7 @@ async def settle(part: PartialRead, deadline: Deadline) -> None:
             if part.waits > patience or not readers:
                 readers.add(asyncio.create_task(part.files.settle(part.read, deadline)))
     except BaseException:
-        # files of a host are read in rounds, and each but the last one ends with what is not known yet
+        # remote files are read in rounds, and an early round can look complete although files are still pending
         part.is_complete = False
         raise
     finally:
@@ -110,9 +110,9 @@ async def settle(part: PartialRead, deadline: Deadline) -> None:
 
 
 def partly(what: str, read: int, total: int, over: Missing | None, seconds: float) -> Missing:
-    """Say why a part is incomplete; ``what`` names it with the numbers, as ``3 of 10 files``.
+    """Return why a part is incomplete. ``what`` describes the amount read, such as ``3 of 10 files``.
 
-    ``over`` is what ended the reading after ``seconds``: ``None`` where all was read to which the file system responds.
+    ``over`` is the failure that ended the read after ``seconds``, or ``None`` if only hung files were skipped.
     """
     if over is None:
         return Missing.of(
@@ -122,7 +122,7 @@ def partly(what: str, read: int, total: int, over: Missing | None, seconds: floa
         return replace(over, reason=Reason.PARTLY_READ, detail=f"{what} were read before the interrupt")
     if over.state is not State.TIMED_OUT or not seconds:
         return replace(over, part=what)
-    # the first few tell nothing of how long the others take
+    # 1% of the files or less is too little to estimate the total time
     needed = 1.5 * seconds * total / read if read * 100 > total else 10 * seconds
     enough = next((each for each in _TIMEOUTS if each >= max(needed, 2 * seconds)), _TIMEOUTS[-1])
     how = f"{what} were read within {seconds:g} s; use --timeout {enough}s"

@@ -1,7 +1,7 @@
-"""The files of this machine, where a second process reads those of a large store ahead of who asks for them.
+"""Local file access with a child process that reads a large store ahead.
 
-Half of the time of a large store is that of the system's calls, and a thread would take Python's lock for each. What
-the process does not send, or not in order, is read here as it would be without it.
+System calls take half of the time for a large store, and a thread would need the GIL for each. Files that the child
+does not deliver, or that are requested out of order, are read directly.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ from symphony_doctor.sources.files.file_system import MOST_ENTRIES, AccountStrea
 T = TypeVar("T")
 
 _MANY: Final = 300
-"""Accounts of a store from which on a process is worth its start."""
+"""Smallest number of accounts for which starting a child process pays off."""
 
 
 class FilesAhead(DelegatingFiles):
     """Files of a node on this machine."""
 
     def __init__(self, files: LocalFiles, position: int = 0) -> None:
-        """Take the files, and how many other nodes of this machine are asked for before this one."""
+        """Wrap ``files``. ``position`` is the number of local nodes that are read before this one."""
         super().__init__(files)
-        # who asks has more to do than who reads ahead, and needs the first node first
+        # the main process is the bottleneck and needs the first node first, so later nodes get a lower priority
         self._nice = min(19, 4 + 4 * position)
         self._local = files
         self._process: subprocess.Popen[bytes] | None = None
         self._store = ""
         self._arrived: dict[str, tuple[bytes, bytes]] = {}
         self._last = ""
-        # held by the thread that waits for the process: any other one reads by itself
+        # held by the thread that waits for the child; other threads read directly
         self._waiting = threading.Lock()
         self._here = threading.local()
 
@@ -53,7 +53,7 @@ class FilesAhead(DelegatingFiles):
             return
         self._end()
         self._store, self._arrived, self._last = f"{store}/", {}, ""
-        # what is open is what was looked at, whatever is swapped in meanwhile
+        # pass the checked descriptor, not the path, which could be replaced meanwhile
         with suppress(OSError, ValueError), self._local.opened(store) as folder:
             self._process = subprocess.Popen(
                 [sys.executable, "-I", "-S", read_ahead_program.__file__, str(folder), str(self._nice)],
@@ -80,7 +80,7 @@ class FilesAhead(DelegatingFiles):
         return Seen(AccountStreams(digest, read), folder)
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Do what reads these files, and end the process that this began."""
+        """Run ``work``, then stop the child process that it started."""
         begun: list[subprocess.Popen[bytes]] = []
 
         def noted() -> T:
@@ -90,7 +90,7 @@ class FilesAhead(DelegatingFiles):
         try:
             result = await self.files.settle(noted, deadline)
         except BaseException:
-            # a thread may still wait for what it reads: to close that would be to wait as well
+            # only kill: a thread may still be reading the pipe, and closing it would block
             for each in begun:
                 each.kill()
             raise
@@ -99,7 +99,7 @@ class FilesAhead(DelegatingFiles):
         return result
 
     def _streams(self, folder: str) -> tuple[bytes, bytes] | None:
-        """Return what arrived of an account's streams; it is waited for where it is still to come."""
+        """Return the digest and the data of an account's streams from the child. Wait if they are still to come."""
         if not self._store or not folder.startswith(self._store) or not self._waiting.acquire(blocking=False):
             return None
         try:
@@ -111,7 +111,7 @@ class FilesAhead(DelegatingFiles):
             self._waiting.release()
 
     def _receive(self) -> bool:
-        """Take the next accounts in the place of the last ones; tell whether there were any."""
+        """Replace the current batch of accounts with the next one. Return whether it has any."""
         pipe = self._process.stdout if self._process is not None else None
         head = pipe.read(4) if pipe is not None else b""
         data = pipe.read(int.from_bytes(head, "little")) if pipe is not None and len(head) == 4 else b""  # noqa: PLR2004

@@ -1,7 +1,7 @@
-"""Reads every meta.inf of a store and writes what it read to standard output, as fast as Python can.
+"""A child process that reads every meta.inf of a store and writes the contents to standard output.
 
-``ahead`` runs this file by itself, in an interpreter with nothing but the standard library: ``python -I -S FILE N P``,
-where N is the descriptor of the store, which is open, and P how much it stands back behind other processes.
+``read_ahead`` runs this file with only the standard library: ``python -I -S FILE N P``. N is the open descriptor of the
+store, and P is the nice value.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from hashlib import blake2b
 
 _MOST = 8 * 1024
-"""Bytes of a meta.inf; larger ones are left to who asked."""
+"""Size limit of a meta.inf, in bytes. The parent process reads larger ones."""
 
 _PLAIN = 2
 """The version of marshal that writes equal values alike."""
@@ -24,13 +24,13 @@ _TOGETHER = 256 * 1024
 """Bytes that are sent at once."""
 
 _HELD = 16 * 1024 * 1024
-"""Bytes that are read while nobody takes them."""
+"""Most bytes that are buffered while the parent is not reading."""
 
 
 def accounts(store: int) -> Iterator[tuple[str, dict[str, bytes | None]]]:
     """Yield each account of a store in order, with the meta.inf of its streams.
 
-    One that is not a plain file just where it should be, with no link on the way, is ``None``.
+    The content is ``None`` if the file is unreadable, empty, too large, or behind a symbolic link.
     """
     for account in sorted(os.listdir(store)):
         try:
@@ -54,7 +54,7 @@ def _meta(folder: int, name: str) -> bytes | None:
         data = b""
     finally:
         os.close(handle)
-    # an empty one may be no file at all
+    # an empty read may come from a FIFO or a device
     return data if 0 < len(data) < _MOST else None
 
 
@@ -71,7 +71,7 @@ def _batches(store: int) -> Iterator[bytes]:
     batch, size = [], 0
     for account, found in accounts(store):
         content = marshal.dumps(found, _PLAIN)
-        # what was not read here may differ without being seen
+        # no digest if a file was not read, because equal digests would not prove equal content
         digest = b"" if None in found.values() else blake2b(content, digest_size=16).digest()
         batch.append((account, digest, content))
         size += len(content)
@@ -82,7 +82,7 @@ def _batches(store: int) -> Iterator[bytes]:
 
 
 def main(store: int, output: int) -> None:
-    """Read on while nobody takes what was read, up to a limit."""
+    """Write all batches to ``output``. While the pipe is full, keep reading up to ``_HELD`` bytes ahead."""
     os.set_blocking(output, False)
     waiting: deque[memoryview] = deque()
     for batch in _batches(store):

@@ -1,4 +1,4 @@
-"""The files of a node, counted as they are read: what somebody who waits is told."""
+"""A file system wrapper that counts the files read, for the progress display."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from symphony_doctor.sources.progress import NO_PROGRESS, Progress
 T = TypeVar("T")
 
 _OFTEN: Final = 50
-"""Files after which it is told again: there are tens of thousands."""
+"""Files between two progress reports. A node can have tens of thousands."""
 
 
 def with_read_progress(files: FileSystem, who: str, progress: Progress) -> FileSystem:
-    """Return the same files; of those read ``progress`` is told, where anybody listens."""
+    """Wrap ``files`` so that reads are reported to ``progress``, unless that is ``NO_PROGRESS``."""
     return files if progress is NO_PROGRESS else _Counted(files, who, progress)
 
 
 class _Tally(Struct):
-    """What one thread read: ``done`` of the ``known`` accounts, their JWTs and their streams each for itself."""
+    """The progress of one thread: ``done`` of ``known`` accounts. JWTs and streams have separate tallies."""
 
     files: int = 0
     done: int = 0
@@ -55,7 +55,7 @@ class _Counted(DelegatingFiles):
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
         found = self.files.list_directory(path, limit)
         if not self._tally.known and isinstance(found, Seen):
-            # the first that is listed is that of all accounts, be it of their JWTs or of their streams
+            # the first directory listed is the resolver or the store, and both have one entry per account
             self._tally.known = len(found.value)
         return found
 
@@ -91,7 +91,7 @@ class _Counted(DelegatingFiles):
         self._tallies.append(tally)
 
         def anew() -> T:
-            # files of a host are read in rounds, each from the beginning with what came so far
+            # remote files are read in rounds, and each round starts from the beginning
             tally.files = tally.done = tally.known = 0
             self._here.tally = tally
             return work()

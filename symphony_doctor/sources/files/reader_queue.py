@@ -1,7 +1,6 @@
 """Queue of readers: local directories are read one after another while the current one makes progress.
 
-Threads that all read small files take Python's lock from each other at every call: five of them need more than
-twice the processor time of one.
+Threads that read small files contend for the GIL at every call. Five of them need more than twice the CPU time of one.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ from symphony_doctor.sources.files.file_system import AccountStreams, FileSystem
 T = TypeVar("T")
 
 _STILL: Final = 0.1
-"""Seconds without a file read after which the others no longer wait: that file system may never answer."""
+"""Seconds without progress after which the next reader starts, because the current file system may be hung."""
 
 _TURN: Final = 0.2
-"""Seconds after which a reader lets the next one get at it: so each has read a part when the time is over."""
+"""Time slice of a reader, in seconds. It ensures that every node is partly read by the deadline."""
 
 
 class ReaderQueue:
@@ -36,7 +35,7 @@ class ReaderQueue:
         self.moves = 0
 
     def enter(self) -> threading.Event:
-        """Wait until it is the caller's turn, or until whoever is at it does not get on; return his place."""
+        """Wait until the readers ahead have finished or stalled. Return the ticket to pass to ``leave``."""
         place = threading.Event()
         with self._lock:
             self._line.append(place)
@@ -47,9 +46,9 @@ class ReaderQueue:
         return place
 
     def leave(self, place: threading.Event) -> None:
-        """Let the next one get at it."""
+        """Leave the queue, and wake the next reader."""
         with self._lock:
-            # whoever did not get on was passed over, and is in the line no more
+            # a stalled reader was removed already
             if place in self._line:
                 self._line.remove(place)
             if self._line:
@@ -57,11 +56,11 @@ class ReaderQueue:
 
     @property
     def is_awaited(self) -> bool:
-        """Tell whether anybody waits for a turn."""
+        """Tell whether another reader is waiting."""
         return len(self._line) > 1
 
     def _pass_over(self, moves: int, first: threading.Event) -> tuple[int, threading.Event]:
-        """Take whoever is at it out of the line, if he did not get on since; return how far all are now.
+        """Remove the active reader if it has made no progress. Return the progress counter and the active reader.
 
         On a busy machine, the caller may have been removed as well, and the queue may be empty.
         """
@@ -83,28 +82,28 @@ class QueuedFiles(DelegatingFiles):
         self._here = threading.local()
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
-        """Read a regular file, and tell the others that this reader gets on."""
+        """Read a regular file, and record progress in the queue."""
         self._turns.moves += 1
         return self.files.read_file(path, limit)
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
-        """Read many files below a folder, and tell the others that this reader gets on."""
+        """Read many files below a folder, and record progress in the queue."""
         for found in self.files.read_files(folder, names, limit):
             self._turns.moves += 1
             yield found
 
     def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
-        """Read the ``meta.inf`` in each directory of a folder, and tell the others that this reader gets on."""
+        """Read the ``meta.inf`` in each directory of a folder, and record progress in the queue."""
         self._turns.moves += 1
         return self.files.read_streams(folder, limit)
 
     def read_ahead(self, store: Path) -> None:
-        """Say that the streams of a store are read next, and let those who did not say so yet get at it first."""
+        """Start the read-ahead of a store, then requeue, so that the other readers can start theirs."""
         self.files.read_ahead(store)
         self._pass_on()
 
     def give_way(self) -> None:
-        """Let the next reader get at it, where this one has been at it for long enough."""
+        """Let the next reader run if this one has used its time slice."""
         if self._turns.is_awaited and time.monotonic() >= getattr(self._here, "until", math.inf):
             self._pass_on()
 

@@ -24,11 +24,11 @@ _KINDS = (
 
 
 READING: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
-"""How whatever is there is opened without waiting for its other end."""
+"""Flags that open any file type without blocking, even a FIFO."""
 
 
 def read_file(path: Path | str, limit: int, where: str | None = None) -> Evidence[bytes]:
-    """Read a regular file of at most ``limit`` bytes; ``where`` is what it is called, if not its path.
+    """Read a regular file of at most ``limit`` bytes. ``where`` replaces the path in messages.
 
     A FIFO, a device, a directory or a larger file is not read at all. Never raises ``OSError``.
     """
@@ -81,14 +81,14 @@ def read_files(folder: Path | str, names: Sequence[str], limit: int) -> Iterator
 
 
 def read_open(handle: int, limit: int, where: str) -> Evidence[bytes]:
-    """Read what is open as ``read_file`` does, and close it."""
+    """Read from a descriptor as ``read_file`` does, and close it."""
     try:
         status = os.fstat(handle)
         if not stat.S_ISREG(status.st_mode):
             return wrong_file_kind(status.st_mode, where, "a file")
         if status.st_size > limit:
             return too_large(status.st_size, limit, where)
-        # one byte more than there is: to get no more than there is says that this was the end, in one call
+        # request one extra byte: if it does not come, the end is reached without a second call
         data = os.read(handle, min(status.st_size, limit) + 1)
         if len(data) == status.st_size:
             return Seen(data, where)
@@ -100,7 +100,7 @@ def read_open(handle: int, limit: int, where: str) -> Evidence[bytes]:
 
 
 def _read_on(handle: int, begun: bytes, limit: int, where: str) -> Evidence[bytes]:
-    """Read a file to its end that is not as long as it was said to be: it changes, or has no size, as in /proc."""
+    """Finish reading a file whose size differs from ``st_size``: it is changing, or it is in /proc."""
     data = bytearray(begun)
     while len(data) <= limit and (chunk := os.read(handle, limit + 1 - len(data))):
         data += chunk
@@ -110,7 +110,7 @@ def _read_on(handle: int, begun: bytes, limit: int, where: str) -> Evidence[byte
 
 
 def open_for_reading(path: Path | str, flags: int = 0) -> int:
-    """Open whatever is there without waiting for its other end, and return its descriptor. Raises as ``os.open``."""
+    """Open a path without blocking, and return its descriptor. Raises as ``os.open`` does."""
     return os.open(path, READING | flags)
 
 
@@ -128,7 +128,7 @@ def list_directory(path: Path | str | int, limit: int, where: str | None = None)
 
 
 def directory_at(path: Path) -> Evidence[Path]:
-    """Tell whether there is a directory at a path, or what is there instead. Never raises ``OSError``."""
+    """Return the path if it is a directory, else the reason why not. Never raises ``OSError``."""
     try:
         mode = path.stat().st_mode
     except (OSError, ValueError) as error:
@@ -147,15 +147,15 @@ def is_directory(path: Path) -> bool:
 def read_link(path: Path) -> str | None:
     """Return the text of a link; ``None`` if it cannot be read."""
     try:
-        return os.readlink(path)  # noqa: PTH115 - in /proc, it is no path of this process
+        return os.readlink(path)  # noqa: PTH115 - a link in /proc need not contain a path
     except OSError:
         return None
 
 
 def read_failure(error: OSError | ValueError, where: str, expected: str) -> Missing:
-    """Say why a path could not be read: the file system's own words, and what was expected."""
+    """Convert an error from reading a path to ``Missing``. ``expected`` is the file type, such as ``a file``."""
     if not isinstance(error, OSError):
-        # Python 3.14 names the function before it, which is another one for each way to look
+        # Python 3.14 prefixes the name of the function, which differs between callers
         return Missing.of(Reason.WRONG_KIND, repr(where), f"not a valid path: {str(error).rpartition(': ')[2]}")
     if error.errno == errno.ENOENT:
         return Missing.of(Reason.NOT_FOUND, where)
@@ -164,7 +164,7 @@ def read_failure(error: OSError | ValueError, where: str, expected: str) -> Miss
     if error.errno == errno.ELOOP:
         return Missing.of(Reason.LINK_LOOP, where)
     if error.errno == errno.EXDEV:
-        # the file may well be fine: nothing may be concluded from not looking at it
+        # the file was not read and may be fine, so checks must not draw a conclusion
         return Missing.of(Reason.LINK_NOT_FOLLOWED, where, str(error.filename2))
     if error.errno == errno.ENOTDIR:
         return Missing.of(Reason.NO_DIRECTORY_IN_PATH, where, expected)
@@ -177,12 +177,12 @@ def link_error(path: Path | str, target: str) -> OSError:
 
 
 def too_large(size: int, limit: int, where: str) -> Missing:
-    """Say that a file has more bytes than are read."""
+    """Return the ``Missing`` for a file that exceeds the size limit."""
     return Missing.of(Reason.TOO_LARGE, where, f"{size:,} bytes; expected at most {limit:,}")
 
 
 def wrong_file_kind(mode: int, where: str, expected: str) -> Missing:
-    """Say what is at a path instead of what was expected."""
+    """Return the ``Missing`` for a path with an unexpected file type."""
     return Missing.of(Reason.WRONG_KIND, where, f"{_kind(mode)}; expected {expected}")
 
 
@@ -191,5 +191,5 @@ def _kind(mode: int) -> str:
 
 
 def text_of(found: Evidence[bytes]) -> str:
-    """Return the text of a file that only gives hints; nothing if it was not read."""
+    """Return the text of an optional file, or an empty string if it was not read."""
     return found.value.decode("utf-8", "replace") if isinstance(found, Seen) else ""
