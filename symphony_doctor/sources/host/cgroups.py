@@ -23,7 +23,7 @@ NOT_IN_ROOT: Final = "cgroup.events"
 _FIGURE: Final = lazy_pattern(r"(?P<group>.*)/(?P<file>[a-z]+\.[a-z]+):(?:(?P<name>[a-z_]+) )?(?P<value>\d{1,20})")
 _PRESSURE: Final = lazy_pattern(r".*/io\.pressure:some avg10=(\d{1,3}\.\d{2}) avg60=(\d{1,3}\.\d{2}) .*")
 _NO_LIMIT: Final = 2**60
-"""Version 1 gives the largest number that there is, in whole pages."""
+"""Limits from this value up mean unlimited. cgroup v1 reports that as the largest integer, in whole pages."""
 
 
 def groups_of(text: str) -> Iterator[str]:
@@ -36,7 +36,7 @@ def groups_of(text: str) -> Iterator[str]:
         yield from (f"{controller}{path}" for _, names, path in lines if controller in names.split(","))
     for number, _, path in lines:
         if number == "0":
-            # where the other controllers are of version 1
+            # hybrid hierarchy, in which the other controllers use cgroup v1
             yield f"unified{path}"
             parts = path.strip("/").split("/")
             yield from ("/".join(parts[:end]) for end in range(len(parts), 0, -1))
@@ -56,16 +56,16 @@ def limits_of(lines: Iterable[str]) -> tuple[CpuThrottling, MemoryUse]:
 
 
 def disk_percent_of(lines: Iterable[str]) -> float:
-    """Return in how many percent of the last minute a process waited for a disk, by the first cgroup that counts it.
+    """Return the percentage of time spent waiting for I/O, from the first cgroup that reports it.
 
-    Where the waits have ended meanwhile, it is the percentage of the last 10 seconds.
+    It is the smaller of the averages over 10 and 60 seconds, so that waits which have ended do not count.
     """
     found = next(filter(None, map(_PRESSURE.fullmatch, lines)), None)
     return min(float(found[1]), float(found[2])) if found else 0.0
 
 
 def _figures(lines: Iterable[str]) -> dict[str, dict[str, int]]:
-    """Return the figures of each group by their names; a file with one figure alone is its name."""
+    """Return the values of each cgroup by key. For a file with a single value, the key is the file name."""
     found: dict[str, dict[str, int]] = {}
     for match in filter(None, map(_FIGURE.fullmatch, lines)):
         found.setdefault(match["group"], {})[match["name"] or match["file"]] = int(match["value"])

@@ -1,7 +1,7 @@
 """The environment of a node's own server, which nats.config takes ``$variables`` from, and its unit and process.
 
-Believed, variable by variable: the process that runs, else the unit of systemd, else the service of Compose. The
-doctor's own environment is that of no node.
+Each variable comes from the running process, else from the systemd unit or the container. The doctor's own environment
+is never used.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _MOST_PROCESSES = 200_000
 
 
 class LocalServer(Struct, frozen=True):
-    """A server that runs on this machine: its directory in /proc, and the nats.config that it has from there."""
+    """A server process on this machine: its directory in /proc, and the path of its nats.config through there."""
 
     process: Path
     config: Path | None
@@ -50,7 +50,7 @@ class LocalServer(Struct, frozen=True):
 
 
 class LocalServers:
-    """The servers of this machine, and the units that start them. Each are looked for once, when first asked for."""
+    """The server processes and the systemd units of this machine. Each list is read once, on first use."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self.search = Search(root)
@@ -79,7 +79,7 @@ def server_environment(
 ) -> dict[str, str]:
     """Return the variables that the server of a node has, as far as they can be known.
 
-    Of a node on another host, whose ``files`` these are, only the unit is read.
+    For a node on another host, only the unit is read, through ``files``.
     """
     servers = servers or LocalServers(root)
     if node.container is not None:
@@ -113,7 +113,7 @@ def _has_own_network(process: Path) -> bool:
 
 
 def remote_instance(node: NodeDirectory, files: RemoteFiles) -> Instance | None:
-    """Return the same of a node on another host or in a container. Call it in ``settle``."""
+    """Return the unit and the process of a node on another host or in a container. Call it in ``settle``."""
     own = processes_of(node, files.processes())
     search = Search(Path("/"), files=files)
     unit = _unit_of(node.directory, search, units(search, by_name=True)) if isinstance(node.host, SshHost) else None
@@ -155,7 +155,7 @@ def services_of(nodes: Iterable[NodeDirectory], root: Path = Path("/")) -> dict[
 
 
 def _working_directory(process: Path) -> Path | None:
-    """Return where a process works; ``None`` where that is a path in a container."""
+    """Return the working directory of a process; ``None`` if it is inaccessible or inside a container."""
     path = read_link(process / "cwd")
     return Path(path) if path and _is_same(process / "cwd", Path(path)) else None
 
@@ -171,7 +171,7 @@ def _units_of(directory: Path, search: Search, machine: Iterable[SymphonyUnit]) 
     files = search.files
     for unit in machine:
         named = [search.at(each) for each, _ in unit.directories]
-        # all are asked for before any is compared: over SSH that is one question
+        # query all paths before comparing any, so that SSH needs one round trip
         found = [each for name in reversed(FILES) for each in named if files.kind(each / name) == "file"]
         if found and files.resolve(found[0]) == files.resolve(directory):
             yield unit
@@ -191,16 +191,16 @@ def _variables(process: Path) -> dict[str, str]:
 def _local_servers(processes: Path) -> Iterator[LocalServer]:
     names = list_directory(processes, _MOST_PROCESSES)
     for number in filter(str.isdecimal, names.value if isinstance(names, Seen) else ()):
-        # there may be thousands
+        # a string is cheaper than a Path, and there may be thousands of processes
         words = read_words(f"{processes}/{number}/cmdline")
         if _SERVER.fullmatch(program_of(words)):
             yield LocalServer(processes / number, _config_of(processes / number, words))
 
 
 def processes_of(node: NodeDirectory, reported: Iterable[ServerProcess]) -> list[ServerProcess]:
-    """Return the processes of another host that serve a node, by the directories in their words.
+    """Return the remote server processes whose arguments or working directory name the node's directory.
 
-    The only server of a host is the node's where this user cannot see the directory of the process.
+    If a host has only one server, and its directory is not visible to this user, it counts as the node's.
     """
     servers = list(filter(_is_server, reported))
     own = [
@@ -224,7 +224,7 @@ def _is_server(process: ServerProcess) -> bool:
 
 
 def _config_of(process: Path, words: list[str]) -> Path | None:
-    """Return the nats.config of a process: where its arguments name it, else where it works.
+    """Find the nats.config of a process by its arguments, its working directory, or the usual directories.
 
     Paths are looked up as the process sees them, so that one in a container is found as well.
     """

@@ -20,7 +20,7 @@ from symphony_doctor.sources.host.environment import LocalServers, processes_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 WAIT: Final = 2.0
-"""Seconds of one wait for a disk from which on it counts."""
+"""Shortest wait for a disk that counts, in seconds."""
 
 _MOST_THREADS: Final = 10_000
 _LIMIT: Final = 64 * 1024
@@ -28,7 +28,7 @@ _GROUPS: Final = Path("sys/fs/cgroup")
 _SWITCHES: Final = lazy_pattern(r"^voluntary_ctxt_switches:\s*(\d+)$", re.MULTILINE)
 _WAITS: Final = "\nState:\tD"
 _FROZEN: Final = ("refrigerator", "freez")
-"""Where a paused container waits: its threads have the same state."""
+"""Wait channels (wchan) of a paused container. Its threads are in state D too, but do not wait for a disk."""
 
 NO_PROCESS: Final = Missing.of(Reason.LACKS, detail="process of its server", name="the host")
 
@@ -42,7 +42,7 @@ class ProcessPressure(Struct, frozen=True):
 
 
 def unknown_pressure(why: Missing) -> ProcessPressure:
-    """Return that nothing is known of a server, and why."""
+    """Return a ``ProcessPressure`` whose values are all missing for the same reason."""
     return ProcessPressure(why, why, why)
 
 
@@ -51,7 +51,7 @@ def local_pressure(
 ) -> dict[str, ProcessPressure]:
     """Return the disk waits, the CPU throttling and the memory of each node's server, by the node's place.
 
-    It takes ``WAIT`` seconds only where a thread waits for a disk at the first look.
+    If a thread is waiting for a disk, this sleeps ``WAIT`` seconds and samples again.
     """
     own = {node.place: [each.process for each in servers.of(node)] for node in nodes}
     before = {process: _waiting(process) for processes in own.values() for process in processes}
@@ -67,7 +67,7 @@ def local_pressure(
 
 
 def remote_pressure(report: Evidence[bytes], node: NodeDirectory) -> ProcessPressure:
-    """Return the same of a node on another host, from what the host reports of its server processes."""
+    """Return the pressure on a remote node, from the host's report of its server processes."""
     from symphony_doctor.sources.remote import script  # noqa: PLC0415 - only where there is a host
 
     if isinstance(report, Missing):
@@ -83,7 +83,7 @@ def remote_pressure(report: Evidence[bytes], node: NodeDirectory) -> ProcessPres
 
 
 def _pressure(disk: Seen[DiskWaits], lines: Mapping[str, Sequence[str]]) -> ProcessPressure:
-    """Add what the cgroups say of each process, by its file in /proc: the figures are of the one that has most."""
+    """Combine the disk waits with the cgroup ``lines`` of each process. The highest value of each kind counts."""
     found = [(where, *limits_of(each)) for where, each in lines.items()]
     percent = max(map(disk_percent_of, lines.values()))
     return ProcessPressure(
@@ -96,7 +96,7 @@ def _pressure(disk: Seen[DiskWaits], lines: Mapping[str, Sequence[str]]) -> Proc
 def _joined(
     processes: list[Path], before: Mapping[Path, Mapping[str, str]], after: Mapping[Path, Mapping[str, str]]
 ) -> Seen[DiskWaits]:
-    # a thread that was awake in between has slept more often
+    # an unchanged count of context switches shows that the thread never woke up
     waiting = sum(
         before[process].get(thread) == count for process in processes for thread, count in after[process].items()
     )
@@ -104,7 +104,7 @@ def _joined(
 
 
 def _waiting(process: Path) -> dict[str, str]:
-    """Return the threads that wait for a disk, each with how often it has slept."""
+    """Return the threads that wait for a disk, each with its count of voluntary context switches."""
     found = {}
     for thread in _threads(process):
         status = _text(f"{process}/task/{thread}/status")
