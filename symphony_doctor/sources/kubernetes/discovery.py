@@ -42,12 +42,12 @@ _PORTS: Final = frozenset({4222, 8080})
 """The default ports for NATS clients and for the UI."""
 
 _MOST_PODS: Final = 64
-"""Pods that are looked into."""
+"""Most containers that are searched for a configuration."""
 
 _FIND: Final = """for f in nats.config symphony.config; do
   for d; do [ -f "$d/$f" ] && { printf '%s\\n' "$d"; break; }; done || echo
 done"""
-"""Prints the directory of nats.config and that of symphony.config, an empty line where there is none."""
+"""Prints the directories of nats.config and symphony.config, or an empty line for a file that is missing."""
 
 
 class Kubectl(Struct, frozen=True):
@@ -57,11 +57,11 @@ class Kubectl(Struct, frozen=True):
     environment: Mapping[str, str]
 
     def get(self, resource: str, kind: type[T], *options: str) -> tuple[T, ...] | Missing:
-        """Return the objects of a resource, or why they are not known."""
+        """Return the objects of a resource, or the reason why the request failed."""
         return self._get(partial(parse_list, kind=kind), resource, "--output=json", *options)
 
     def get_one(self, resource: str, name: str, kind: type[T], namespace: str) -> T | Missing:
-        """Return one object, or why it is not known."""
+        """Return one object, or the reason why the request failed."""
         return self._get(partial(parse_object, kind=kind), resource, name, "--output=json", "--namespace", namespace)
 
     def _get(self, parse: Callable[[bytes], T], resource: str, *arguments: str) -> T | Missing:
@@ -88,12 +88,12 @@ class Kubectl(Struct, frozen=True):
 
 
 def kubectl_of(environment: Mapping[str, str]) -> Kubectl:
-    """Return the kubectl program that the environment leads to."""
+    """Return the kubectl program in ``PATH``."""
     return Kubectl(shutil.which("kubectl", path=environment.get("PATH", "")), environment)
 
 
 def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
-    """Find the nodes in a namespace; without a name in that of the current context, else in all namespaces."""
+    """Find the nodes in a namespace. If it is empty, search that of the current context, then all namespaces."""
     search = Search(Path("/"))
     pods = _pods(search, namespace, kubectl)
     candidates = [
@@ -129,7 +129,7 @@ def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
 
 
 def with_containers(nodes: Iterable[NodeDirectory], environment: Mapping[str, str]) -> tuple[NodeDirectory, ...]:
-    """Return the nodes, those in containers with the present addresses of these: a restart can change them."""
+    """Return the nodes with the current addresses of their containers, which a restart can change."""
     docker = docker_of(environment)
     every = tuple(
         replace(each, container=docker.as_running(each.container))
@@ -144,9 +144,9 @@ def with_containers(nodes: Iterable[NodeDirectory], environment: Mapping[str, st
 
 
 def with_pods(nodes: Iterable[NodeDirectory], kubectl: Kubectl) -> tuple[NodeDirectory, ...]:
-    """Return the nodes, those of ``k8s://`` with what the API server knows of the container.
+    """Return the nodes, with the API server's description added to each ``k8s://`` node.
 
-    Where it cannot tell, reading the files fails too, and says why.
+    Errors are ignored here, because reading the node's files then fails too and reports the reason.
     """
     read = cache(partial(_values, kubectl))
 
@@ -164,7 +164,7 @@ def with_pods(nodes: Iterable[NodeDirectory], kubectl: Kubectl) -> tuple[NodeDir
 
 
 def get_pod(host: ContainerHost, kubectl: Kubectl) -> PodObject | None:
-    """Return the pod of a container, ``None`` where the API server does not tell it."""
+    """Return the pod of a container; ``None`` if the API server does not return it."""
     found = kubectl.get_one("pod", host.host, PodObject, host.namespace)
     return found if isinstance(found, PodObject) and found.spec.containers else None
 
@@ -266,7 +266,7 @@ def _places(search: Search, kubectl: Kubectl, pod: PodObject, container: Contain
 
 
 def _mounted_places(pod: PodObject, container: ContainerSpec, kubectl: Kubectl) -> tuple[str, str] | None:
-    """Return the same without a shell in the container: by its mounted files, else by its command."""
+    """Infer the directories of nats.config and symphony.config without a shell, from the mounts or the command."""
     paths = [Path(path) for path, _ in mounted_contents(pod, container, kubectl)]
     paths += (Path(word) for each in (*container.command, *container.args) for word in each.split() if word[0] == "/")
     nats, symphony = (next((str(each.parent) for each in paths if each.name == name), "") for name in FILES[::-1])
@@ -299,7 +299,7 @@ def _node(pod: PodObject, container: ContainerSpec, nats: str, symphony: str, re
 def _container(pod: PodObject, container: ContainerSpec, read: _ReadValues) -> Container:
     namespace, name = pod.key
     address = pod.status.pod_ip
-    # of a StatefulSet's pod with a headless Service
+    # the DNS names of a StatefulSet's pod with a headless Service
     own = f"{pod.spec.hostname}.{pod.spec.subdomain}" if pod.spec.hostname and pod.spec.subdomain else ""
     names = (own, f"{own}.{namespace}", f"{own}.{namespace}.svc", f"{own}.{namespace}.svc.cluster.local") if own else ()
     return Container(

@@ -37,7 +37,7 @@ class PodFiles(DelegatingFiles):
         self._falling_back = asyncio.Lock()
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Do what reads these files. Raises ``UnreachedError``, ``TimeoutError``."""
+        """Run ``work``; if exec fails, on the mounted files. Raises ``UnreachedError`` or ``TimeoutError``."""
         if self.files is self.remote:
             try:
                 return await self.remote.settle(work, deadline)
@@ -86,7 +86,7 @@ class MountedFiles(FileSystem):
         return self.missing
 
     def kind(self, path: Path | str) -> Kind | None:
-        """Tell what is at a path, where that is known."""
+        """Return the file type at a path; ``None`` if it is unknown."""
         if str(path) in self.contents:
             return "file"
         return "directory" if any(PurePosixPath(each).is_relative_to(path) for each in self.contents) else None
@@ -100,11 +100,11 @@ class MountedFiles(FileSystem):
         return path
 
     def written_at(self, path: Path) -> float | None:  # noqa: ARG002 - as all file systems
-        """Return ``None``: the API server does not tell it."""
+        """Return ``None``: the API server reports no modification time."""
         return None
 
     def entry(self, path: Path) -> Entry | None:  # noqa: ARG002 - as all file systems
-        """Return ``None``: the objects of Kubernetes do not tell."""
+        """Return ``None``: the mode and the owner are unknown."""
         return None
 
     def disk(self, path: Path) -> Disk | None:  # noqa: ARG002 - as all file systems

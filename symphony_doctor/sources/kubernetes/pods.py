@@ -1,4 +1,4 @@
-"""Pods of nodes as the API server of Kubernetes reports them, with what protects them and leads to them."""
+"""The pods of nodes from the Kubernetes API, with their disruption budgets, Services and Ingresses."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ def _ingress_routes(
 def _services(
     pod: PodObject, services: tuple[ServiceObject, ...] | Missing, ingresses: tuple[IngressObject, ...] | Missing
 ) -> Evidence[tuple[PodService, ...]]:
-    """Return the Services; an Ingress with affinity has it for those that it leads to."""
+    """Return the Services of a pod. A Service also has session affinity if an Ingress in front of it does."""
     if isinstance(services, Missing):
         return services
     own = tuple(each.described(pod) for each in services if each.selects(pod.metadata.labels) and not each.is_headless)

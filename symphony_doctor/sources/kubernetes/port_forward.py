@@ -1,4 +1,4 @@
-"""Ports of pods on loopback, by ``kubectl port-forward``, for as long as the network is asked."""
+"""Forwarding of pod ports to loopback with ``kubectl port-forward``, for the duration of the network queries."""
 
 from __future__ import annotations
 
@@ -45,9 +45,9 @@ async def query_pods(
     reading: Reading,
     signers: Signers,
 ) -> list[Observation]:
-    """Query the servers in pods, and others beside them.
+    """Query all servers, and reach those in pods through forwarded ports.
 
-    What is seen has the addresses that the pods have in their cluster, not those that exist during the query.
+    The observations contain the in-cluster addresses of the pods, not the temporary ones on loopback.
     """
     pods = [each for each in nodes if isinstance(each.host, ContainerHost) and each.host.is_pod]
     configured = {each.directory: _configured_ports(each) for each in files}
