@@ -72,10 +72,10 @@ _AT_ONCE: Final = 2.0
 """Seconds within which a server has written a line; its time is read in whole seconds."""
 
 BUDGET: Final = 16 * 1024 * 1024
-"""Bytes of all files of one log that are looked at, unpacked: the newest."""
+"""Most bytes that are read from the end of one log, unpacked and including its rotated files."""
 
 _FETCHED: Final = 2 * BUDGET
-"""The same for the history of a log on another host, which is held in memory. One of this machine is read whole."""
+"""The byte limit for the history of a remote log, which is held in memory. A local history has no limit."""
 
 Mask = Callable[[str], str]
 """Takes the secrets out of a text."""
@@ -171,7 +171,7 @@ def read(
                 missing = read_failure(error, str(path), "a file")
                 if path == paths[0] and not missing.is_absence:
                     return missing
-                # gone with a rotation, or old and not to be read: the others are still worth reading
+                # rotated away or unreadable; the other files are still worth reading
                 truncated = True
                 continue
             parts.append(part)
@@ -188,7 +188,7 @@ def read(
 
 
 def _reaches(part: LogPart, since: float) -> bool:
-    """Tell whether older files are of no use: a part ends before a time, or its own begin is missing."""
+    """Tell whether older files are useless: this part ends before ``since``, or its beginning is missing."""
     return part.offset > 0 or (part.size > 0 and 0 < part.written_at < since)
 
 
@@ -215,7 +215,7 @@ def _digest(
 
     digest, read_at = new(), time.time()
     if not _fed(digest, parts, deadline, spare=deadline.remaining / 2, utc=utc):
-        # half of the time is over, and what counts comes last: the end alone, then
+        # half of the time is used, so start again with only the newest lines, which matter most
         digest, truncated = new(), True
         if not _fed(digest, [parts[0].tail()], deadline, spare=0.0, utc=utc):
             raise TimeoutError

@@ -19,7 +19,7 @@ from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.remote.files import RemoteFiles
 
 _SHARE = 0.6
-"""Of the time, after which the entries that have arrived are used."""
+"""Share of the remaining time after which journalctl is stopped, and its output so far is used."""
 
 
 async def collect_journal(

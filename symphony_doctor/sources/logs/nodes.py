@@ -33,7 +33,7 @@ async def with_logs(
     hosts: NodeHosts,
     mask: Callable[[str], str],
 ) -> tuple[list[NodeFiles], list[GivenLog]]:
-    """Read the logs that the nodes' nats.config name, and those given: it would delay the network beside it."""
+    """Read the nodes' logs and the ``--log`` files. Parsing them during the network queries would delay those."""
     if not request.read_logs:
         return [replace(each, log=_NO_LOGS) for each in files], []
     past = request.history_since
@@ -61,7 +61,7 @@ async def _own_log(
     mask: Callable[[str], str],
     deadline: Deadline,
 ) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
-    """Return the logs of a node, and the text of those that are no files: the journal, or a container's output."""
+    """Return the logs of a node, and the text of those that are not files: the journal or a container's output."""
     config, outputs, since = files.nats_config, Outputs({}), request.history_since
     has_file = isinstance(config, Seen) and config.value.log_file is not None and config.value.log_file.value
     host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
@@ -113,7 +113,7 @@ def _joined(file: Evidence[tuple[Log, ...]], journal: Evidence[tuple[Log, ...]])
 
 
 def _as_original(logs: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
-    """Mark logs that were read where their server runs: if they are silent, so is the server."""
+    """Mark logs as read on the server's host. Unlike in a copy, a lack of new lines is then evidence."""
     if isinstance(logs, Missing):
         return logs
     return replace(logs, value=tuple(replace(log, is_original=True) for log in logs.value))

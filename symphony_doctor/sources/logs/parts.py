@@ -21,10 +21,10 @@ from symphony_doctor.sources.files import packed
 from symphony_doctor.sources.files.file_system import LOCAL, LogFiles, OpenLog
 
 LIMIT: Final = 64 * 1024
-"""Bytes of one log, where no time is given."""
+"""Most bytes that ``tail_of`` reads without ``since``."""
 
 SINCE_LIMIT: Final = 8 * 1024 * 1024
-"""Bytes of one log, where all lines since a time are wanted."""
+"""Most bytes that ``tail_of`` reads with ``since``."""
 
 
 def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL) -> str | None:
@@ -63,7 +63,7 @@ def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL) -> 
 
 
 def _from(data: bytes, since: float, clock: Clock) -> bytes:
-    """Return the lines from the first on that was written at that time or later."""
+    """Return the data from the first line that was written at ``since`` or later."""
     place = 0
     for line in data.splitlines(keepends=True):
         at = read_line(line, clock).at
@@ -74,10 +74,10 @@ def _from(data: bytes, since: float, clock: Clock) -> bytes:
 
 
 UNPACKED_LIMIT: Final = 256 * 1024 * 1024
-"""Bytes that a compressed file may unpack to; of a larger one the end is not known, and it is left out."""
+"""Largest unpacked size of a compressed log. A larger one is skipped, because its end is not reached."""
 
 TAIL: Final = 512 * 1024
-"""Bytes that are looked at where there is no time for more."""
+"""Bytes that are read from the end of a log when time is short."""
 
 BLOCK: Final = 256 * 1024
 
@@ -141,14 +141,14 @@ def _unpacking(log: OpenLog, packing: str, _at: int) -> Generator[bytes]:
 
 
 def _blocks(log: OpenLog, at: int, end: int) -> Iterator[bytes]:
-    """Read on until the size that the file had at the beginning: a log that grows would never end."""
+    """Yield blocks up to ``end``, the size at opening. A growing log would otherwise never end."""
     while at < end and (block := log.read(min(BLOCK, end - at), at)):
         at += len(block)
         yield block
 
 
 def _as_utf_8(blocks: Iterator[bytes], encoding: str) -> Iterator[bytes]:
-    """Convert what PowerShell writes where the output of a program is redirected into a file."""
+    """Convert UTF-16 or UTF-32 to UTF-8. PowerShell writes UTF-16 when output is redirected to a file."""
     decoder = codecs.getincrementaldecoder(encoding)("replace")
     for block in blocks:
         yield decoder.decode(block).removeprefix("\ufeff").encode("utf-8", "replace")
