@@ -25,14 +25,14 @@ _MOST_DELETED: Final = 200
 
 
 class ResolverDirectory(PartialRead):
-    """The accounts of a resolver's directory: their names first, all at once, and then each JWT by name.
+    """A reader of a resolver's directory. It lists the accounts, and then reads each JWT.
 
-    What is broken or gone is read once more: a server writes over a file, and for a moment it is empty or short; a file
-    that went away is no file.
+    A broken or missing file is read a second time, because it is briefly empty or short while a server overwrites it. A
+    file that is still missing then is omitted.
     """
 
     def __init__(self, directory: Path, read_token: TokenReader, files: FileSystem) -> None:
-        """Take the directory; nothing is read yet."""
+        """Store the arguments, without reading anything."""
         super().__init__(files)
         self._directory = directory
         self._read_token = read_token
@@ -42,7 +42,7 @@ class ResolverDirectory(PartialRead):
         self.deleted: tuple[Token, ...] = ()
 
     def found(self, over: Missing | None = None, seconds: float = 0.0) -> Evidence[tuple[AccountFile, ...]]:
-        """Return every account, those included that were not read before it was ``over`` after so many seconds."""
+        """Return all accounts, with the unread ones marked. ``over`` is why reading ended after ``seconds``."""
         names = self._names
         if names is None or (isinstance(names, Missing) and not self.is_complete):
             return over or Missing.of(Reason.READ_TIMED_OUT, str(self._directory))
@@ -50,7 +50,7 @@ class ResolverDirectory(PartialRead):
             return names
         known = self._found.copy()
         if not self.is_complete:
-            # what is broken or gone may be in the middle of being written
+            # a broken or missing file may be in the middle of a write
             known = {name: file for name, file in known.items() if not _is_doubtful(file)}
         unread = sum(name not in known or _is_late(known[name]) for name in names.value)
         if not unread:
@@ -68,7 +68,7 @@ class ResolverDirectory(PartialRead):
 
     def _read(self, mine: Reading) -> None:
         if not isinstance(self._names, Seen):
-            # without the names there is nothing else to go on with: it may take its time
+            # the listing is never skipped as hung, because nothing can be read without it
             names = self.files.list_directory(self._directory, MOST_ENTRIES)
             if isinstance(names, Missing):
                 self._names = names
@@ -76,7 +76,7 @@ class ResolverDirectory(PartialRead):
             self._names = replace(names, value=tuple(name for name in names.value if name.endswith(".jwt")))
             present = frozenset(self._names.value)
             deleted = (name for name in names.value if name.endswith(_DELETED))
-            # an account that is back must be among those that are read
+            # accounts that exist again come first, because the number read is limited
             self.deleted = self._read_deleted(sorted(deleted, key=lambda name: name.rpartition(".")[0] not in present))
         known = self._found
         wanted = [
@@ -120,7 +120,7 @@ class ResolverDirectory(PartialRead):
         return None if found.is_absence else AccountFile(name, 0, Flaw(found.state.value, found.why))
 
     def _unless_changing(self, before: AccountFile | None, again: AccountFile | None) -> AccountFile | None:
-        """Return what was read the second time. What is broken in another way by then is being written."""
+        """Return the result of the second read. A file with a different flaw than before is marked as changing."""
         if again is None or not isinstance(again.token, Flaw) or again == before:
             return again
         why = f"{self._directory / again.name} changed while it was read"
@@ -128,7 +128,7 @@ class ResolverDirectory(PartialRead):
 
 
 def _refused(files: tuple[AccountFile, ...]) -> Missing | None:
-    """Say that some files may not be read, where that is so."""
+    """Return the reason why some files could not be read; ``None`` if all were read."""
     flaws = [file.token for file in files if file.is_unread and isinstance(file.token, Flaw)]
     if not flaws:
         return None

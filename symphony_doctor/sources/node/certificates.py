@@ -20,7 +20,7 @@ _LIMIT = 1024 * 1024
 def read_certificates(
     named: tuple[CertificateFile, ...], directory: Path, files: FileSystem = LOCAL
 ) -> tuple[PortCertificate, ...]:
-    """Read what a node's server was configured to show on its ports."""
+    """Read the certificates that a node's server is configured to present."""
     located = ((each, _locate(each.path, directory, files)) for each in named)
     return tuple(PortCertificate(it.port, str(path), _certificate(it, path, files), live=False) for it, path in located)
 
@@ -28,7 +28,7 @@ def read_certificates(
 def read_route_trust(
     named: tuple[CertificateFile, ...], directory: Path, files: FileSystem = LOCAL
 ) -> RouteTrust | None:
-    """Read by whom the certificate of a node's routes is signed, and which CA certificates it accepts there.
+    """Read the signers of a node's route certificate, and the CA certificates that it accepts on routes.
 
     Symphony uses those of the client port where the cluster block has none.
     """
@@ -63,7 +63,7 @@ def _certificate(file: CertificateFile, path: Path, files: FileSystem) -> Eviden
         return Missing.of(Reason.NOT_READ, str(path), "also contains the private key and is not read")
     found = files.read_file(path, _LIMIT)
     if isinstance(found, Missing):
-        # a copied directory names files of another machine: that it is not here does not tell that it is not there
+        # in a copied directory, a missing file may still exist on the original machine
         state = State.UNREADABLE if found.is_absence else found.state
         return replace(found, state=state)
     try:

@@ -59,10 +59,11 @@ _NO_INSTANCE = Missing.of(Reason.LACKS, detail="unit or process of the node", na
 
 
 class NodeDirectory(Struct, frozen=True):
-    """``--node [NAME=]DIR``, or one that was found; then ``container`` is what it is mounted in, if in any.
+    """The location of a node, from ``--node [NAME=]DIR`` or from discovery.
 
-    With a ``host`` it is ``directory`` on that host. ``mounted_config`` and ``mounted_symphony`` are the two files
-    where a container has them from elsewhere, under any name: nodes can share a directory then.
+    ``directory`` is on ``host``, if that is set. ``container`` is the container that runs the node. ``mounted_config``
+    and ``mounted_symphony`` are nats.config and symphony.config if they are mounted from elsewhere, under any name.
+    Several nodes can then share one directory.
     """
 
     directory: Path
@@ -78,9 +79,9 @@ class NodeDirectory(Struct, frozen=True):
     failure: Missing | None = None
     """why its host could not be read when the node was searched for"""
     failed_until: float = 0.0
-    """until when that is believed, by the monotonic clock: a host that is down costs one timeout"""
+    """monotonic time until which ``failure`` is reused, so that a host that is down costs only one timeout"""
     working_directory: Path | None = None
-    """of its server, where a command that changes the node has determined it"""
+    """the server's working directory, if a command that changes the node has determined it"""
 
     @property
     def nats_config(self) -> Path:
@@ -99,14 +100,14 @@ class NodeDirectory(Struct, frozen=True):
 
     @property
     def identity(self) -> str:
-        """Return what is the same for one directory that is given by several paths."""
+        """Return a key that is equal for all paths to the same directory."""
         return os.path.realpath(self.mounted_config or self.directory) if self.host is None else self.place
 
 
 class NodeReader:
-    """Reads one directory part by part: what one of them costs, the others need not do without.
+    """A reader of one node directory. A slow or failed part does not affect the other parts.
 
-    nats.config comes first, as it says where the others are; these are read side by side.
+    nats.config is read first, because it has the paths of the other parts. Those are read concurrently.
     """
 
     def __init__(
@@ -121,7 +122,7 @@ class NodeReader:
         *,
         read_data: bool = True,
     ) -> None:
-        """Take a directory, and everything needed to read it; without ``read_data``, only its configurations."""
+        """Store the directory and its decoders. Without ``read_data``, only the configurations are read."""
         self._read_data = read_data
         self.node = node
         self.directory = node.directory
@@ -160,7 +161,7 @@ class NodeReader:
             await asyncio.gather(*(self._settle(each, deadline) for each in (*others, *parts)))
 
     def found(self, over: Missing | None = None) -> NodeFiles:
-        """Return what was read so far; ``over`` is why there is no more of it."""
+        """Return the evidence read so far. ``over`` is the reason why the rest is missing."""
         over = over or self._over.get(None) or (self._late() if self._read_data else NOT_ASKED)
         accounts, store, seconds = self._accounts, self._store, self._seconds
         return NodeFiles(
@@ -193,7 +194,7 @@ class NodeReader:
         return Missing.of(Reason.READ_TIMED_OUT, self.node.place, why)
 
     async def _settle(self, work: PartialRead | Callable[[], None], deadline: Deadline) -> bool:
-        """Do one piece of the work; tell whether it was done, and note why it was not."""
+        """Run one read, and return whether it finished. Record the reason if it did not."""
         part = work if isinstance(work, PartialRead) else None
         try:
             await (settle(work, deadline) if isinstance(work, PartialRead) else self.files.settle(work, deadline))
@@ -203,7 +204,7 @@ class NodeReader:
             self._over[part] = self._late()
         else:
             return True
-        # what could not be read so far may have been unknown alone
+        # a Missing so far may only mean that a remote file was not fetched yet, so discard it
         self._nats = self._nats if isinstance(self._nats, Seen) else None
         self._symphony = self._symphony if isinstance(self._symphony, Seen) else None
         return False
@@ -269,9 +270,9 @@ class NodeReader:
             self._nats = replace(self._nats, value=replace(self._nats.value, route_trust=trust, client_tls=client))
 
     def _twice(self, path: Path, parse: Callable[[Path, bytes], Evidence[T]]) -> Evidence[T]:
-        """Read a configuration, and once more where it has changed by the end of it.
+        """Read and parse a configuration. Retry once if the file changed meanwhile.
 
-        Who writes one leaves it empty or short for a moment.
+        A file is briefly empty or short while it is being written.
         """
         for _ in range(2):
             data = self.files.read_file(path, CONFIG_LIMIT)
@@ -304,7 +305,7 @@ class NodeReader:
         if not self._unused:
             return found
         if isinstance(found, Missing):
-            # it will be made: the streams are in another one
+            # the configured store does not exist yet, and the streams are in an unused one
             path = str(self._store.path)
             return Seen(Store(path, (), None, unused=self._unused), path) if found.is_absence else found
         return replace(found, value=replace(found.value, unused=self._unused))
@@ -390,7 +391,7 @@ class NodeReader:
     def _include(self, path: str) -> bytes:
         found = self.files.read_file(path, CONFIG_LIMIT)
         if isinstance(found, Missing):
-            # what is outside may have been left behind where this directory is a copy
+            # if this directory is a copy, a file outside it may simply not have been copied
             is_lost = found.is_absence and PurePath(path).is_relative_to(self.directory)
             raise FileNotFoundError(found.why) if is_lost else OSError(found.why)
         return found.value
@@ -409,7 +410,11 @@ class NodeReader:
         return None
 
     def _show(self, path: tuple[str, ...], text: str, rule: Rule) -> tuple[str, bool]:
-        """Show a value of nats.config: harmless ones, own paths relative, JWTs by their digest; else a fingerprint."""
+        """Return a value of nats.config for display, and whether it is secret.
+
+        Harmless values stay, paths in the node become relative, and a JWT becomes its subject and digest. Any other
+        value becomes a fingerprint.
+        """
         if text.startswith("eyJ") and secret_values.is_public(text):
             token = self.read_token(text)
             return (
@@ -429,7 +434,7 @@ class NodeReader:
 
 
 def _unresolved(config: NatsConfig | None, *keys: str) -> Missing | None:
-    """Say why a directory is unknown that a variable names; an included file names one rarely."""
+    """Return why a directory is unknown if an unresolved variable sets it. Unread includes rarely set one."""
     path = [tuple(key.split(".")) for key in keys]
     is_variable = config is not None and any(not each.is_block and each.path in path for each in config.unknown)
     return config.lacking(*keys) if config is not None and is_variable else None

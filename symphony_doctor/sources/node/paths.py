@@ -82,7 +82,7 @@ class NodePaths:
         return self._data(configured, STORAGE)
 
     def inside(self, path: PurePath) -> Path | None:
-        """Return what an absolute path of another machine leads to in a copied directory, by its last components."""
+        """Find an absolute path of the original machine in a copied directory, by its last components."""
         return next(filter(self._files.exists, in_copy(self._directory, path)), None)
 
     def _bases(self) -> Iterator[PurePath]:

@@ -14,10 +14,10 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.sources.files.file_system import FileSystem
 
 _LIMIT: Final = 1024 * 1024
-"""Bytes of a certificate, as of ``certificates``."""
+"""Size limit of a certificate, key or JWT file, in bytes."""
 
 Locate: TypeAlias = Callable[[str], Path | None]
-"""A path as it is written -> where the file is, seen from here; ``None`` where that is unknown."""
+"""Translates a path in the configuration to the path that the doctor reads; ``None`` if that is unknown."""
 
 
 def operators_of(config: Map, read_file: Callable[[str], bytes | None]) -> tuple[Jwt, ...] | None:
@@ -37,7 +37,7 @@ def operators_of(config: Map, read_file: Callable[[str], bytes | None]) -> tuple
 
 
 def file_problems(config: Map, locate: Locate, files: FileSystem, *, with_keys: bool) -> Iterator[Problem]:
-    """Yield what is wrong with the files that a configuration names.
+    """Yield the problems with the files that a configuration names.
 
     ``with_keys`` opens private keys, to compare each with its certificate. A file that may not be read is not judged:
     the server may run as another user.

@@ -1,4 +1,4 @@
-"""The store of JetStream: its streams, whose directories are in it, and what room its disk has left."""
+"""The JetStream store of a node: its accounts, its streams and the free space on its disk."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from symphony_doctor.sources.files.partial_read import PartialRead, Reading, par
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
 AGAIN: Final = 0.05
-"""Seconds after which a broken file is looked at once more; writing one takes less."""
+"""Seconds before a broken file is read again. Writing a file takes less."""
 
 META_LIMIT: Final = 1024 * 1024
 """Bytes of a meta.inf."""
@@ -34,7 +34,7 @@ LARGEST_BLOCK: Final = 32 * 1024 * 1024
 """Bytes of a message block: the server's largest default is 8 MB."""
 
 SAMPLE: Final = 20
-"""Streams whose last message is read: stores of different moments differ in nearly all of them."""
+"""Number of streams whose last message is read. Stores from different times differ in nearly all streams."""
 
 _UNIT_FOLDERS: Final = (
     "/etc/systemd/system",
@@ -45,7 +45,7 @@ _UNIT_FOLDERS: Final = (
 
 
 _TRIES: Final = 2
-"""Times that an account is waited for: the first time it may be another process that does not read it."""
+"""Attempts to read an account that hangs. The first hang may be that of the read-ahead process."""
 
 
 def unused_stores(folder: Path, used: Path | None, files: FileSystem) -> tuple[UnusedStore, ...]:
@@ -109,14 +109,14 @@ class StoreDirectory(PartialRead):
     """
 
     def __init__(self, path: Path, read_config: StreamConfigReader, files: FileSystem) -> None:
-        """Take the directory; nothing is read yet."""
+        """Store the arguments, without reading anything."""
         super().__init__(files)
         self._began = time.time()
         self.path = path
         self._read_config = read_config
         self._accounts: Evidence[tuple[str, ...]] | None = None
         self._real_path = ""
-        # a store that never held a stream has no directory yet: its disk is that of the one around it
+        # a store that never held a stream has no directory yet; the disk of its parent is measured then
         self._place = path
         self._disk: Disk | None = None
         self._unmounted = self._not_at_boot = ""
@@ -124,11 +124,11 @@ class StoreDirectory(PartialRead):
         self._found: dict[str, tuple[StreamDirectory, ...]] = {}
         self._begun: tuple[str, list[StreamDirectory]] = ("", [])
         self._silent: Counter[str] = Counter()
-        # by account, the streams behind which one does not respond
+        # by account, the streams that were read just before one that hung
         self._silent_after: dict[str, set[str]] = {}
 
     def store(self, over: Missing | None = None) -> Evidence[Store]:
-        """Return the store itself: whose directories are in it, and what room its disk has left."""
+        """Return the store with its accounts and its disk, without the streams."""
         accounts = self._accounts
         if isinstance(accounts, Seen):
             found = Store(
@@ -143,7 +143,7 @@ class StoreDirectory(PartialRead):
         return self._unlisted(over)
 
     def found(self, over: Missing | None = None, seconds: float = 0.0) -> Evidence[tuple[StreamDirectory, ...]]:
-        """Return the streams that were read before it was ``over`` after so many seconds."""
+        """Return the streams read so far. ``over`` is why reading ended after ``seconds``."""
         accounts, where = self._accounts, str(self.path)
         if not isinstance(accounts, Seen):
             return self._unlisted(over)
@@ -167,7 +167,7 @@ class StoreDirectory(PartialRead):
         begun, some = self._begun
         for account in accounts:
             for each in known.get(account, tuple(some) if account == begun else ()):
-                # what is broken may be in the middle of being written, as long as it was not read once more
+                # until a second read confirms it, a broken file may be in the middle of a write
                 is_unproven = _is_unread(each) or (each.is_broken and not self.is_complete)
                 yield replace(each, flaw=None, is_broken=False) if is_unproven else each
             if account not in known:
@@ -204,7 +204,7 @@ class StoreDirectory(PartialRead):
 
     def _compare_mounts(self) -> None:
         """Compare the disk that the store is on with the one that it has after the next start of the machine."""
-        # asked for together with the disk: over SSH that is one question
+        # requested before the disk is checked, so that SSH fetches both in one round trip
         table = self.files.read_file("/etc/fstab", META_LIMIT)
         if self._disk is None or not self._disk.mount or isinstance(table, Missing):
             return
@@ -214,12 +214,12 @@ class StoreDirectory(PartialRead):
         nearest = max((each for each in wanted if path.startswith(f"{each}/")), key=len, default="")
         self._unmounted = nearest if len(nearest) > len(mount) else ""
         known = {each.directory.rstrip("/") for each in entries}
-        # a table without the root is not what mounts the disks of this machine
+        # an fstab without an entry for / does not control the mounts of this machine
         if self._disk.device and "" in known and mount not in known and not self._is_mounted_at_boot(mount, known):
             self._not_at_boot = mount
 
     def _is_mounted_at_boot(self, mount: str, known: Iterable[str]) -> bool:
-        """Tell whether a unit of systemd mounts a directory, the host of a container, or a line with a link to it."""
+        """Tell whether a systemd unit, the host of a container, or an fstab entry for a link mounts a directory."""
         name = mount_unit(mount)
         units = (f"{folder}/{name}{kind}mount" for folder in _UNIT_FOLDERS for kind in (".", ".auto"))
         return any(self.files.kind(each) is not None for each in ("/run/systemd/container", *units)) or any(
@@ -250,7 +250,7 @@ class StoreDirectory(PartialRead):
         return known is not None and not any(map(_is_unread, known))
 
     def _account(self, mine: Reading, account: str) -> tuple[StreamDirectory, ...] | None:
-        """Return the streams of an account; ``None`` where they are not known yet."""
+        """Return the streams of an account; ``None`` if they were not fetched yet."""
         folder = f"{self.path}/{account}/streams"
         mine.item, mine.since = (account,), time.monotonic()
         streams = self._streams(account, folder)
@@ -264,7 +264,7 @@ class StoreDirectory(PartialRead):
         return self._read_config.account(account, streams.value.digest, reading)
 
     def _streams(self, account: str, folder: str) -> Evidence[AccountStreams]:
-        """Read an account, without the streams of which the file system does not respond."""
+        """Read the streams of an account, and skip those that hung before."""
         if account not in self._silent_after:
             return self.files.read_streams(folder, META_LIMIT)
         names = self.files.list_directory(folder, MOST_ENTRIES)
@@ -297,9 +297,9 @@ class StoreDirectory(PartialRead):
         return iter(sorted(found, key=attrgetter("name")))
 
     def _reread_broken(self) -> None:
-        """Look once more at what is broken: a server writes over a meta.inf, and for a moment it is empty or short.
+        """Read broken meta.inf files again: a file is briefly empty or short while the server overwrites it.
 
-        What is gone by then, and what is broken in another way, is being made or removed: nothing is said of it.
+        A stream that is gone by then is dropped. One with a different flaw is changing, and does not count as broken.
         """
         broken = {account for account, streams in self._found.items() if any(map(_is_doubtful, streams))}
         if broken:

@@ -1,8 +1,8 @@
 """State that a store has on disk: the meta group, and the last message of each stream.
 
-It is read from disk where servers are down or disagree: it decides what their next start would destroy. The streams
-that the meta group knows are read from the node with the newest state; from others only where they hold streams that
-this one does not know.
+This state is read if servers are down or disagree, because it decides which data their next start would destroy. The
+stream assignments come from the node with the newest state. Those of another node are read only if it has further
+streams, or if its state is the newest that a majority has.
 """
 
 from __future__ import annotations
@@ -107,9 +107,9 @@ async def with_states(
 ) -> list[NodeFiles]:
     """Read the state of every store. What cannot be read is missing with its reason; nothing raises.
 
-    ``read_config`` is given where servers run that cannot be asked for their streams. ``is_stopped`` tells that no
+    Pass ``read_config`` if servers are running but cannot be queried for their streams. ``is_stopped`` means that no
     server is known to follow a leader: the stores then decide which messages the next start keeps. With
-    ``is_changing`` a server runs, so clients can have deleted streams since the directories were listed.
+    ``is_changing``, a server is running, so clients may have deleted streams since the directories were listed.
     """
     shared = _in_several(nodes)
     read_assigned = partial(_read_assignments, read_config.answered if read_config is not None else None)
@@ -222,7 +222,7 @@ def _meta(node: NodeFiles) -> MetaStore | None:
 
 
 def _newest(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
-    """Choose the node with the newest state for each system account: each has a meta group of its own."""
+    """Choose the node with the newest state for each system account, because each has a separate meta group."""
     best: dict[str, tuple[int, NodeFiles]] = {}
     for node in nodes:
         meta = _meta(node)
@@ -268,7 +268,7 @@ def _position(store: Store, account: str, stream: str, files: FileSystem) -> Pos
 
 
 def _last_or_empty(folder: str, files: FileSystem) -> raft_state.Record | None:
-    """Return the last record of a stream or a Raft log: number 0 where it has none, ``None`` where that is unknown."""
+    """Return the last record of a stream or a Raft log: sequence 0 if it is empty, ``None`` if it is unreadable."""
     names = files.list_directory(folder, MOST_ENTRIES)
     if isinstance(names, Missing):
         return None
@@ -313,14 +313,14 @@ def _with_logs(groups: Mapping[tuple[str, str], str], node: NodeFiles, files: Fi
     for each in store.positions:
         group = groups.get((each.account, each.stream))
         log = _last_or_empty(f"{store.path}/{node.system_account}/_js_/{group}/msgs", files) if group else None
-        # after the log: a server that runs unseen can have moved its entries to the stream
+        # read the stream again after the log: an undetected running server may have applied entries meanwhile
         again = _position(store, each.account, each.stream, files) if log is not None else None
         positions.append(replace(again, logged_at=log.at) if log is not None and again is not None else each)
     return replace(store, positions=tuple(positions))
 
 
 def _with_own_positions(known: Container[tuple[str, str]], node: NodeFiles, files: FileSystem) -> Store:
-    """Add the last messages of some streams that no meta group knows: a person chooses between such nodes."""
+    """Add the last messages of some unassigned streams. They help the operator to choose between such nodes."""
     store = node.store.get()
     read = {(each.account, each.stream) for each in store.positions}
     keys = ((each.account, each.name) for each in node.stream_directories.get() if each.name)
@@ -420,7 +420,7 @@ def read_assignments(
 
 
 def _newest_snapshot(names: Evidence[tuple[str, ...]]) -> tuple[int, str]:
-    """Return index and name of the newest snapshot of a Raft group; 0 and nothing where there is none."""
+    """Return the index and the name of the newest snapshot of a Raft group, or ``(0, "")`` without one."""
     found = [
         (position, name) for name in items_of(names) if (position := raft_state.snapshot_position(name)) is not None
     ]
@@ -455,7 +455,7 @@ def _in_several(nodes: Iterable[NodeFiles]) -> list[StreamDirectory]:
 async def with_unused(
     nodes: Sequence[NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline
 ) -> list[NodeFiles]:
-    """Look at the stores that logs name and nats.config does not: the streams may be there."""
+    """Add the stores that logs name but nats.config does not, because the streams may be there."""
 
     async def with_logged_stores(node: NodeFiles) -> NodeFiles:
         if isinstance(node.store, Missing) or not (paths := _logged_stores(node)):

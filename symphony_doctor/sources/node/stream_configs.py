@@ -1,4 +1,4 @@
-"""Turns the JSON of a stream's configuration into a ``StreamConfig``, what is alike in many of them once."""
+"""Parsing of stream configurations, with a cache for those that differ only in the stream's name."""
 
 from __future__ import annotations
 
@@ -33,22 +33,22 @@ class Interner:
 
 
 _HEAD: Final = re.compile(rb'\{(?:"Created":"[^"\\]*",)?"name":"((?:KV_|OBJ_)?([A-Za-z0-9_-]+))"')
-"""How a server begins: in a meta.inf with the time, in JSZ without."""
+"""The start of a configuration as the server writes it: with the creation time in meta.inf, without it in JSZ."""
 
 
 _LONGEST: Final = 2_048
-"""Bytes of a configuration that is kept to be compared with others; usual ones have 600."""
+"""Largest configuration that is cached, in bytes. A typical one has 600."""
 
 _MOST_REPLICAS: Final = 99
 
 _MOST: Final = 5_000
-"""Configurations that are kept; of a large cluster there are a handful that differ in more than the name."""
+"""Most cached templates. Even a large cluster has few configurations that differ in more than the name."""
 
 
 class _Alike(Struct):
-    """Configurations whose JSON is the same but for the stream's own name, by the full name.
+    """Configurations whose JSON differs only in the stream's name, by that name.
 
-    ``is_general`` tells that the name stands in subjects alone, so that the next one follows from any of them.
+    ``is_general`` means that the name recurs only in subjects, so a further configuration needs no parsing.
     """
 
     known: dict[bytes, StreamConfig]
@@ -56,7 +56,7 @@ class _Alike(Struct):
 
 
 class StreamConfigReader:
-    """Reads the configurations of one run: of a large cluster most are parsed by looking for the name alone."""
+    """A caching parser of stream configurations. For most streams of a large cluster, it only extracts the name."""
 
     def __init__(self, fingerprint: Callable[[str], str]) -> None:
         self._fingerprint = fingerprint
@@ -65,19 +65,19 @@ class StreamConfigReader:
         self.once = Interner()
 
     def __call__(self, data: bytes, file: str) -> StreamConfig:
-        """Return the configuration in a meta.inf. Raises ``FormatError``, with the file's name, where it is none."""
+        """Return the configuration in a meta.inf. Raises ``FormatError``, which names the file, if it is invalid."""
         return self._read(data, lambda: stream_meta.parse(data, file, self._fingerprint))
 
     def answered(self, data: bytes, name: str) -> StreamConfig:
-        """Return the configuration that a server told of the stream of that name (JSZ)."""
+        """Return the configuration of the stream ``name`` from the JSON of a server's response."""
         return self._read(data, lambda: self._of_api(data, name))
 
     def account(
         self, name: str, digest: bytes, read: Callable[[], Iterable[StreamDirectory]]
     ) -> tuple[StreamDirectory, ...]:
-        """Return the streams of an account; those of one digest, where there is any, are read once.
+        """Return the streams of an account, cached by ``digest`` unless that is empty.
 
-        What is broken is said of a file, so it is read on each node.
+        An account with a broken stream is not cached, because the error names the file on one node.
         """
         known = self._accounts.get((name, digest))
         if known is None:

@@ -13,14 +13,14 @@ from symphony_doctor.sources.node.stream_configs import Interner
 
 
 class TokenReader:
-    """Decodes JWTs; equal texts, as on every node of a cluster and in the next look, are verified once."""
+    """A caching JWT decoder. Nodes and samples mostly have equal JWTs, and each is verified only once."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, Token | Flaw] = {}
         self.once = Interner()
 
     def __call__(self, text: bytes | str) -> Token | Flaw:
-        """Return the claims, or why the text is no JWT."""
+        """Return the claims, or why the text is not a valid JWT."""
         data = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
         digest = hashlib.sha256(data).digest()  # it takes less memory than the text
         if digest not in self._known:
@@ -63,14 +63,14 @@ def token_of(jwt: Jwt) -> Token:
 
 @lru_cache(maxsize=64)
 def _sharing(shares: tuple[Share, ...]) -> dict[str, Any]:
-    """Return the fields on exports and imports, as the same objects for equal ones: those of all users are alike."""
+    """Return the export and import fields of a ``Token``. They are cached, because all user accounts share them."""
     exports = {it.type for it in shares if not it.account}
     imports = {(it.account, it.type) for it in shares if it.account}
     return {"shares": shares, "exports": tuple(sorted(exports)), "imports": tuple(sorted(imports))}
 
 
 def _tiers(limits: JetStreamLimits) -> Iterator[Tier]:
-    """Give the tiers of an account, or its one set of limits as that of all streams."""
+    """Yield the JetStream tiers of an account. Limits without tiers become tier 0, which covers all streams."""
     for name, tier in limits.tiers or (("R0", limits),):
         number = name.removeprefix("R")
         if tier.grants_jetstream and number.isdecimal() and len(number) == 1:
