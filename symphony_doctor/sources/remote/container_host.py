@@ -32,14 +32,14 @@ _MOST: Final = 200
 
 
 class ContainerUrlError(ValueError):
-    """The URL does not name a directory in a container; the message says what was expected."""
+    """The URL does not name a directory in a container. The message has the expected form."""
 
 
 class ContainerHost(Struct, frozen=True):
-    """A container in which ``words`` run a program: those of ``docker exec`` or ``kubectl exec``.
+    """A container in which programs can run. ``words`` is the ``docker exec`` or ``kubectl exec`` command.
 
-    ``url`` is how it was given, without a directory, and ``host`` its own name. The program runs as the user of the
-    container, as the server does. ``namespace`` and ``container`` are those of a pod.
+    ``url`` is its URL without a directory, and ``host`` the name of the container or pod. Programs run as the user of
+    the container, as the server does. ``namespace`` and ``container`` are set only for a pod.
     """
 
     url: str
@@ -54,7 +54,7 @@ class ContainerHost(Struct, frozen=True):
 
     @property
     def destination(self) -> str:
-        """Return what two nodes in one container have in common."""
+        """Return a key that identifies the container."""
         return self.url
 
     @property
@@ -147,7 +147,7 @@ def container_failure(host: ContainerHost, where: str, printed: str, status: int
 
 
 def missing_permission(where: str, printed: str) -> Missing | None:
-    """Return the permission that the API server says is missing."""
+    """Return the missing permission that an error of the API server names, or ``None``."""
     found = _FORBIDDEN.search(printed)
     if found is None:
         return None
@@ -157,13 +157,13 @@ def missing_permission(where: str, printed: str) -> Missing | None:
 
 
 def quoted(program: str, text: str) -> str:
-    """Return the last words of another program in brackets after its name, or nothing where it had none."""
+    """Return the end of a program's error output as `` (program: text)``, or an empty string without output."""
     words = harmless_line(text)
     return f" ({program}: {words})" if words else ""
 
 
 def harmless_line(text: str) -> str:
-    """Return the last words of another program in one bounded line, without control characters."""
+    """Return the last two lines of a program's output as one short line, without control characters."""
     lines = [" ".join(_printable(line).split()) for line in text.splitlines()]
     # ssh frames what matters most in a box of at signs
     last = [line for line in lines if line and not line.startswith("@")][-2:]

@@ -43,7 +43,7 @@ class DockerFiles(RemoteFiles):
         self._archives: _Archives | None = None
 
     def forget(self) -> None:
-        """Read everything again; the container may have a shell by then."""
+        """Clear the cache. If ``docker cp`` was used, force a new connection: the container may have a shell now."""
         super().forget()
         self.lost = self.lost or self.without_shell
 

@@ -1,7 +1,7 @@
-"""The files of another host in memory: what readers ask for and is not known yet is fetched, and they read again.
+"""An in-memory cache of the files of a remote host, filled on demand.
 
-So the readers themselves say what is needed, of a host as of this machine; nothing else travels, and nothing of it is
-written to a disk here.
+A reader runs against the cache, its misses are fetched in one round, and it runs again. So the same readers serve local
+and remote nodes, and only the files that they need are transferred. Nothing is written to the local disk.
 """
 
 from __future__ import annotations
@@ -45,16 +45,16 @@ from symphony_doctor.sources.remote.session import Answering, RemoteSession
 T = TypeVar("T")
 
 MOST_ROUNDS: Final = 32
-"""Rounds of one reading. The unit of a node, its configuration and what that names take about ten."""
+"""Most rounds of one read. The unit of a node, its configuration and the files that this names take about ten."""
 
 FIRST_ASKED: Final = 1_000
-"""Questions that are sent at once; of more some are sent first, and then as many as the host answers in a moment."""
+"""Initial limit of queries per round. The limit then adapts to the speed of the host."""
 
 _MOMENT: Final = 0.25
-"""The share of the time left that the answer to many questions is to take."""
+"""Share of the remaining time that a full round should take."""
 
 _LAST: Final = 0.05
-"""The share of the time in which nothing more is asked: a connection that is cut off in an answer is of no more use."""
+"""Final share of the timeout in which no round starts. A timeout during an answer makes the connection unusable."""
 
 _KINDS: Final = {
     "d": "a directory", "f": "a file", "p": "a FIFO", "s": "a socket", "c": "a character device",
@@ -65,7 +65,7 @@ _UNKNOWN: Final = Missing.of(Reason.READ_TIMED_OUT)
 
 
 class _NotHereYetError(Exception):
-    """What is read now has to be fetched first."""
+    """Aborts a reader, because data must be fetched before it can continue."""
 
 
 class RemoteFiles(FileSystem):
@@ -80,7 +80,7 @@ class RemoteFiles(FileSystem):
         self.lost: Missing | None = None
         self.without_shell: Missing | None = None
         """why processes are unknown, if the files are read without a shell"""
-        # the parts of a node are read side by side: one looks at what is known while the host is asked for more
+        # two locks, so that one reader can use the cache while another one's queries are being fetched
         self._reading = asyncio.Lock()
         self._fetching = asyncio.Lock()
         self._open: dict[Query, None] = {}
@@ -133,14 +133,14 @@ class RemoteFiles(FileSystem):
         return Seen(tuple(sorted(name for name, _ in names)), where)
 
     def kind(self, path: Path | str) -> Kind | None:
-        """Tell what is at a path, links followed."""
+        """Return the file type at a path, following links."""
         status = self._status_of(path)
         if status is None or status.kind in "nxtl":
             return None
         return "directory" if status.kind == "d" else "file" if status.kind == "f" else "other"
 
     def exists(self, path: Path | str) -> bool:
-        """Tell whether there is anything at a path, be it a link to nothing."""
+        """Tell whether a path exists, even as a dangling link."""
         status = self._status_of(path)
         return status is not None and status.kind not in "nxt"
 
@@ -158,11 +158,11 @@ class RemoteFiles(FileSystem):
         return self._fact("O", self._key(path), self.facts.entries)
 
     def disk(self, path: Path) -> Disk | None:
-        """Return the file system that a directory is on, as df there says."""
+        """Return the file system that a directory is on, as df reports it on the host."""
         return self._fact("D", self._key(path), self.facts.disks)
 
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
-        """Fetch the ends of these logs, the newest first, of all of them no more than ``budget`` bytes."""
+        """Fetch the ends of these logs, newest first, up to ``budget`` bytes in total."""
         every = (key for key in map(self._key, paths) if key is not None)
         keys = tuple(key for key in every if "\n" not in key and self._leads_out(key) is None)
         if any(key not in self.facts.logs for key in keys):
@@ -209,9 +209,9 @@ class RemoteFiles(FileSystem):
         return await self.settle(read, deadline)
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Let ``work`` read until nothing that it asked for is unknown. Raises ``UnreachedError``, ``TimeoutError``.
+        """Run ``work`` repeatedly until it has no cache miss. Raises ``UnreachedError`` or ``TimeoutError``.
 
-        Very many files are fetched by and by, so that the first are there whatever becomes of the others.
+        Large numbers of files are fetched in batches, so that a failure keeps the earlier ones.
         """
         rounds = 0
         while rounds < MOST_ROUNDS:
@@ -252,15 +252,15 @@ class RemoteFiles(FileSystem):
             return answer
 
     async def _fetch(self, wanted: Iterable[Query], deadline: Deadline) -> None:
-        """Fetch what is wanted, or the first of it, together with what others want by now."""
+        """Fetch one batch of pending queries, including those of other readers."""
         self._open |= dict.fromkeys(wanted)
         async with self._fetching:
             if self.lost is not None:
                 raise UnreachedError(self.lost)
             if self._open.keys().isdisjoint(wanted):
-                return  # it came with what another one wanted
+                return  # another reader's batch included them
             async with self._reading:
-                pass  # whoever was reading has said what he wants
+                pass  # wait until the current reader has added its queries
             asks = tuple(islice(self._open, self._most))
             left = deadline.remaining
             if left < deadline.seconds * _LAST:
@@ -273,7 +273,7 @@ class RemoteFiles(FileSystem):
                 self._most = max(FIRST_ASKED // 4, int(self._most * min(4.0, faster)))
 
     def _refuse_no_directory(self) -> None:
-        """Raise ``UnreachedError`` where there is no directory: a slip in the URL, and no node without files."""
+        """Raise ``UnreachedError`` if the node directory is missing. That is a typo in the URL, not an empty node."""
         kind = self.facts.status.get(self.directory, Status("d")).kind
         if kind not in "dx":
             what = f"is {_KINDS[kind]}" if kind in _KINDS else "does not exist"
@@ -281,7 +281,7 @@ class RemoteFiles(FileSystem):
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
 
     def forget(self) -> None:
-        """Read all anew from now on, by the same connection; a host that was lost stays lost."""
+        """Clear the cache, and keep the connection. A lost connection stays lost."""
         self.facts = HostFacts()
         self._is_watched = False
         self._links.clear()
@@ -309,12 +309,12 @@ class RemoteFiles(FileSystem):
             raise _NotHereYetError
 
     def _key(self, path: Path | str) -> str | None:
-        """Return the absolute path by which a file is asked for; ``None`` where that is not known yet."""
+        """Return the cache key of a path, with ``..`` resolved; ``None`` until the host has resolved it."""
         text = os.fspath(path)
         head, dots, rest = text.rpartition("/../")
         if not dots and not text.endswith("/.."):
             return text
-        # what .. leads to is for the host to say: there may be a link before it
+        # the host must resolve "..", because a symbolic link may precede it
         found = self._real(f"{head}/.." if dots else text)
         return None if found is None else os.path.normpath(f"{found}/{rest}" if dots else found)
 
@@ -343,7 +343,7 @@ class RemoteFiles(FileSystem):
         return self._status("P", key) if key is not None else None
 
     def _note_links(self, directory: str, names: Iterable[str]) -> None:
-        """Note which links in a directory that was listed lead out of it and of the node's."""
+        """Record the links in a listed directory, and start to check where they lead."""
         for link in (f"{directory}/{name}" for name in names):
             self._listed_links.add(link)
             if "/systemd/system" in directory:
@@ -353,17 +353,17 @@ class RemoteFiles(FileSystem):
                 self._follows_out(link)
 
     def _follows_out(self, link: str) -> str | None:
-        """Return where a link leads, and note it, if it is not trusted and leaves the node's directory and its own."""
+        """Record and return the target of an untrusted link that leaves both its directory and the node's."""
         directory = link.rpartition("/")[0]
         if directory == self.directory and not self.by_root:
-            # what stands in the node's own directory was put there by its people: a store on another disk, say
+            # without root, trust the links directly in the node directory, such as one to a store on another disk
             return None
         target, *homes = (self._real(each) for each in (link, directory, self.directory))
         if target and all(homes) and not any(f"{target}/".startswith(f"{home}/") for home in homes):
             unknown: list[str] = []
             if trusted_target(link, str(homes[0]), partial(self._entry, unknown)) != target and not unknown:
                 self._links[link] = target
-            # with all directories on both ways at once, most links take one round
+            # request all parents of the link and of its target together, so that most links need one round
             for path in (*unknown, link, target, str(homes[0])) if unknown else ():
                 for each in map(str, (path, *Path(path).parents)):
                     if each not in self.facts.entries:
@@ -379,7 +379,7 @@ class RemoteFiles(FileSystem):
         return self.facts.entries.get(path)
 
     def _leads_out(self, key: str) -> str | None:
-        """Return where a link leads that is in the way to a path, where that is out of the node's directory."""
+        """Return the target of an untrusted link in the path that leaves the node's directory, or ``None``."""
         if self.by_root and key.startswith(f"{self.directory}/"):
             first = f"{self.directory}/{key[len(self.directory) + 1 :].partition('/')[0]}"
             status = self._status("P", first)

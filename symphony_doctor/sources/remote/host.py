@@ -15,18 +15,18 @@ from symphony_doctor.sources.remote.container_host import ContainerHost, is_cont
 
 SCHEME: Final = "ssh://"
 
-# neither may begin with a dash, which ssh would take for an option, nor hold what a shell or ssh_config would read
+# a host or user must not start with a dash (an option of ssh), or contain syntax of a shell or of ssh_config
 _HOST: Final = lazy_pattern(r"[A-Za-z0-9_][A-Za-z0-9._-]*|\[[0-9A-Fa-f:.]+(?:%[A-Za-z0-9._-]+)?\]")
 _USER: Final = lazy_pattern(r"[A-Za-z0-9_.][A-Za-z0-9._+@\\-]*\$?")
 _MOST_PORT: Final = 65535
 
 
 class SshUrlError(ValueError):
-    """It names no directory on a host; the message says what was expected, and repeats no password."""
+    """The URL does not name a directory on a host. The message has the expected form, and never a password."""
 
 
 class SshHost(Struct, frozen=True):
-    """Whom to connect to; what is not given is for the user's ssh_config to say. ``sudo``: read as root there."""
+    """An SSH destination. Unset values come from the user's ssh_config. With ``sudo``, files are read as root."""
 
     host: str
     user: str | None = None
@@ -37,12 +37,12 @@ class SshHost(Struct, frozen=True):
 
     @property
     def destination(self) -> str:
-        """Return it as ssh's own argument."""
+        """Return ``[USER@]HOST``, the argument for ssh."""
         return f"{self.user}@{self.host}" if self.user else self.host
 
     @property
     def url(self) -> str:
-        """Return it as it was given, without a directory."""
+        """Return the ``ssh://`` URL, without a directory."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{SCHEME}{f'{self.user}@' if self.user else ''}{host}{f':{self.port}' if self.port else ''}"
 
@@ -68,12 +68,12 @@ def is_host_name(text: str) -> bool:
 
 
 def is_user_name(text: str) -> bool:
-    """Tell the same of the name of a user."""
+    """Tell whether a user name is safe in the destination of ssh."""
     return _USER.fullmatch(text) is not None
 
 
 def split_location(location: str) -> tuple[str, str]:
-    """Return the host of a file, as the ``url`` of a host has it and empty for this machine, and its path there."""
+    """Split a location into the URL of its host, which is empty for this machine, and the path on that host."""
     if not is_remote(location):
         return "", location
     scheme, _, place = location.partition("://")

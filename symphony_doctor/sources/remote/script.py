@@ -1,19 +1,19 @@
 """Shell script that reads files on a remote host, and the parser of its answers.
 
-Nothing is written there, no file of its own included. A question is a line, a letter and a path; a round of them ends
-with a dot, and is answered in the same order:
+The script writes nothing on the host, not even itself. A query is one line with a letter and an argument. A round of
+queries ends with a line that has only a dot. The answers come in the same order:
 
-    P path      what is there: its kind, whether it may be read, whether it is a link
-    R path      the same; its content follows with the others' in tar archives at the end
-    L path      the same, and the names in it with what each is
+    P path      the status: file type, whether it is readable, whether it is a link
+    R path      the status; the content follows in the tar archives at the end of the round
+    L path      the status, and the name and type of each directory entry
     C path      the path without links
     O path      its line of ls: type, permissions, owner, and the content of a link
     S path      its size in bytes
     D path      the line of df for its disk, its total and free inodes, the type of its file system; its inode and ctime
     N           the ports on which something listens, in hexadecimal digits
-    G bytes     of the logs that follow no more than so many bytes, the newest first
-    g path      what is there, its inode, size and time, and the end of its content
-    V           the processes of servers at once, in the same form, without threads and limits
+    G bytes     the total byte limit for the logs that follow, newest first
+    g path      the status of a log, its inode, size and mtime, and the end of its content
+    V           the server processes as for W, but immediately, and without threads and limits
     J unit      the newest entries of the unit in the journal, a line of JSON each
     T unit      the same, ten times as many
     K           the same for the errors of the kernel
@@ -24,10 +24,9 @@ with a dot, and is answered in the same order:
     f path      its content and a plus sign, which is missing after an error; alone in its round
     W           nothing; the processes of servers follow later
 
-These are written to the error output, between two marks, while other questions are answered: a disk that hangs holds up
-files, and not this. Each has its number, how many threads it has, how many of them have waited for a disk for more than
-two seconds, the lines on limits and on disks in the files of its cgroups, the directory that it works in, and its
-words.
+The answer to W goes to standard error, between two marks, from a background job. A hung disk therefore delays only the
+files. It has, for each process: the PID, the number of threads, the number of those that have waited for a disk for
+more than two seconds, the cgroup lines on limits and disk pressure, the working directory, and the arguments.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ from symphony_doctor.sources.files.file_system import device_of, inode_of, share
 from symphony_doctor.sources.files.links import Entry
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
-"""Bytes of one file; a larger one stays where it is."""
+"""Size limit of one file, in bytes. A larger file is not transferred."""
 
 _GZIP: Final = b"\x1f\x8b"
 
@@ -219,7 +218,7 @@ WATCH: Final = b"W \n"
 
 
 class Query(Struct, frozen=True):
-    """One question; ``paths`` and ``budget`` are of logs alone."""
+    """One query to the script. ``paths`` and ``budget`` apply only to logs."""
 
     verb: str
     path: str = ""
@@ -228,7 +227,7 @@ class Query(Struct, frozen=True):
 
     @property
     def lines(self) -> Iterator[str]:
-        """Yield the lines of it."""
+        """Yield the lines to send."""
         if self.verb == "G":
             yield f"G {self.budget}"
             yield from (f"g {path}" for path in self.paths)
@@ -237,7 +236,7 @@ class Query(Struct, frozen=True):
 
 
 class Status(Struct, frozen=True):
-    """What is at a path: a letter as in the script, whether it may be read, whether it is a link."""
+    """The status of a path. ``kind`` is a letter from the function ``what`` of the script."""
 
     kind: str
     readable: bool = True
@@ -245,7 +244,7 @@ class Status(Struct, frozen=True):
 
 
 class LogEnd(Struct, frozen=True):
-    """The end of a log: all bytes from ``start`` to ``size``."""
+    """The end of a log. ``content`` has the last bytes of a file of ``size`` bytes."""
 
     status: Status
     inode: int
@@ -255,7 +254,10 @@ class LogEnd(Struct, frozen=True):
 
 
 class ServerProcess(Struct, frozen=True):
-    """A process that may be a server: its words, how many of its threads wait for a disk, and what its limits say."""
+    """A process that may be a server. ``number`` is its PID, and ``words`` are its arguments.
+
+    ``waiting`` counts its threads that wait for a disk. ``limits`` has the lines of its cgroup files.
+    """
 
     number: int
     threads: int
@@ -284,7 +286,7 @@ class HostFacts(Struct):
 
 
 class AnswerError(ValueError):
-    """It is no answer of the script; the message says what was expected."""
+    """The output is not a valid answer of the script. The message names the expected part."""
 
 
 def script(mark: str) -> bytes:
@@ -296,17 +298,17 @@ def script(mark: str) -> bytes:
 
 
 def request(asks: tuple[Query, ...]) -> bytes:
-    """Return what is sent for a round of questions."""
+    """Encode a round of queries."""
     return round_of(line for ask in asks for line in ask.lines)
 
 
 def round_of(lines: Iterable[str]) -> bytes:
-    """Return the lines of some questions as a round."""
+    """Encode query lines as a round."""
     return b"".join(os.fsencode(line) + b"\n" for line in ("go", *lines, "."))
 
 
 def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes) -> None:
-    """Add the answers to a round to what is known. Raises ``AnswerError``."""
+    """Parse the answers to a round into ``facts``. Raises ``AnswerError``."""
     reader = io.BytesIO(data)
     for ask in asks:
         _add_answer(facts, ask, reader)
@@ -408,13 +410,13 @@ def _log(reader: io.BytesIO) -> LogEnd:
     content = reader.read(sent)
     if len(content) != sent:
         raise AnswerError("the log is incomplete")
-    # what a log was cut by meanwhile is sent as zeros; a packed one may end with some of its own
+    # the script pads a log that shrank meanwhile with zeros; in a gzip file, trailing zeros can be data
     text = content if content.startswith(_GZIP) else content.rstrip(b"\0")
     return LogEnd(_status(status), inode, size, float(written_at), text)
 
 
 def _unpack(facts: HostFacts, asked: set[str], data: bytes) -> None:
-    """Take the regular files that were asked for out of the archive, and nothing else of what is in it."""
+    """Extract the requested regular files from the archive into ``facts``. Ignore all other members."""
     if not data:
         return
     try:

@@ -1,4 +1,4 @@
-"""One connection to a host by the program that opens a shell there, in which questions are asked in rounds."""
+"""A shell session on a remote host (ssh, docker or kubectl) that answers rounds of queries."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from symphony_doctor.sources.remote.script import GREETING, WATCH, script
 
 
 def connection_failure(host: RemoteHost, where: str, printed: bytes, status: int | None) -> Missing:
-    """Return why there is no connection, or no longer.
+    """Return why the connection failed or ended.
 
     ``status`` is that of the program which opens the shell, ``None`` where it has not ended.
     """
@@ -69,11 +69,11 @@ LIMIT: Final = 256 * 1024 * 1024
 
 _MOST_SAID: Final = 64 * 1024
 _LAST_WORDS: Final = 1.0
-"""Seconds that ssh's last words, and its end, are waited for once it sends no more."""
+"""Seconds to wait for the exit of ssh and for its error output, after its standard output has closed."""
 
 _OUTPUT, _ERRORS = 1, 2
 
-# never ask, run nothing else than asked for, forward nothing, leave no connection behind; all else is the user's
+# no prompts, extra commands, forwarding or lasting connections; the user's configuration decides the rest
 SSH_OPTIONS: Final = (
     "-T", "-a", "-x",
     *("-o", "BatchMode=yes"), *("-o", "ControlMaster=no"), *("-o", "ClearAllForwardings=yes"),
@@ -87,7 +87,7 @@ _READ_SCRIPT: Final = 'eval "$(dd bs=1 count={size} 2>/dev/null)"'
 
 
 class Answering(Protocol):
-    """What answers rounds of questions; tests put bytes in its place."""
+    """The interface of a session that answers rounds of queries. Tests substitute a fake."""
 
     @property
     def seen_as(self) -> str | None:
@@ -97,11 +97,11 @@ class Answering(Protocol):
         """Send a round and return its answer, unpacked. Raises ``UnreachedError``."""
 
     async def close(self) -> None:
-        """End it, and leave no process behind."""
+        """Close the session, and leave no process behind."""
 
 
 class _Ends(asyncio.SubprocessProtocol):
-    """Collects what the process writes, and tells when a round is complete or the process is gone."""
+    """A collector of the process's output. It signals new output, the process report and the exit."""
 
     def __init__(self, mark: bytes) -> None:
         self.mark = mark
@@ -127,7 +127,7 @@ class _Ends(asyncio.SubprocessProtocol):
         self.changed.set()
 
     def _take_report(self) -> None:
-        """Take what is between two marks out of the errors: it is no error."""
+        """Extract the process report, which stands between two marks, from the error output."""
         before, begin, rest = self.errors.partition(self.mark)
         report, end, after = rest.partition(self.mark)
         if begin and end:
@@ -153,7 +153,7 @@ class _Ends(asyncio.SubprocessProtocol):
 
 
 class RemoteSession:
-    """Connects at the first question; ``seen_as`` is then the host's own address, as its sshd sees it."""
+    """A session that connects on its first query. ``seen_as`` is then the host's address from SSH_CONNECTION."""
 
     def __init__(self, host: RemoteHost, where: str, environment: Mapping[str, str]) -> None:
         self.host = host
@@ -237,7 +237,7 @@ class RemoteSession:
         return (*options, "--", self.host.destination, _command(size, sudo=self.host.sudo))
 
     async def _start(self, *arguments: str) -> None:
-        """Start the program in a process group of its own. Raises ``OSError``."""
+        """Start the program in a new process group. Raises ``OSError``."""
 
         def keep(started: tuple[asyncio.SubprocessTransport, object]) -> None:
             self._transport = started[0]
@@ -258,7 +258,7 @@ class RemoteSession:
             pipe.write(data)
 
     async def _answer(self, deadline: Deadline) -> bytes:
-        """Return what stands before the mark. Raises ``TimeoutError`` or ``UnreachedError``."""
+        """Return the output up to the next mark. Raises ``TimeoutError`` or ``UnreachedError``."""
         ends = self._ends
         async with asyncio.timeout(deadline.remaining):
             while not ends.is_complete:
@@ -270,7 +270,7 @@ class RemoteSession:
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(ends.ended.wait(), _LAST_WORDS)
                 with contextlib.suppress(TimeoutError):
-                    # its last words may come after its end, or never where another process holds the pipe
+                    # error output may arrive after the exit, and the pipe stays open if another process holds it
                     await asyncio.wait_for(ends.said_all.wait(), _LAST_WORDS)
                 status = self._transport.get_returncode() if self._transport is not None else None
                 raise UnreachedError(connection_failure(self.host, self.where, bytes(ends.errors), status))
@@ -301,6 +301,6 @@ class RemoteSession:
 
 
 def _command(size: int, *, sudo: bool) -> str:
-    """Return what the user's shell there, whichever it is, is to run: sh reads the script of that size and does it."""
+    """Return the remote command, for any login shell: sh reads ``size`` bytes of script and runs them."""
     read = f"""exec {"sudo -n -- " if sudo else ""}sh -c '{_READ_SCRIPT.format(size=size)}'"""
     return f'{read} symphony-doctor "$SSH_CONNECTION"'
