@@ -27,52 +27,38 @@ validation:
   nav: {omitted_files: ignore}
 nav:
   - Start: index.md
-  - Install: install.md
-  - From one instance to three: from-one-to-three.md
-  - Diagnose:
+  - The first day:
+      - Install: install.md
       - Access: access.md
-      - Options and exit status: options.md
-      - Input files and their limits: input.md
-      - Start from a complaint: why.md
+      - Docker and Kubernetes: containers.md
+      - Backups: backups.md
+      - Monitoring: monitoring.md
+  - Something is wrong:
       - Troubleshooting: troubleshooting.md
       - What happened last night: timeline.md
-      - Probe the cluster as a client: probe.md
+      - Clients cannot connect: client-paths.md
       - Verify stored messages: verify.md
-      - Problems without a known cause: complaints.md
-      - Inventory: inventory.md
-      - Nodes on other hosts: ssh.md
-      - Nodes in Docker and Kubernetes: containers.md
-      - TLS: tls.md
-      - Symphony itself: symphony.md
-      - The way that clients go: client-paths.md
-      - Load balancer files: load-balancers.md
-  - Repair and maintain:
       - Repairs: repairs.md
-      - Room for more replicas: preflight.md
-      - Backups: backups.md
+      - Support bundles: bundles.md
+  - Routine work:
       - Maintenance: maintenance.md
+      - From one instance to three: from-one-to-three.md
+  - Disaster:
+      - Restore: restore.md
       - How clusters lose data: keeping-data.md
-  - Support bundles: bundles.md
-  - Monitoring:
-      - Monitoring systems: monitoring.md
-      - SARIF: sarif.md
-  - Checks: rules/index.md
-  - Limits: limits.md
+  - Reference:
+      - Options and exit status: options.md
+      - Inventory: inventory.md
+      - Limits: limits.md
+      - Measurements: measurements.md
   - Development:
       - Write a check: writing-a-check.md
-      - Tests and recordings: development/testing.md
-      - Tests of the checks: proofs.md
-      - Sources that disagree: development/believed.md
+      - Tests: development/testing.md
+      - Design: development/design.md
       - Observations on real servers: development/nats-observations.md
-      - The client for changes: development/client.md
-      - Guarantees: development/guarantees.md
-      - Chaos: development/chaos.md
-      - Public reports: development/public-reports.md
-      - Outages: development/outages.md
-      - Remedies: development/remedies.md
-      - Repairs: development/healing.md
-      - Untidy data: development/untidy-data.md
-      - Fuzzing: development/fuzzing.md
-      - Damaged blocks: development/damage.md
-      - Mutation: development/mutation.md
+  - Generated reference:
+      - Checks: reference/checks.md
+      - Checks by symptom: reference/symptoms.md
+      - Tests of the checks: proofs.md
+      - API for checks: reference/api.md
       - Licences: reference/licences.md

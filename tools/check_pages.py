@@ -18,20 +18,19 @@ Finds the root cause when a Symphony cluster misbehaves, and prints the commands
 symphony-doctor run
 ```
 
-Run this on a node. It reads the node's files, its log and its NATS server, and shows one screen. With `--node` for each
-node, and `--creds` for the system account, it sees the whole cluster.
+Run this as root on a node. It reads the node's files, its log and its NATS server, and shows one screen.
 
-| Question | Page |
-|---|---|
-| What can I give it? | [Options and exit status](options.md) |
-| The cluster does not form, or data is missing | [Troubleshooting](troubleshooting.md) |
-| How do I repair what it found? | [Repairs](repairs.md) |
-| How do I restart, upgrade or remove a node? | [Maintenance](maintenance.md) |
-| What must I never do? | [How clusters lose data](keeping-data.md) |
-| How do I send evidence to support? | [Support bundles](bundles.md) |
-| How do I run it every minute? | [Monitoring](monitoring.md) |
-| What can the doctor not do? | [Limits](limits.md) |
-| What does JS001 mean? | [All checks](rules/index.md) |
+- **The first day:** [install](install.md) the doctor, and give it [access](access.md), also in
+  [containers](containers.md). Set up [backups](backups.md) and [monitoring](monitoring.md).
+- **Something is wrong:** [find the cause](troubleshooting.md) and [repair it](repairs.md). You can also examine
+  [a past outage](timeline.md), [client connections](client-paths.md) or [stored messages](verify.md), or send
+  [a bundle](bundles.md) to support.
+- **Routine work:** [restart, upgrade or remove a node](maintenance.md), or
+  [grow from one instance to three](from-one-to-three.md).
+- **Disaster:** read [how clusters lose data](keeping-data.md), then [restore](restore.md).
+- **Reference:** look up [a check](rules/index.md), [options](options.md), [the inventory](inventory.md),
+  [limits](limits.md) or [measurements](measurements.md).
+- **Development:** [write a check](writing-a-check.md).
 """
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import ast
 import inspect
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from enum import Enum
 from functools import cache
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
-from symphony_doctor import api
+from symphony_doctor import api, testing
 
 _FIRST = ("Cluster", "Node", "Seen", "Missing", "Reason", "State", "Kind", "Finding", "Gap", "Command", "Prediction")
 """The classes that every author needs; the others follow by name."""
@@ -23,11 +24,12 @@ _DESCRIBED = ("symphony_doctor.model.", "symphony_doctor.safety.")
 
 
 def reference() -> str:
-    """Return one section for each class, with its fields, properties and methods, and one of the functions."""
+    """Return sections for the decorator, each class with its members, the functions, and the helpers for tests."""
     classes = _classes()
     names = [*_FIRST, *sorted(classes.keys() - set(_FIRST) - _REPAIRS)]
     parts = [_section(name, classes[name]) for name in names]
-    return "\n".join([*parts, _functions()])
+    decorator = f"## The decorator\n\n`@{_call(api.check, 'check')}`\n\n{_text(inspect.getdoc(api.check) or '')}\n"
+    return "\n".join([decorator, *parts, _functions("Functions", api), _functions("Functions for tests", testing)])
 
 
 def _classes() -> dict[str, type]:
@@ -106,15 +108,18 @@ def _parameters(arguments: ast.arguments) -> str:
     return ast.unparse(arguments)
 
 
-def _functions() -> str:
-    lines = ["## Functions", "", "| Call | Result |", "|---|---|"]
-    for name in api.__all__:
-        value = getattr(api, name)
+def _call(function: Callable[..., object], name: str) -> str:
+    (definition,) = ast.parse(inspect.getsource(function)).body
+    assert isinstance(definition, ast.FunctionDef)  # noqa: S101 - the source of a function
+    return f"{name}({_parameters(definition.args)})"
+
+
+def _functions(title: str, module: ModuleType) -> str:
+    lines = [f"## {title}", "", f"Import these from `{module.__name__}`.", "", "| Call | Result |", "|---|---|"]
+    for name in module.__all__:
+        value = inspect.unwrap(getattr(module, name))
         if inspect.isfunction(value) and name != "check":
-            (definition,) = ast.parse(inspect.getsource(value)).body
-            assert isinstance(definition, ast.FunctionDef)  # noqa: S101 - the source of a function
-            first = _text((inspect.getdoc(value) or "").partition("\n\n")[0])
-            lines.append(f"| `{name}({_cell(_parameters(definition.args))})` | {_cell(first)} |")
+            lines.append(f"| `{_cell(_call(value, name))}` | {_cell(_text(inspect.getdoc(value) or ''))} |")
     return "\n".join(lines) + "\n"
 
 

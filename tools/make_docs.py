@@ -35,6 +35,7 @@ Entries = dict[str, list[dict[str, str | list[str]]]]
 
 _GENERATED = "<!-- Written by tools/make_docs.py: change the checks, the tests or the entries, and run it again. -->"
 _REFERENCE = "<!-- Written by tools/make_docs.py from the docstrings of the API: change those, and run it again. -->"
+_API = "A check gets a [Cluster](#cluster). Start with [the tutorial](../writing-a-check.md)."
 _PROOFS = (
     "Every check has three kinds of tests. A *fault* test creates the fault on a real cluster or in real files, and "
     "the check finds it. An *absent* test has no fault, and a *near miss* test has a similar state without a fault. "
@@ -65,7 +66,7 @@ def documents(checks: Sequence[Check]) -> dict[Path, str]:
     return {
         DOCS / "symphony-doctor.schema.json": json.dumps(schema(), indent=2) + "\n",
         DOCS / "reference" / "checks.md": checks_page(checks),
-        DOCS / "reference" / "api.md": f"# API for checks\n\n{_REFERENCE}\n\n{reference()}",
+        DOCS / "reference" / "api.md": f"# API for checks\n\n{_REFERENCE}\n\n{_API}\n\n{reference()}",
         DOCS / "reference" / "symptoms.md": symptoms_page(checks, specification_entries()),
         DOCS / "rules.md": forwarding_page(checks),
     }

@@ -1,4 +1,8 @@
-"""Less evidence gives a weaker statement, never a different one. See docs/development/testing.md."""
+"""Less evidence gives a weaker statement, never a different one. See docs/development/testing.md.
+
+The responses to the Symphony account, and a meta log that was not read, are derived from the reports of the servers.
+The other bundles of a fault in hosts/ and lab/ are real partial views.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every test that docs/development/guarantees.md names exists."""
+"""Every test that docs/development/design.md names exists."""
 
 from __future__ import annotations
 
@@ -8,9 +8,7 @@ import pytest
 
 from tests.support.tools import ROOT
 
-NAMED = re.findall(
-    r"^\| .+ \| `(tests/[^`]+)` \|$", (ROOT / "docs" / "development" / "guarantees.md").read_text("utf-8"), re.MULTILINE
-)
+NAMED = re.findall(r"`(tests/[^`]+)`", (ROOT / "docs" / "development" / "design.md").read_text("utf-8"))
 
 
 def test_there_are_many() -> None:

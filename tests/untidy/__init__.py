@@ -8,4 +8,13 @@
 
 ``site.running`` also takes ``server=`` and ``encrypted=True``. ``data.STREAMS`` lists the streams, and ``data.UNFIT``
 those that cannot get three replicas. The audit uses the lab and the servers' API, and none of the doctor's judgement.
+
+Clients never publish a message twice. If a request gets no confirmation, the audit accepts both outcomes. It also
+accepts these differences:
+
+- Retention or a limit removes a message.
+- The audit's own restart loses a stream or a consumer whose only copy is in memory.
+- After ``restart``, or growth to five nodes on 2.10, a replica of the interest stream keeps acknowledged messages.
+- ``join --yes-destructive`` loses the positions of consumers in memory, and streams in memory before NATS 2.15. Its
+  undo loses the positions of consumers of streams in memory, and up to five sourced messages.
 """

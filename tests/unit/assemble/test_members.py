@@ -1,4 +1,4 @@
-"""Members of a cluster: files, NATS and routes need not agree. See docs/development/believed.md."""
+"""Members of a cluster: files, NATS and routes need not agree. See docs/development/design.md."""
 
 from __future__ import annotations
 
