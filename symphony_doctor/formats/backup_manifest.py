@@ -94,7 +94,7 @@ class SavedStream(Struct, frozen=True):
     archive: SavedFile | None = None
     """stream.tar.s2, or stream.arc.s2, which needs NATS 2.15"""
     fingerprint: str = ""
-    """equal for equal states; empty if the stream changed during its snapshot, so that the counts are not exact"""
+    """identifies the stream's state; empty if it changed during the snapshot, so that the counts are not exact"""
     is_linked: bool = False
     """its files are hard links to those of an earlier backup"""
     positions: tuple[_Count, ...] = ()
@@ -108,7 +108,7 @@ class SavedStream(Struct, frozen=True):
 
     @property
     def is_bucket(self) -> bool:
-        """Tell whether it has keys or objects of its own."""
+        """Tell whether the stream is a key-value bucket or an object store, and not a mirror."""
         return self.name.startswith(("KV_", "OBJ_")) and not self.config.get("mirror")
 
     @property

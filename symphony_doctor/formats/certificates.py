@@ -1,4 +1,4 @@
-"""X.509 certificates, DER or PEM -> their public content. Of a private key only its public part is looked at."""
+"""Parser of X.509 certificates in DER or PEM. Only the public part of a private key is used."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _LONGEST = 300
-"""Characters of a name that are kept: a certificate of a stranger may hold anything."""
+"""Maximum characters kept of a name, because certificates are untrusted input."""
 
 _MOST = 200
-"""Names of one certificate that are kept."""
+"""Maximum names kept for one certificate."""
 
 _BEGIN, _END = b"-----BEGIN CERTIFICATE-----", b"-----END CERTIFICATE-----"
 _KEY = lazy_pattern(rb"-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
 
 _MOST_SIGNERS = 10
-"""Certificates of a chain that are followed."""
+"""Maximum length of a chain to follow."""
 
 _BLOCK = lazy_pattern(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
 _PUBLIC_POLICIES = "2.23.140.1."
@@ -38,7 +38,7 @@ _PUBLIC_POLICIES = "2.23.140.1."
 
 
 def parse_der(der: bytes, where: str, others: Iterable[bytes] | None = None) -> Certificate:
-    """Return the content of a certificate; ``others`` came with it, ``None`` if unknown. Raises ``FormatError``."""
+    """Parse a certificate. ``others`` is the rest of its chain, ``None`` if unknown. Raises ``FormatError``."""
     from cryptography import x509  # noqa: PLC0415 - imported only where there is a certificate
 
     try:
@@ -118,7 +118,7 @@ def _chain(found: x509.Certificate, others: Iterable[bytes]) -> Chain:
     """Follow the issuers through the other certificates, in any order. Those of other CAs do not count."""
     from cryptography import x509  # noqa: PLC0415
 
-    # of a CA with an old and a renewed certificate, the last one counts
+    # if a CA has an old and a renewed certificate, the last one wins
     left = sorted(_readable(others), key=lambda pair: _expiry(pair[0]))
     signers = [_signer(found) if _is_root(found) else _issuer(found)]
     for at, wanted in enumerate(signers):  # the list grows while it is read

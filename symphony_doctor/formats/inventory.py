@@ -1,4 +1,4 @@
-"""``symphony-doctor.toml``: what a cluster consists of, and how it is judged. These classes are its schema.
+"""Parser of the inventory, ``symphony-doctor.toml``. These classes are its schema.
 
 A syntax error names its line and column. Any other error names the key path, what was expected, and a similar key;
 never a value. Paths and addresses stay as they were written, and are validated where they are used.
@@ -24,7 +24,7 @@ TomlPath: TypeAlias = tuple[str | int, ...]
 """The keys that lead to a value; in a list, the index."""
 
 _MOST_DOTS: Final = 1000
-"""Dots in a line: the time that tomllib takes for a key grows with the square of its parts."""
+"""Maximum dots in a line: tomllib takes quadratic time in the number of parts of a key."""
 
 _ERROR_POSITION: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 
@@ -33,7 +33,7 @@ Number = Annotated[float, Meta(ge=0, le=1e15)]
 
 
 class NodeTable(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab"):
-    """A node: where its files are, where it answers, or both."""
+    """A node: the location of its files, its addresses, or both."""
 
     dir: Annotated[
         Text | None,
@@ -52,7 +52,7 @@ class NodeTable(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab")
 
 
 class MuteTable(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab"):
-    """A finding that is known and not to be told of, for some time."""
+    """A known finding that is muted until a date."""
 
     code: Annotated[Text, Meta(description="Code of the check.")]
     object: Annotated[Text, Meta(description="Name of the object of the finding; `*` and `?` work.")]
@@ -66,7 +66,7 @@ class MuteTable(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab")
 
 
 class Profile(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab"):
-    """What is looked at, by whom, and how it is judged."""
+    """The nodes, the credentials and the check settings for one cluster."""
 
     nodes: Annotated[dict[str, NodeTable], Meta(description="Nodes by name.")] = {}
     servers: Annotated[tuple[Text, ...], Meta(description="Client addresses of NATS servers.")] = ()
@@ -97,7 +97,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, rename="kebab"):
 
 
 class Inventory(Profile, frozen=True, forbid_unknown_fields=True, rename="kebab"):
-    """The whole file. A profile replaces what it has itself; thresholds and mutes are joined."""
+    """The whole file. A profile overrides the top-level keys; thresholds and mutes are merged."""
 
     profiles: Annotated[dict[str, Profile], Meta(description="Further clusters or settings.")] = {}
 
@@ -147,7 +147,7 @@ def _read_toml(text: str, file: str) -> dict[str, Any]:
 
 
 def schema() -> dict[str, Any]:
-    """Return the JSON Schema of the file, as editors take it."""
+    """Return the JSON Schema of the file, for editors."""
     made: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(msgspec.json.schema(Inventory)))
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
@@ -164,7 +164,7 @@ def dotted(path: TomlPath) -> str:
 
 
 def suggest(word: str, known: tuple[str, ...]) -> str:
-    """Return what may have been meant, or what there is."""
+    """Return a hint with the closest known word, or with all known words if none is close."""
     found = difflib.get_close_matches(word.lower(), known, 1)
     return f"did you mean {found[0]}?" if found else f"expected one of {', '.join(known)}"
 
@@ -211,7 +211,7 @@ def _in_table(value: Mapping[str, object], kind: Any, path: TomlPath) -> Iterato
 
 
 def _options(kind: Any) -> tuple[Any, ...]:  # noqa: ANN401 - a type hint
-    """Return the types that a hint allows, without what is said about them."""
+    """Return the types that a hint allows, without ``Annotated`` metadata and ``None``."""
     if get_origin(kind) is Annotated:
         return _options(get_args(kind)[0])
     if get_origin(kind) in {UnionType, Union}:
@@ -240,7 +240,7 @@ def _words(kind: Any) -> str:  # noqa: ANN401 - a type hint
 
 
 def _found(value: object) -> str:
-    """Name the kind of a value, never the value: it may be what should stand elsewhere."""
+    """Describe the type of a value. The value itself could be a misplaced secret."""
     kinds = (
         (bool, "true or false"),
         (str, "a string" if value else "an empty string"),
@@ -252,13 +252,13 @@ def _found(value: object) -> str:
 
 
 _GROUPS: Final = (("nodes", "servers"), ("creds", "nkey", "context"), ("tlscert", "tlskey"))
-"""Keys that belong together: a profile that has one of them takes none of the others from outside."""
+"""Groups of keys. A profile that sets one key of a group inherits none of the others from the top level."""
 
 _KEYS: Final = {name: name.replace("_", "-") for name in Profile.__struct_fields__}
 
 
 class Choice(Struct, frozen=True):
-    """A file under a profile, or under none."""
+    """An inventory with its selected profile, if any."""
 
     file: InventoryFile
     profile: str | None
@@ -268,12 +268,12 @@ class Choice(Struct, frozen=True):
         return getattr(self._table(name)[0], name)
 
     def path(self, name: str) -> TomlPath:
-        """Return where the value of a field stands."""
+        """Return the key path of a field's effective value."""
         return (*self._table(name)[1], _KEYS[name])
 
     @property
     def thresholds(self) -> Iterator[tuple[str, str, float, TomlPath]]:
-        """Yield code, name, value and place of each threshold; one of a profile comes after that from outside."""
+        """Yield code, name, value and key path of each threshold: first the top level's, then the profile's."""
         for table, path in self._tables:
             for code, named in table.thresholds.items():
                 for name, value in named.items():
@@ -281,14 +281,14 @@ class Choice(Struct, frozen=True):
 
     @property
     def mutes(self) -> Iterator[tuple[MuteTable, TomlPath]]:
-        """Yield each mute and where it stands."""
+        """Yield each mute with its key path."""
         for table, path in self._tables:
             for index, mute in enumerate(table.mutes):
                 yield mute, (*path, "mutes", index)
 
     @property
     def _tables(self) -> tuple[tuple[Profile, TomlPath], ...]:
-        """Return the tables, what is outside of profiles first."""
+        """Return the top-level table, then that of the selected profile, each with its key path."""
         outside: tuple[Profile, TomlPath] = (self.file.inventory, ())
         if self.profile is None:
             return (outside,)
@@ -305,7 +305,7 @@ class Choice(Struct, frozen=True):
 
 
 def choose(file: InventoryFile, profile: str | None) -> Choice:
-    """Choose a profile, or what is outside of all; raises ``InventoryError`` where there is no such profile."""
+    """Select a profile, or the top level for ``None``. Raises ``InventoryError`` for an unknown profile."""
     known = tuple(file.inventory.profiles)
     if profile is not None and profile not in known:
         hint = suggest(profile, known) if known else "the file has no profiles"

@@ -1,4 +1,4 @@
-"""One change to the text of a JSON file, by position: all but the one value stays as it is."""
+"""Editing of one value in a JSON file. The rest of the text stays unchanged."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ class JsonEditError(ValueError):
 
 
 def replace_value(raw: bytes, file: str, path: Path, written: str | None, *, adds: bool = False) -> bytes:
-    """Put ``written``, a JSON value, in the place of the one at ``path``; ``None`` removes the key.
+    """Replace the value at ``path`` with the JSON text ``written``; ``None`` removes the key.
 
-    Raises ``FormatError`` where the file is none, ``JsonEditError`` where the key is not there once. With ``adds``, a
-    key that is not there becomes the first of its object.
+    Raises ``FormatError`` for invalid JSON, and ``JsonEditError`` if the key is missing or repeated. With ``adds``, a
+    missing key is inserted first in its object.
     """
     text, marked = json_places.text_of(raw, file)
     before = json_places.leaves(text, file)
@@ -86,7 +86,7 @@ def _span(text: str, path: Path) -> tuple[int, int]:
 
 
 def _members(text: str, at: int) -> list[tuple[str, tuple[int, int]]]:
-    """Return the members of the object or list at a place, whose JSON is known to be right."""
+    """Return the key and the span of each member of the object or list at an offset. The JSON must be valid."""
     is_object = text[at : at + 1] == "{"
     if not is_object and text[at : at + 1] != "[":
         return []

@@ -1,4 +1,4 @@
-"""JSON read into its leaves, each with the place of its key: for files that people edit.
+"""JSON parser for files that people edit. It returns each leaf value with the position of its key.
 
 Python's own decoder does the scalars; the structure is walked here, so that an error has a line, a column and
 what was expected, and no depth of nesting exhausts the stack. Nothing of the text beyond one character ever
@@ -23,9 +23,9 @@ Scalar = str | int | float | bool | None
 MAX_SIZE: Final = 8 * 1024 * 1024
 """Bytes; a longer file is refused."""
 MAX_DEPTH: Final = 200
-"""Objects and lists within each other; more are refused."""
+"""Maximum nesting depth of objects and lists."""
 MAX_VALUES: Final = 50_000
-"""Values in a file; more are refused: each has the keys down to it."""
+"""Maximum values in a file. Each stores its whole key path, which costs memory."""
 
 _BLANK: Final = lazy_pattern(r"[ \t\r\n]*")
 _NUMBER: Final = lazy_pattern(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
@@ -36,15 +36,15 @@ _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 
 
 class Index(str):
-    """The place of a value in a list, as text in a path: `0` can be a key as well."""
+    """A list index in a key path. The type distinguishes it from an object key such as `0`."""
 
     __slots__ = ()
 
 
 class Leaf(Struct, frozen=True):
-    """A value that holds no other: a scalar, or an empty object or list (value None, spelt `{}` or `[]`).
+    """A scalar, or an empty object or list (value None, spelt `{}` or `[]`).
 
-    `path` has the keys down to it, indexes of lists as text; `spelling` is its JSON, in one spelling.
+    `path` is its key path, with list indexes as text. `spelling` is its normalised JSON.
     """
 
     path: tuple[str, ...]
@@ -53,7 +53,7 @@ class Leaf(Struct, frozen=True):
     position: Position
 
     def __repr__(self) -> str:
-        """Name the place alone: what stands there may be a secret."""
+        """Omit the value, which may be a secret."""
         return f"Leaf({'.'.join(self.path)}, {self.position})"
 
 
@@ -69,7 +69,7 @@ _Node = tuple[int, "Scalar | _Branch"]
 
 
 def text_of(raw: bytes, file: str) -> tuple[str, bool]:
-    """Decode a file as UTF-8; the flag says whether it began with a byte order mark, which is left out."""
+    """Return a UTF-8 file's text without its byte order mark, and whether it had one."""
     if len(raw) > MAX_SIZE:
         raise FormatError(Position(file, 1, 1), f"at most {MAX_SIZE} bytes", f"{len(raw)} bytes")
     marked = raw.startswith(_BYTE_ORDER_MARK)
@@ -92,7 +92,7 @@ def json_or_none(text: str | bytes) -> object:
 
 
 def leaves(text: str, file: str) -> tuple[Leaf, ...]:
-    """Read an object into its leaves, in the order of the file; of a key given twice the last counts.
+    """Return the leaves of a JSON object in file order. If a key is repeated, the last one wins.
 
     Raises FormatError and nothing else.
     """
@@ -135,7 +135,7 @@ class _Reader:
                 stack.pop()
                 continue
             key, offset = self._next(branch)
-            # A second one with this key takes the last place, as it counts.
+            # A repeated key replaces the earlier one, and moves to the end.
             branch.children.pop(key, None)
             if not (self._is("{") or self._is("[")):
                 branch.children[key] = offset, self._scalar()

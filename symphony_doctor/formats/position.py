@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Struct
 
 NOT_JSON: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""msgspec has no error of its own for a text that is no UTF-8, nor for one that is nested too deep."""
+"""Exceptions that msgspec raises for invalid JSON, including invalid UTF-8 and excessive nesting."""
 
 
 class Position(Struct, frozen=True, order=True):
@@ -24,7 +24,7 @@ class Position(Struct, frozen=True, order=True):
 
 
 class FormatError(Exception):
-    """A file is not in its format: where, what was expected there, what was found; never a value."""
+    """A syntax error with its position, and the expected and found kinds of text. It never quotes a value."""
 
     def __init__(self, position: Position, expected: str, found: str) -> None:
         super().__init__(f"{position}: expected {expected}, found {found}")

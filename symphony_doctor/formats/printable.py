@@ -20,11 +20,11 @@ _CONTROL: Final = lazy_pattern(
 
 
 def printable(text: str) -> str:
-    """Make a text from elsewhere safe for a terminal: escape sequences go, controls become visible.
+    """Make untrusted text safe for a terminal: remove escape sequences, and escape control characters.
 
-    Tab and line feed stay; a carriage return before a line feed goes; lone surrogates become writable.
+    Tabs and line feeds stay, CRLF becomes LF, and lone surrogates are escaped.
     """
-    if text.isprintable():  # nearly all are, and this is a hundredth of the search
+    if text.isprintable():  # the common case, and much faster than the patterns
         return text
     return _CONTROL.sub(_visible, _SEQUENCE.sub("", text.replace("\r\n", "\n")))
 
@@ -39,8 +39,8 @@ _CI_COMMAND: Final = lazy_pattern(r"##(?=\[|vso\[|teamcity\[)|(?<![\w:])::(?=[a-
 
 
 def one_line(text: str) -> str:
-    """Return a text from elsewhere as one harmless line, in which no CI system finds a command of its own."""
+    """Return untrusted text as one printable line that no CI system interprets as a command."""
     if text.isascii() and text.isidentifier():
-        return text  # as most names
+        return text  # the common case
     line = " ".join(printable(text).split())
     return _CI_COMMAND.sub(lambda it: f"{it[0][0]} {it[0][1:]}", line) if "##" in line or "::" in line else line

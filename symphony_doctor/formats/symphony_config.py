@@ -1,8 +1,7 @@
-"""symphony.config: every setting with its place, and the identities that stand in it.
+"""Parser of symphony.config: every setting with its position, and the identities in the file.
 
-The names of the keys that hold an identity are not public, so identities are found by what a value is,
-wherever it stands. No secret is in what is returned: seeds are named by their public keys, secret values by a
-fingerprint.
+The names of the identity keys are not public, so identities are recognised by their values. The result contains no
+secret: public keys replace seeds, and fingerprints replace other secrets.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from symphony_doctor.formats.secrets.harmless import Unlisted
 from symphony_doctor.model.identity import Located, SeedReference
 
 Fingerprint = Callable[[str], str]
-"""A secret -> what is displayed in its place."""
+"""Returns the text to display instead of a secret."""
 
 Path = tuple[str, ...]
 
@@ -35,9 +34,9 @@ Path = tuple[str, ...]
 class Setting(Struct, frozen=True):
     """One leaf of the file; `path` has its keys, indexes of lists as text.
 
-    `value` is None for null, for an empty object or list, and for a secret. `display` is its JSON in one
-    spelling, so equal displays are equal values; of a secret it has fingerprints alone. Keys that are
-    secrets themselves are masked in `path`.
+    `value` is None for null, for an empty object or list, and for a secret. `display` is its normalised JSON, so equal
+    displays are equal values; fingerprints replace secrets in it. Keys that are secrets themselves are masked in
+    `path`.
     """
 
     path: Path
@@ -105,7 +104,7 @@ def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
 
 
 def _masked_paths(leaves: Iterable[Leaf], fingerprint: Fingerprint) -> list[Path]:
-    """Return the path of each leaf without secrets; each key is looked at once below each other, an index never."""
+    """Return each leaf's path with secret keys masked. List indexes are never masked."""
     shown = cache(partial(_shown_key, fingerprint=fingerprint))
     found = []
     for leaf in leaves:
@@ -127,7 +126,7 @@ def _shown_key(key: str, parent: str, fingerprint: Fingerprint) -> str:
 
 
 def _shortened(value: str) -> str | None:
-    """Give a JWT of an operator or account in one line; None for anything else."""
+    """Summarise the JWT of an operator or account in one line; None for anything else."""
     if not value.startswith("eyJ"):
         return None
     try:

@@ -1,8 +1,7 @@
 """Allowlist of the symphony.config values that may be shown.
 
-The public documentation names some keys; of the others it is known what they hold, and not how they are called. So
-there are two tables: the documented keys by their path, and the usual names of harmless settings. Such a name counts
-only where all groups around it are those of settings: under `passwords` a `host` is a user.
+The public documentation names only some keys. So there are two tables: documented keys by path, and usual names of
+harmless settings. A usual name counts only inside known groups of settings: under `passwords`, `host` is a user name.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ _GROUPS: Final = word_set("""
     store stores stream streams symphony sync syslog system task telemetry timeouts tls topology tracing traces
     transport ui update updates usage vault version versions volume volumes web websocket worker workers ws
 """)
-"""Words that name a group of settings, and not people or what they log in with."""
+"""Words that name a group of settings, as opposed to users or credentials."""
 
 _USUAL: Final = (
     ((Shape.PORT,), "port ports uiport apiport httpport httpsport natsport clusterport websocketport wsport"),
@@ -100,7 +99,7 @@ _USUAL: Final = (
     ),
 )
 _NAMES: Final = {name: shapes for shapes, names in _USUAL for name in names.split()}
-"""What a name ends with tells what its values look like."""
+"""The allowed shapes of a value, by the ending of its key."""
 
 _MORE: Final = word_set("""
     expected heartbeat keepalive ping requests sampling trusted a access account accounts active admin all always
@@ -111,7 +110,7 @@ _MORE: Final = word_set("""
     response secondary secret seed self shared soft hard start stop supported symphony system tcp to token udp unit
     use wait warning with without write
 """)
-"""Further words that say nothing of a value by themselves."""
+"""Further words that can occur in a key, but do not determine the value's shape."""
 _SENSITIVE: Final = word_set("key secret token password credentials auth")
 _PIECES: Final = lazy_pattern(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[^\W_]+")
 _COUNTED: Final = frozenset({"max", "min", "num", "total", "maximum", "minimum"})
@@ -131,7 +130,7 @@ def _words(key: str) -> tuple[str, ...]:
 
 
 def rule_of(names: tuple[str, ...]) -> tuple[Shape, ...]:
-    """Return the shapes that a value under these keys, without indexes of lists, has where it may be shown."""
+    """Return the shapes in which a value may be shown. ``names`` is its key path without list indexes."""
     rule: Rule = DOCUMENTED
     for name in names:
         rule = rule.inside(name) if isinstance(rule, Block) else None
@@ -141,7 +140,7 @@ def rule_of(names: tuple[str, ...]) -> tuple[Shape, ...]:
 
 
 def is_readable(key: str, parent: str) -> bool:
-    """Tell whether a key is the name of a setting; under users and passwords it can be one of them."""
+    """Tell whether a key is a setting's name. In a group of users or secrets, it could be a user or a password."""
     if parent and (_PEOPLE.search(parent) or sounds_secret((parent,))):
         return is_key_name(key) and not _LOGIN.isdisjoint(_words(key))
     return is_key_name(key)
@@ -171,4 +170,4 @@ def _shapes(name: str) -> tuple[Shape, ...]:
 
 _KNOWN: Final = _GROUPS | _NAMES.keys() | _MORE
 _OF_SECRETS: Final = frozenset({Shape.FLAG, Shape.DURATION, Shape.TIME, Shape.PLACE})
-"""What can be told of a secret without telling it: how long it lives, where it is."""
+"""Shapes that can describe a secret without revealing it, such as its lifetime or location."""

@@ -1,4 +1,4 @@
-"""Warnings and errors that no row of ``MESSAGES`` knows: what each is about, and which of them are harmless."""
+"""Grouping and counting of the warnings and errors that match no row of ``MESSAGES``."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def read_complaint(line: str) -> tuple[str, str] | None:
 
 
 def _shape(message: str) -> str:
-    """Return a message with equal digits, so that the lines of a flood are judged once."""
+    """Truncate a message and replace its digits with zeros, so that similar lines are classified once."""
     return message[:_LONGEST].translate(_ZEROS)
 
 

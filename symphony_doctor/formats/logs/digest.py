@@ -1,8 +1,7 @@
-"""From the bytes of a log, oldest first, to its digest: one pass, a few numbers for each complaint.
+"""Summary of a log, made in one pass from the oldest line, with a few counters for each complaint.
 
-What a complaint is worth is whether it still goes on. So its counters begin anew with each start of the
-server, with each quorum reached (those about quorum and buckets), with routes that were made again (those
-about routes), and after a silence.
+The counters show whether a complaint is ongoing. All restart when the server starts, and after a pause. Those about
+quorum and buckets also restart when a quorum is reached, and those about routes when the routes reconnect.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from symphony_doctor.model.log import NEW_META_GROUP, FatalLine, FatalReason, Lo
 from symphony_doctor.model.log_history import EntryKind
 
 SILENCE: Final = 300.0
-"""Seconds without a line after which a complaint that comes again is a new one."""
+"""Seconds without a matching line after which a complaint's count restarts."""
 
 _SILENCES: Final = {LogKind.ROUTE_LOST: 3600.0, LogKind.META_LEADER: 3600.0}
 """The same for complaints that matter though they are rare."""
@@ -43,7 +42,7 @@ _AT_ONCE: Final = 5.0
 """Seconds within which all connections of a route are lost for one reason."""
 
 MAX_TEXT: Final = 300
-"""Characters of a line that is shown."""
+"""Maximum characters shown of a line."""
 
 _MOST_MASKED: Final = 16 * 1024
 _MOST_EVENTS: Final = 64
@@ -57,11 +56,11 @@ _MOST_STARTS: Final = 50
 _LONG_HISTORY: Final = 10_000
 _IDENTIFYING: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
 _REPEATS: Final = 3
-"""Lines from which on an unknown complaint is kept."""
+"""Minimum number of lines for keeping an unknown complaint."""
 _POOL: Final = 2
-"""Routes that make a pool."""
+"""Number of route connections in a pool."""
 _SETTLED: Final = 5.0
-"""Seconds after which a route stands: one that is refused is closed at once."""
+"""Seconds after which a route counts as established. A refused route is closed at once."""
 _START: Final = 512
 _END: Final = 8 * 1024
 _END_LINES: Final = 50
@@ -85,7 +84,7 @@ class _Event(Struct):
 
 
 class _Service(Struct):
-    """What was read of one service so far."""
+    """The state collected so far from the lines of one service."""
 
     server_name: str = ""
     former_names: dict[str, None] = field(default_factory=dict)
@@ -113,7 +112,7 @@ class _Service(Struct):
 
 
 class LogDigest:
-    """Reads one log, which may be several files, and keeps what ``result`` tells.
+    """Incremental reader of one log, which may span several files. ``result`` returns the digests.
 
     ``mask`` takes the secrets out of a text. ``mixed`` says that lines can be of several services, each named
     before its lines. With ``only_history``, it keeps a longer history and no complaints, which is much faster. Memory
@@ -142,9 +141,9 @@ class LogDigest:
         self._reversed_lines = 0
 
     def begin(self, file: str, offset: int, clock: Clock, *, reversed_lines: int = 0) -> None:
-        """Go on with the next file, read from ``offset`` on; a part of a line at its beginning is left out.
+        """Start the next file at ``offset``, and skip a partial first line.
 
-        ``reversed_lines`` is the number of its lines where they come in reverse order.
+        ``reversed_lines`` is the file's number of lines if they arrive in reverse order.
         """
         self.end()
         self._reversed_lines = reversed_lines
@@ -169,15 +168,15 @@ class LogDigest:
             self._read(long)
 
     def end(self) -> None:
-        """Read the last line of a file, which may have no end."""
+        """Read the last line of a file, which may lack a newline."""
         if self._carry:
             rest, self._carry = self._carry, b""
             self._read(rest)
 
     def result(self, *, truncated: bool) -> tuple[Log, ...]:
-        """Return the digest of each service in the log: of just one, unless several were mixed."""
+        """Return the digest of each service in the log. Only a mixed log has several."""
         self.end()
-        # headings and empty lines of a merged log are of no service
+        # headings and empty lines of a merged log belong to no service
         services = {name: each for name, each in self._services.items() if name or each.events or each.server_name}
         return tuple(
             self._log(name, service, truncated=truncated) for name, service in (services or self._services).items()
@@ -231,10 +230,10 @@ class LogDigest:
             mark = next(marks, None)
 
     def _notice_services(self, data: bytes) -> None:
-        """Read a few lines of the beginning: who writes here, and since when."""
+        """Find the services and the first timestamp in the first lines."""
         if self._first_at is not None and self._services:
             return
-        # a line in JSON that is cut off names nobody
+        # a truncated JSON line has no readable service name
         whole = data[:_END].rpartition(b"\n")[0] or data[:MAX_LINE].partition(b"\n")[0]
         for line in whole.splitlines()[:_END_LINES] or [b""]:
             read = read_line(line, self._clock)
@@ -260,7 +259,7 @@ class LogDigest:
         statement = read_message(line.message)
         if statement is None:
             if complaint := read_complaint(line.message):
-                # a time of its own only: that of another line would make old lines look recent
+                # use only this line's timestamp: a borrowed one would make old lines look recent
                 self._service(line).tallies.add(*complaint, line.at, where)
             return
         self._order += 1
@@ -372,7 +371,7 @@ class LogDigest:
         event.text, event.where, event.order = text, where, self._order
 
     def _stood(self, service: _Service, event: _Event, at: float | None) -> int:
-        """Count the routes that were made after a complaint and have stood for a while: not those in flight."""
+        """Count the routes that were opened after a complaint, and at least ``_SETTLED`` seconds before ``at``."""
         if at is None:
             return 0
         made = [read_line(line, self._clock).at for order, line in service.routes.values() if order > event.order]
@@ -427,7 +426,7 @@ class LogDigest:
     def _repeated(self, concern: Concern, tally: Tally) -> RepeatedLine:
         message = self._shown(tally.message)
         return RepeatedLine(
-            # of the masked message: without the rest of the line, a secret would not be recognised
+            # mask first: without the rest of the line, a secret would not be recognised
             pattern=concern_of(self._masked(tally.message)).pattern,
             account=self._shown(concern.account),
             stream=self._shown(concern.stream),
@@ -448,7 +447,7 @@ class LogDigest:
         return read_line(lines[-_POOL], self._clock).at if len(lines) >= _POOL else None
 
     def _shown(self, text: str) -> str:
-        """Take secrets out before the text is cut: half a secret would not be known for one."""
+        """Mask a text, then truncate it. A truncated secret would not be recognised."""
         masked = self._masked(text)
         return masked if len(masked) <= MAX_TEXT else f"{masked[: MAX_TEXT - 1]}…"
 
@@ -460,7 +459,7 @@ class LogDigest:
 
 
 def _begin_run(service: _Service, at: float | None) -> None:
-    # what was deleted stays deleted
+    # a restart resets the complaints, but does not undo the deletion of a stream
     service.events = {
         key: event if key[0] is LogKind.STREAM_DELETED else _Event(total=event.total)
         for key, event in service.events.items()
@@ -483,7 +482,7 @@ def _begin_run(service: _Service, at: float | None) -> None:
 
 
 def _has_cleaned_up(service: _Service) -> bool:
-    """Tell whether the last run deleted what the meta group did not know: 30 s after its start, if it had a leader."""
+    """Tell whether the last run had a meta leader within 30 s, in time for its deletion of orphaned streams."""
     return (
         service.started_at is not None
         and service.quorum_at is not None
@@ -492,7 +491,7 @@ def _has_cleaned_up(service: _Service) -> bool:
 
 
 def _forget_reloads(service: _Service) -> None:
-    """Leave out the reloads that were refused before: the last reload alone tells what is loaded."""
+    """Drop earlier refused reloads: only the last reload shows which configuration is loaded."""
     for key in [key for key in service.events if key[0] is LogKind.RELOAD]:
         del service.events[key]
 
@@ -504,7 +503,7 @@ def _name(service: _Service, name: str) -> None:
 
 
 def _mark_store(service: _Service, statement: Statement) -> None:
-    """Take in with which store a server starts, and whether it is a member of a meta group."""
+    """Record the store directory of a starting server, and whether the server is in a meta group."""
     match statement.kind:
         case LineKind.STORE:
             service.runs_alone = True

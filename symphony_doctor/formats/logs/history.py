@@ -1,4 +1,4 @@
-"""From the lines of a log to its history, in bounded memory."""
+"""Extraction of timeline entries from a log, in bounded memory."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class HistoryBuilder:
         self._since: float | None = None
 
     def add(self, fact: Fact, at: float, since: float | None = None) -> None:
-        """Add the next line of the log, which can be about the time ``since`` an earlier one."""
+        """Add the fact of the next line. If ``since`` is set, a new entry starts then instead of ``at``."""
         kind = fact.kind
         runs = self._kinds.setdefault(kind, deque())
         if kind in _RECOVERED:

@@ -42,7 +42,7 @@ KERNEL: Final = Selection(
 """The errors of the kernel in all boots, for the processes that it has killed. It takes no unit."""
 
 _LATEST: Final = 2**55
-"""Microseconds, in the year 3111."""
+"""The latest accepted timestamp in microseconds, in the year 3111."""
 
 
 class _Entry(msgspec.Struct, gc=False):
@@ -56,7 +56,7 @@ class _Entry(msgspec.Struct, gc=False):
 
 
 def journal_lines(output: bytes) -> bytes:
-    """Return the entries as ``journalctl --output=short-iso`` prints them, the oldest first. Skip what is not one."""
+    """Return the valid entries as ``journalctl --output=short-iso`` prints them, the oldest first."""
     decoder = msgspec.json.Decoder(_Entry, strict=False)
     entries = []
     for line in output.splitlines():

@@ -1,8 +1,8 @@
-"""Lines of a log in whatever wrapping: who wrote each, when, and its message.
+"""Parser of log lines: the service, the host, the time and the message.
 
-Read are nats-server's own lines, all forms of `journalctl` and syslog, the prefixes of `docker compose logs`,
-`docker service logs`, `kubectl logs --prefix` and `stern`, Docker's json-file, lines in JSON of common loggers and
-collectors, and anything with an ISO or epoch time near its start.
+It reads nats-server's own lines, all forms of `journalctl` and syslog, the prefixes of `docker compose logs`, `docker
+service logs`, `kubectl logs --prefix` and `stern`, Docker's json-file, lines in JSON of common loggers and collectors,
+and anything with an ISO or epoch time near its start.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from symphony_doctor.formats.json_places import json_or_none
 from symphony_doctor.formats.patterns import lazy_pattern
 
 MAX_LINE: Final = 64 * 1024
-"""Bytes of one line; the rest of a longer one is not looked at."""
+"""Maximum bytes read of one line; the rest is ignored."""
 
 
 class Line(Struct, frozen=True):
-    """A line out of its wrapping: which service and host wrote it, when (Unix seconds), and its message."""
+    """A parsed line: its service, its host, its time (Unix seconds) and its message."""
 
     service: str
     host: str
@@ -88,12 +88,12 @@ _END_LINES: Final = 50
 
 
 def owner_of(line: Line) -> str:
-    """Return who wrote a line of a log in which several are mixed: its service or pod, else its host."""
+    """Return the origin of a line in a mixed log: its service or pod, else its host."""
     return line.service or line.host
 
 
 def read_line(raw: bytes, clock: Clock) -> Line:
-    """Take a line out of its wrapping. Whatever it holds, it comes back as text."""
+    """Parse a line in any supported log format. Unrecognised content becomes the message."""
     text = _COLOUR.sub("", raw[:MAX_LINE].decode("utf-8", "replace").rstrip("\r\n")).removeprefix("\ufeff")
     if own := _OWN.match(text):
         return Line("", "", _time(own, clock), text)
@@ -124,7 +124,7 @@ _TIME_KEYS: Final = ("__REALTIME_TIMESTAMP", "time", "timestamp", "@timestamp", 
 _SERVICE_KEYS: Final = ("podName", "pod_name", "pod", "compose_service", "container_name", "tag")
 _HOST_KEYS: Final = ("_HOSTNAME", "hostname", "host", "server_name", "nodeName", "instance")
 _INNER_KEYS: Final = ("kubernetes", "labels", "resource", "host", "attrs", "stream")
-"""Objects in which collectors put names."""
+"""Keys of the nested objects in which log collectors put the names of services and hosts."""
 
 
 def _json_entry(text: str, clock: Clock) -> Line | None:
@@ -174,7 +174,7 @@ def _epoch(text: str) -> float:
 
 
 def _journal_text(message: object) -> str:
-    """Return the text of MESSAGE: bytes that are no UTF-8 come as numbers, a field given twice as a list."""
+    """Return the text of MESSAGE. The journal writes invalid UTF-8 as numbers, and a repeated field as a list."""
     if isinstance(message, str):
         return message
     if isinstance(message, list):
@@ -223,7 +223,7 @@ def _syslog_time(logged: re.Match[str], clock: Clock) -> float | None:
 
 
 def is_newest_first(data: bytes, clock: Clock) -> bool:
-    """Tell whether lines are in reverse order, as collectors export them. A clock that is set back is one step."""
+    """Tell whether lines are in reverse order, as collectors export them: no sampled timestamp may increase."""
     lines = data.splitlines()
     sample = lines[:: max(1, len(lines) // _END_LINES)]
     times: list[float] = []
@@ -236,7 +236,7 @@ def is_newest_first(data: bytes, clock: Clock) -> bool:
 
 
 def with_labels(blocks: Iterable[bytes]) -> Iterator[bytes]:
-    """Write the name of the file that a heading of tail names before each line that follows it."""
+    """Prefix each line with the name from the preceding heading of tail or ansible."""
     label, rest = b"", b""
     for block in chain(blocks, (b"\n",)):
         *lines, rest = (rest + block).split(b"\n")
@@ -254,7 +254,7 @@ def has_labels(data: bytes) -> bool:
 
 
 def last_time(data: bytes, clock: Clock) -> float | None:
-    """Return the time of the last line that has one, of the last few."""
+    """Return the last timestamp in the final lines; ``None`` if they have none."""
     for line in data[-_END:].splitlines()[: -_END_LINES - 1 : -1]:
         at = read_line(line, clock).at
         if at is not None:

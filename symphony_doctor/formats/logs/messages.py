@@ -42,9 +42,9 @@ class LineKind(StrEnum):
 
 
 class Statement(Struct, frozen=True):
-    """What a message says: ``about`` which account, bucket, reason or route, and which ``peer``.
+    """A parsed message: ``about`` is its account, bucket, reason or route, and ``peer`` the other party.
 
-    Of a fatal line ``about`` is its message, and ``peer`` the ``FatalReason``.
+    For a fatal line, ``about`` is the message, and ``peer`` the ``FatalReason``.
     """
 
     kind: LineKind | LogKind
@@ -152,11 +152,11 @@ _LOST_ROUTE: Final = lazy_pattern(
     r"^Router connection closed: (?:Read|Write|Stale|Slow)[^-]{1,60}(?:- Remote: (\S{1,255}))?"
 )
 _REFUSED_RELOAD: Final = lazy_pattern(r"Failed to reload server configuration: (.{1,4096}?)(?:: old=|$)", re.DOTALL)
-"""The reason alone: the old and the new value behind it may hold passwords."""
+"""Captures only the reason: the old and new values after it may contain passwords."""
 _JWT_FILE: Final = lazy_pattern(
     r"\b(?:open|write|rename|create|mkdir) (/[^\x00\n]{0,4095}?)/(A[A-Z2-7]{55})\.jwt: (?!no such file or directory)"
 )
-"""A server that looks for an account which it does not have says that there is no such file: that is no fault."""
+"""Excludes "no such file", which a healthy server logs when it looks up an unknown account."""
 _FULL_RESOLVER: Final = lazy_pattern(r"(?:- (A[A-Z2-7]{55}) - |: )jwt store is full")
 _BUCKET_FIELD: Final = lazy_pattern(r"""\b(?:bucket|name|kv)["']?[=:] ?["']?([A-Za-z0-9_-]{1,255})""")
 # a time out of Go's HTTP client: an identity provider or a download that is slow, not JetStream
@@ -172,7 +172,7 @@ _ROUTE_REASONS: Final = (
     ("Mismatch route pool size", "pool size"),
     ("Route Error", "refused"),
 )
-# what a port scan, a health check of a load balancer or our own look at a certificate leaves behind on a route port
+# errors on a route port that come from port scans, health checks or the doctor's own certificate probe
 _PROBED: Final = (
     "handshake error: EOF",
     "connection reset by peer",
@@ -231,7 +231,7 @@ def is_refused_login(event: LogEvent) -> bool:
 
 
 def store_reason(message: str) -> FatalReason | None:
-    """Return why a server cannot read or write its store, where that is what a message tells."""
+    """Return why a server cannot read or write its store; ``None`` if the message is about something else."""
     reason = fatal_reason(message) if _OF_STORE.search(message) else None
     return reason if reason in STORE_REASONS else None
 
@@ -249,19 +249,19 @@ def _fatal(message: str) -> Statement | None:
 
 
 def route_marks(data: bytes) -> Iterator[tuple[int, Statement]]:
-    """Give the routes that were made and closed, each with its place in the bytes.
+    """Yield each opening and closing of a route, with its byte offset.
 
-    Where routes fail most lines are such ones, so they are read without their wrapping.
+    Failing routes flood the log with these lines, so their prefixes are not parsed.
     """
     for mark in _ROUTE_MARK.finditer(data):
         yield mark.start(), Statement(LineKind.ROUTE_MADE if mark[2] else LineKind.ROUTE_CLOSED, mark[1].decode())
 
 
 def loading_marks(data: bytes, *, mixed: bool) -> Iterator[tuple[int, Statement]]:
-    """Give the streams that a server begins to load and has loaded, each with its place in the bytes.
+    """Yield the start and the end of each stream's loading, with its byte offset.
 
-    A server loads all streams before it is ready. What it loaded before that is left out, unless lines of several
-    servers are ``mixed``: a start can load 100,000 streams.
+    A start can load 100,000 streams. So nothing is yielded if the server became ready afterwards, unless the lines of
+    several servers are ``mixed``.
     """
     last = data.rfind(_LOADING)
     if last < 0 or (not mixed and data.rfind(b"Server is ready") > last):
@@ -510,7 +510,7 @@ _FRAGMENTS: Final = fragments_of(MESSAGES)
 
 
 def finder(data: bytes) -> re.Pattern[bytes] | None:
-    """Return what finds the lines that can matter in these bytes; ``None`` where there are none.
+    """Return a pattern for the message fragments that occur in these bytes; ``None`` if none occurs.
 
     A plain search for each fragment is far faster than one for all of them: most bytes hold none.
     """

@@ -1,4 +1,4 @@
-"""A changed start for a stream.arc.s2, so that a server loads the archive in less room."""
+"""Rewriting of the header of a stream.arc.s2, so that a server reserves less space for the restore."""
 
 from __future__ import annotations
 

@@ -64,13 +64,13 @@ class Bucket(Struct, frozen=True):
         return None
 
     def digest(self, headers: bytes, data: bytes) -> bytes:
-        """Return what is equal for equal values; empty for the marker of a deletion."""
+        """Return a digest for comparing values; empty for a delete marker."""
         if info := self.info(data):
             data = edited(data, mtime="", nuid="", chunks=0)
         return b"" if _MARKER.search(headers) or (info and info.deleted) else hashlib.sha256(data).digest()[:15]
 
     def headers(self, stored: bytes, guard: bytes, step: str = "") -> bytes:
-        """Return the headers that write a stored message again, on the condition ``guard``. ``step`` marks it."""
+        """Return the headers for republishing a message. ``guard`` is a condition header; ``step`` is a label."""
         lines = [each for each in stored.split(b"\r\n")[1:] if each and not _DIRECTIVE.match(each)]
         if step:
             lines = [MARK + step.encode(), *(each for each in lines if not each.startswith(MARK))]
@@ -87,5 +87,5 @@ class Bucket(Struct, frozen=True):
 
 
 def edited(data: bytes, **fields: object) -> bytes:
-    """Return the description of an object with other fields."""
+    """Return an object's JSON description with the given fields replaced."""
     return msgspec.json.encode(msgspec.json.decode(data) | fields, order="sorted")

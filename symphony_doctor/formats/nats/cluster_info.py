@@ -1,7 +1,6 @@
-"""The answer of cirata.services.cluster.info: a replica count whose field name is not public.
+"""Parser of the replica count in a response of cirata.services.cluster.info.
 
-The shape that the Go SDK reads is not known. So an integer is taken from wherever it stands under a key
-that speaks of replicas, the outermost first; an answer without one tells nothing.
+The field name is not public. The parser takes the outermost count whose key contains "replica".
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ _MOST_LEVELS: Final = 6
 
 
 def replica_count(body: bytes) -> int | None:
-    """Return the replica count, ``None`` where there is none to be found. Never raises."""
+    """Return the replica count, or ``None`` if the response has none. Never raises."""
     level = [json_or_none(body)]
     for _ in range(_MOST_LEVELS):
         inner: list[object] = []

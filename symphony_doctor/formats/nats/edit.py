@@ -1,7 +1,7 @@
 """One change to the text of a nats.config, by position: comments, order and spelling survive.
 
-What is not certain is refused: a key that is set twice, in an included file or by a variable. The caller
-compares both texts as the server reads them afterwards, with ``is_only_change``.
+Ambiguous edits are refused: a key that is set twice, in an included file or by a variable. The caller compares both
+texts as the server reads them afterwards, with ``is_only_change``.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class _Span(Struct):
 
 
 def spelled(value: str) -> str:
-    """Write a text as a value: bare where the server reads it as this very text, else in double quotes."""
+    """Format a string as a value: bare if the server reads it back unchanged, else in double quotes."""
     if _BARE.fullmatch(value) and value.lower() not in _WORDS and not value.startswith(("include", "//")):
         return value
     escaped = value.replace("\\", "\\\\").replace('"', '\\"')
@@ -68,7 +68,7 @@ def _put(text: str, found: _Span, value: str) -> str:
 
 
 def add_item(text: str, file: str, path: Path, value: str) -> str:
-    """Put a text into a list, before what is there."""
+    """Insert a string at the start of a list. Create the list if it is missing."""
     found = _find(text, file, path)
     written = spelled(value)
     if found is None:
@@ -95,13 +95,13 @@ def _item(text: str, file: str, path: Path, matches: Callable[[str], bool]) -> t
 
 
 def replace_item(text: str, file: str, path: Path, old: str, new: str) -> str:
-    """Put a text in the place of another one in a list."""
+    """Replace one string in a list."""
     _, item = _item(text, file, path, lambda each: each == old)
     return _put(text, item, new)
 
 
 def remove_item(text: str, file: str, path: Path, matches: Callable[[str], bool]) -> str:
-    """Take the one item that matches out of a list, and its line where nothing else stands on it."""
+    """Remove the one matching item from a list, and its line if that becomes empty."""
     found, item = _item(text, file, path, matches)
     if len(found.items) == 1:
         raise EditError(f"it is the only item in {'.'.join(path)}, and the server cannot start JetStream without one")
@@ -122,7 +122,7 @@ def is_only_change(old: Map, new: Map, path: Path, wanted: Callable[[Value | Non
 
 
 def value_at(config: Map, path: Path) -> Value | None:
-    """Return what the server accepts for a key."""
+    """Return the value that the server uses for a key path, considering aliases and case."""
     value: Value | None = config
     for at, name in enumerate(path):
         if not isinstance(value, Map):
@@ -177,13 +177,13 @@ def _add_key(text: str, file: str, path: Path, value: str) -> str:
 
 
 def _before(text: str, at: int, written: str, *, is_key: bool) -> str:
-    """Put something before what stands at a place: on a line of its own where that one has one."""
+    """Insert text before the item at an offset. If that item starts a line, the text gets a separate line."""
     line = text.rfind("\n", 0, at) + 1
     indent = text[line:at]
     if indent.strip(_BLANKS):
         return f"{text[:at]}{written}, {text[at:]}"
     end = "\r\n" if "\r\n" in text else "\n"
-    # a line end divides keys by itself
+    # keys on separate lines need no comma
     return f"{text[:at]}{written}{'' if is_key else ','}{end}{indent}{text[at:]}"
 
 
@@ -201,7 +201,7 @@ def _cut(text: str, start: int, end: int) -> str:
 
 
 def _spans(text: str, file: str) -> _Span:
-    """Read where every value stands. Raises ``FormatError`` as the parser does."""
+    """Find the span of every value. Raises ``FormatError`` as the parser does."""
     root = _Span("MAP_START", 0, len(text))
     stack, key = [root], _Span("", 0)
     for token in Source(text, file).tokens():
@@ -258,7 +258,7 @@ def source_at(text: str, file: str, path: Path) -> str | None:
 
 
 def set_source(text: str, file: str, path: Path, written: str) -> str:
-    """Put a value, as it is written elsewhere, in the place of one of any kind; a new key becomes the first."""
+    """Set a key to the verbatim source text ``written``. A new key is inserted first in its block."""
     found = _find(text, file, path)
     if found is None:
         return _add_key(text, file, path, written)
@@ -266,7 +266,7 @@ def set_source(text: str, file: str, path: Path, written: str) -> str:
 
 
 def remove_key(text: str, file: str, path: Path) -> str:
-    """Take a key with its value out of a text, and its line where nothing else stands on it."""
+    """Remove a key with its value, and its line if that becomes empty."""
     found = _find(text, file, path)
     if found is None:
         return text

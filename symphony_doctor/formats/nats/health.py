@@ -1,7 +1,7 @@
 """Parser of an instance's health endpoint: JSON whose field names are not public.
 
-So every leaf that a person would read is taken, except what says that all is well. A value is shown where it is the
-name of a state, or its key says that it is a message; any other one is masked.
+It collects the readable leaves that do not indicate health. A value is shown if it names a state, or if its key marks
+it as a message. Other values are masked.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ _NO_COMPLAINT: Final = frozenset({"version", "timestamp", "time", "uptime", "nam
 
 
 def complaints(body: bytes, show: Callable[[str], str]) -> tuple[str, ...]:
-    """Return ``path: value`` of what does not say that all is well, a few at most.
+    """Return ``path: value`` for a few of the leaves that do not indicate health.
 
-    ``show`` turns a secret into what may be displayed. Never raises: what is no JSON says nothing.
+    ``show`` masks a secret. Never raises: invalid JSON gives an empty result.
     """
-    # what stands deepest is of one component: it tells more than the sum of all
+    # the deepest leaves describe single components, which is more useful than the overall status
     found = sorted(_leaves(json_or_none(body), (), 0), key=lambda leaf: -len(leaf[0]))
     return tuple(
         f"{_short(secret_values.mask('.'.join(path), show))}: {_displayed(path, value, show)}"

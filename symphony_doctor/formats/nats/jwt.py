@@ -29,9 +29,9 @@ SIGNER_TAG: Final = f"{KEY_TAG}signer-"
 
 
 class JetStreamLimits(Struct, frozen=True, kw_only=True):
-    """What an account may use of JetStream: bytes and counts; -1 is unlimited, 0 bytes of storage is none.
+    """An account's JetStream limits in bytes and counts. -1 is unlimited; 0 bytes disables that storage.
 
-    `tiers` maps a tier's name ("R1", "R3") to its limits; where there are tiers, the rest counts for nothing.
+    `tiers` maps a tier's name ("R1", "R3") to its limits. If there are tiers, the other fields are ignored.
     """
 
     mem_storage: int = 0
@@ -91,7 +91,7 @@ class Reason(StrEnum):
 
 
 class JwtError(ValueError):
-    """The text is no JWT that a server would take; `reason` is for programs, `detail` for people."""
+    """A JWT that a server would reject; `reason` is for programs, `detail` for people."""
 
     def __init__(self, reason: Reason, detail: str) -> None:
         super().__init__(reason, detail)
@@ -103,7 +103,7 @@ class JwtError(ValueError):
 
 
 def _typed(value: object, empty: T, key: str, fault: str) -> T:
-    """Give a value of the type of ``empty``, which stands for null."""
+    """Return the value, or ``empty`` for null. Raises ``JwtError`` if its type differs from that of ``empty``."""
     if value is None:
         return empty
     if not isinstance(value, type(empty)):
@@ -112,17 +112,17 @@ def _typed(value: object, empty: T, key: str, fault: str) -> T:
 
 
 def read_mapping(value: object, key: str) -> dict[str, Any]:
-    """Give an object; {} for null."""
+    """Return an object; {} for null."""
     return _typed(value, {}, key, "not an object")
 
 
 def read_items(claims: dict[str, Any], key: str) -> list[Any]:
-    """Give a list; [] where absent."""
+    """Return a list; [] where absent."""
     return _typed(claims.get(key), [], key, "not a list")
 
 
 def read_texts(claims: dict[str, Any], key: str) -> tuple[str, ...]:
-    """Give a list of texts; () where absent."""
+    """Return a list of texts; () where absent."""
     values = read_items(claims, key)
     if not all(isinstance(value, str) for value in values):
         raise JwtError(Reason.BAD_CLAIMS, f"{key} is not a list of strings")
@@ -130,12 +130,12 @@ def read_texts(claims: dict[str, Any], key: str) -> tuple[str, ...]:
 
 
 def read_text(claims: dict[str, Any], key: str) -> str:
-    """Give a text; "" where absent."""
+    """Return a text; "" where absent."""
     return _clean(_typed(claims.get(key), "", key, "not a string"))
 
 
 def read_integer(claims: dict[str, Any], key: str) -> int:
-    """Give a whole number of 64 bits; 0 where absent."""
+    """Return a whole number of 64 bits; 0 where absent."""
     value = claims.get(key)
     if value is None:
         return 0
@@ -145,7 +145,7 @@ def read_integer(claims: dict[str, Any], key: str) -> int:
 
 
 def read_boolean(claims: dict[str, Any], key: str) -> bool:
-    """Give true or false; false where absent."""
+    """Return true or false; false where absent."""
     return _typed(claims.get(key), empty=False, key=key, fault="neither true nor false")
 
 
@@ -175,7 +175,7 @@ class Jwt(Struct, frozen=True, kw_only=True):
     scoped_keys: tuple[str, ...] = ()
     """Those of an account's signing keys that dictate the permissions of the users they sign."""
     jetstream: JetStreamLimits | None = None
-    """Of accounts, always; all zero where the account has none."""
+    """Always set for accounts; all zero if the account has no JetStream limits."""
     revocations: tuple[tuple[str, int], ...] = ()
     """Of accounts: the users, or "*", whose JWTs are revoked if they were issued until that time."""
     disallow_bearer: bool = False
@@ -185,7 +185,7 @@ class Jwt(Struct, frozen=True, kw_only=True):
     key_salt: str = ""
     """Of accounts: the value of the tag that begins with `KEY_TAG`."""
     permissions: Permissions | None = None
-    """Of users."""
+    """Only for user JWTs."""
     system_account: str | None = None
     account_server_url: str | None = None
     operator_service_urls: tuple[str, ...] = ()
@@ -205,7 +205,7 @@ class Jwt(Struct, frozen=True, kw_only=True):
         return self.issuer_account or self.issuer
 
     def __repr__(self) -> str:
-        """Name it without its text: a user's is a secret."""
+        """Omit the token, because a user's JWT is secret."""
         return f"Jwt({self.kind} {self.subject})"
 
 
@@ -213,7 +213,7 @@ _ALPHABET: Final = re.compile(r"[A-Za-z0-9_\-\r\n]*")
 _DECORATED: Final = re.compile(r"[\w\-.=]+")
 _RULE: Final = "---"
 _USUAL_HEADER: Final = "eyJ0eXAiOiJKV1QiLCJhbGciOiJlZDI1NTE5LW5rZXkifQ"
-"""``{"typ":"JWT","alg":"ed25519-nkey"}``, as nats-io/jwt writes it: of thousands of JWTs it is read once."""
+"""The header ``{"typ":"JWT","alg":"ed25519-nkey"}`` as nats-io/jwt encodes it; it needs no decoding."""
 _SIGNATURE_LENGTH: Final = 64
 _VERSION: Final = 2
 _SUBJECTS: Final = {"operator": Kind.OPERATOR, "account": Kind.ACCOUNT, "user": Kind.USER}
@@ -229,7 +229,7 @@ _USER_LIMITS: Final = (
 
 
 def undecorated(text: str) -> str:
-    """Give the token of a `-----BEGIN NATS ... JWT-----` block; any other text comes back as it is."""
+    """Return the token of a `-----BEGIN NATS ... JWT-----` block; any other text comes back as it is."""
     # line by line: as one pattern it would take hours for a long line of dashes
     lines = [line.removesuffix("\r") for line in text.split("\n")]
     for before, token, after in zip(lines, lines[1:], lines[2:], strict=False):
@@ -278,7 +278,7 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
 
 
 def peek_kind(text: str) -> str | None:
-    """Give the kind that a token's claims name, its signature unseen or cut off; None where unreadable."""
+    """Return the kind in a token's claims, ignoring the signature; None if the claims are unreadable."""
     chunks = text.split(".")
     try:
         if not 2 <= len(chunks) <= 3 or len(text) > MAX_SIZE:  # noqa: PLR2004
@@ -349,7 +349,7 @@ def _signature(chunk: str) -> bytes:
     try:
         signature = _base64(chunk)
     except ValueError:
-        # One character short of a byte: what a cut leaves.
+        # An impossible length of base64 means that the token was truncated.
         raise JwtError(Reason.TRUNCATED, "it ends in the signature") from None
     if len(signature) > _SIGNATURE_LENGTH:
         raise JwtError(Reason.BAD_SIGNATURE, "the third part is too long for an Ed25519 signature")
@@ -427,7 +427,7 @@ def _specific(kind: str, claims: dict[str, Any], nats: dict[str, Any]) -> dict[s
 def _key_salt(nats: dict[str, Any]) -> str:
     tags, keys = nats.get("tags"), str(nats.get("signing_keys")).lower()
     own = sorted(each for each in map(str, tags if isinstance(tags, list) else ()) if each.startswith(KEY_TAG))
-    # whoever issues the JWT again can keep the tags, and drop the key
+    # another tool that reissues the JWT can keep the tags and drop the key
     is_listed = all(each.removeprefix(SIGNER_TAG) in keys for each in own if each.startswith(SIGNER_TAG))
     salt = own[0].removeprefix(KEY_TAG) if own and is_listed else ""
     return salt if salt.isascii() and salt.isalnum() else ""

@@ -1,4 +1,4 @@
-"""Signing an account JWT anew: which copy to start from, which key may sign, and how every claim is kept.
+"""Reissuing of an account JWT: selects the copy and the signing key, and preserves all claims.
 
 A resolver stores whatever is pushed, also an older JWT or one of a foreign operator. So all of this is judged here.
 """
@@ -76,7 +76,7 @@ def _content(jwt: Jwt) -> dict[str, Any]:
 
 
 def operator_seed(jwt: Jwt, seeds: Mapping[str, str], trusted: Collection[str]) -> str:
-    """Return the seed that signs a JWT anew: its issuer's, else another trusted one. Raises ``JwtChangeError``."""
+    """Return the seed for reissuing a JWT: its issuer's, else another trusted one. Raises ``JwtChangeError``."""
     if jwt.version == 1:
         raise JwtChangeError("it has the format of version 1. Reissue it with nsc")
     key = next((each for each in (jwt.issuer, *seeds) if each in seeds and each in trusted), None)
@@ -105,7 +105,7 @@ def reissued(jwt: Jwt, claims: Mapping[str, Any], seed: str) -> Jwt:
 
 
 def with_lasting_key(jwt: Jwt, operator: str, salt: str) -> Jwt:
-    """Return the successor of a JWT, in which the doctor's key is that of ``salt``; none if that is empty."""
+    """Reissue a JWT with the doctor's signing key derived from ``salt``. An empty salt removes that key."""
     claims = claims_of(jwt)
     old, new = (nkey.public_of_seed(derived_seed(operator, jwt.subject, each)) for each in (jwt.key_salt, salt))
     tags = [each for each in claims["nats"].get("tags") or () if str(each).startswith(KEY_TAG)]

@@ -18,15 +18,15 @@ if TYPE_CHECKING:
 UNLIMITED_JETSTREAM: Final = JetStreamLimits(mem_storage=-1, disk_storage=-1, streams=-1, consumer=-1)
 
 _HEADER: Final = {"typ": "JWT", "alg": "ed25519-nkey"}
-# In the order of nats-io/jwt's ClaimsData, whose JSON the identifier is the hash of.
+# In the order of nats-io/jwt's ClaimsData, because the JWT's ID is a hash of this JSON.
 _STANDARD: Final = ("aud", "exp", "iat", "iss", "name", "nbf", "sub")
 _NO_LIMIT: Final = -1
 
 
 def encode(claims: Mapping[str, Any], seed: str, *, issued_at: int) -> str:
-    """Sign claims (as of the functions below) with a seed, as nats-io/jwt does: sets iss, iat, jti.
+    """Sign claims from the functions below with a seed, as nats-io/jwt does: sets iss, iat, jti.
 
-    `issued_at` in Unix seconds. Raises NkeyError where the seed is none or cannot sign.
+    `issued_at` in Unix seconds. Raises NkeyError if the seed is invalid or cannot sign.
     """
     body = {**claims, "iss": nkey.public_of_seed(seed), "iat": issued_at}
     body.pop("jti", None)
@@ -70,7 +70,7 @@ def account_claims(
     expires_at: int | None = None,
     not_before: int | None = None,
 ) -> dict[str, Any]:
-    """Claims of an account, to be signed by an operator: no limit but those of JetStream, off without them.
+    """Return account claims for an operator to sign. JetStream is off unless its limits are given.
 
     Exports and imports are objects of the JWT itself ({"name", "subject", "type", ...}). The system account
     must not have JetStream. Times in Unix seconds.
@@ -127,7 +127,7 @@ def user_claims(
 
 
 def credentials_file(jwt: str, seed: str) -> str:
-    """Give the text of a user's credentials file (nats-io/jwt creds_utils.go, FormatUserConfig)."""
+    """Return the text of a user's credentials file (nats-io/jwt creds_utils.go, FormatUserConfig)."""
     rule = "*" * 25
     return (
         f"-----BEGIN NATS USER JWT-----\n{jwt}\n------END NATS USER JWT------\n\n"

@@ -38,7 +38,7 @@ class Kind(StrEnum):
 
 
 class NkeyError(ValueError):
-    """The text is no nkey, or not one that can do what was asked. The message never quotes the text."""
+    """An invalid nkey, or one of the wrong kind for the operation. The message never quotes the key."""
 
 
 class Nkey(Struct, frozen=True):
@@ -49,7 +49,7 @@ class Nkey(Struct, frozen=True):
     raw: bytes
 
     def __repr__(self) -> str:
-        """Name the kind alone: the bytes may be those of a seed."""
+        """Show only the kind: the bytes may be a seed."""
         return f"Nkey({self.kind.name}, is_seed={self.is_seed})"
 
 
@@ -84,7 +84,7 @@ _SEED_LENGTH: Final = 58
 # `SU` would be a candidate at every other letter.
 _SEED_TEXT: Final = r"S[OAUNCX]A[A-P][A-Z2-7]{54}"
 _PRIVATE_TEXT: Final = r"P[A-D][A-Z2-7]{106}"
-# In lower case it is none that a server takes, and gives the seed away all the same.
+# A server rejects a seed in lower case, but it still reveals the secret.
 _SECRET_TEXTS: Final = (_SEED_TEXT, _PRIVATE_TEXT, _SEED_TEXT.lower(), _PRIVATE_TEXT.lower())
 # A pattern that begins with a letter is searched ten times as fast: it tells whether there is any candidate at all.
 _SECRET_PLAIN: Final = tuple(map(re.compile, _SECRET_TEXTS))
@@ -107,7 +107,7 @@ def decode(text: str) -> Nkey:
 
 @lru_cache(maxsize=4096)
 def _public(text: str) -> Nkey:
-    """Decode a public key; the few of a cluster come again and again. Seeds are never kept."""
+    """Decode a public key with a cache, because the same keys recur. Seeds are never cached."""
     body = _body(text)
     kind = _KINDS.get(body[0])
     if kind is None:
@@ -134,7 +134,7 @@ def _is_key(text: str, kind: Kind | None) -> bool:
 
 
 def seeds_of(text: str, kind: Kind) -> list[str]:
-    """Every seed of a kind that is anywhere in the text, in order; what is one in lower case cannot be used."""
+    """Return all seeds of a kind in the text, in order. Skip those in lower case, which are unusable."""
     found = [text[span.start : span.end] for span in find_seeds(text) if span.kind is kind]
     return [each for each in found if each.isupper()]
 
@@ -156,7 +156,7 @@ def find_seeds(text: str) -> tuple[SeedSpan, ...]:
 
 
 def public_of_seed(seed: str) -> str:
-    """Give the public key that belongs to a seed."""
+    """Return the public key that belongs to a seed."""
     key = _seed(seed)
     if key.kind is Kind.CURVE:
         from nacl.public import PrivateKey  # noqa: PLC0415 - only where needed: see the module's docstring
@@ -190,7 +190,7 @@ def verify(public: str, message: bytes, signature: bytes) -> bool:
 
 @lru_cache(maxsize=64)
 def _verify_key(public: str) -> VerifyKey:
-    """Return the key that verifies: all accounts of a cluster have the same few issuers."""
+    """Return a cached verification key: all accounts of a cluster have the same few issuers."""
     from nacl.signing import VerifyKey  # noqa: PLC0415 - only where needed: see the module's docstring
 
     key = decode(public)
@@ -238,7 +238,7 @@ def _body(text: str) -> bytes:
 
 
 def _checked(text: str) -> bytes | None:
-    """Decode letters of the alphabet; None where the checksum does not match, as for most that is asked."""
+    """Decode base32 and strip the checksum; None if it does not match, which is the common case."""
     # the standard library's base32 is a loop in Python; this is one call
     size, rest = divmod(len(text) * 5, 8)
     raw = (int(text.translate(_DIGITS), 32) >> rest).to_bytes(size, "big")

@@ -39,7 +39,7 @@ ReadConfig: TypeAlias = Callable[[bytes, str], StreamConfig]
 """Decodes the JSON of a stream's configuration, given with the stream's name."""
 
 _REDUNDANT: Final = 3
-"""Replicas from which on a group keeps its quorum without one of them."""
+"""Minimum number of replicas with which a group survives the loss of one."""
 
 
 class RaftStateError(ValueError):
@@ -153,9 +153,9 @@ def records(block: bytes) -> Iterator[Record]:
 
 
 def is_readable(block: bytes) -> bool:
-    """Tell whether a block begins with a record, be it one that only marks what was deleted: else it is encrypted."""
+    """Tell whether a block begins with a record or a tombstone. Otherwise it counts as encrypted."""
     if len(block) <= _RECORD.size + _CHECKSUM:
-        return True  # no message fits: encrypted or not, it says nothing
+        return True  # too short for a message, so encryption does not matter
     length, _, _, subject = _RECORD.unpack_from(block)
     return bool(_RECORD.size + subject + _CHECKSUM <= (length & ~_HAS_HEADERS) <= len(block))
 
@@ -285,7 +285,7 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
 
 
 def _narrow(consumers: Iterable[_Consumer]) -> Iterator[ConsumerAssignment]:
-    """Yield the durable consumers that lose their quorum with one peer."""
+    """Yield the durable consumers that lose their quorum if one peer fails."""
     for each in consumers:
         peers = each.group.peers if each.group else None
         if each.consumer and each.consumer.durable_name and peers and len(peers) < _REDUNDANT:

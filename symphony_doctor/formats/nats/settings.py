@@ -1,7 +1,7 @@
 """Settings of a parsed nats.config: the values that checks compare, under the names the server knows.
 
-Aliases, defaults and units are the server's (opts.go); a value of the wrong type reads as not set,
-since ``nats_config.problems`` says what is wrong with it.
+Aliases, defaults and units are the server's (opts.go); a value of the wrong type reads as not set, since
+``config.options`` reports it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ T = TypeVar("T", str, int, bool)
 
 ReadToken = Callable[[str], Token | Flaw]
 Show = Callable[[tuple[str, ...], str, Rule], tuple[str, bool]]
-"""A path, a value and what is known of the option -> how to show the value, and whether it is masked."""
+"""Takes a key path, a value and its allowlist rule. Returns the text to display, and whether it is masked."""
 
 _SIZE = re.compile(r"([0-9]{1,19})([KMGT]?)", re.IGNORECASE)
 _MOST_DIGITS = 20
@@ -51,7 +51,7 @@ _ALIASES = {
     "max_memory_store": "max_mem", "max_mem_store": "max_mem", "max_file_store": "max_file", "enable": "enabled",
     "ek": "key", "encryption_key": "key", "prev_ek": "prev_key", "prev_encryption_key": "prev_key",
 }  # fmt: skip
-"""Names that the server reads as another one, for the comparison of what is set."""
+"""Aliases of options with their canonical names, for comparing configurations."""
 
 _DURATIONS = frozenset(
     {
@@ -59,11 +59,11 @@ _DURATIONS = frozenset(
         "lame_duck_duration", "lame_duck_grace_period", "handshake_timeout",
     }
 )  # fmt: skip
-"""Keys whose value is a duration: a number, which is of seconds, or a text such as ``2m``."""
+"""Keys whose value is a duration: a number of seconds, or a text such as ``2m``."""
 
 
 def _without_mark(config: Map) -> Map:
-    """Read the first key as it was meant where a byte order mark precedes it: that mark alone is the problem."""
+    """Strip a byte order mark from the first key, so that the setting does not appear to be missing too."""
     if not config.entries or not config.entries[0].key.startswith("\ufeff"):
         return config
     first, *others = config.entries
@@ -201,7 +201,7 @@ def _listen(config: Map, default_port: int | None) -> Listen | None:
 
 
 def _specific(host: str | None) -> str | None:
-    """Return a host that means one address; all interfaces are ``None``."""
+    """Return the host, or ``None`` if it means all interfaces."""
     return None if host in {None, "", "0.0.0.0", "::", "*"} else host  # noqa: S104 - compared, not bound
 
 
@@ -313,14 +313,14 @@ def _flatten(value: Value, path: tuple[str, ...], rule: Rule, show: Show) -> Ite
 
 
 def _is_shown(key: str, rule: Rule) -> bool:
-    """Tell whether a key is the name of an option: in a group that no table has, it can be a user or a password."""
+    """Tell whether a key is an option name. In an unknown block, it could be a user name or a password."""
     if not isinstance(rule, Block):
         return key.lower() in LOGIN
     return key.lower() in rule.known or (rule.each is None and is_key_name(key))
 
 
 def _spelled(key: str, value: object) -> str:
-    """Write a value in the one spelling that equal values have in common."""
+    """Normalise a value, so that equal values have the same text."""
     if isinstance(value, bool):
         return str(value).lower()
     if key in _DURATIONS:

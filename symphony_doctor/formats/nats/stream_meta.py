@@ -23,7 +23,7 @@ Fingerprint: TypeAlias = Callable[[str], str]
 
 
 class EncryptedMetaError(FormatError):
-    """The file is encrypted: intact as far as can be told, and readable by its server alone."""
+    """The file appears to be encrypted, so only its server can read it."""
 
 
 # A nonce (12 bytes of AES-GCM at least) and an authentication tag stand around the ciphertext.
@@ -45,7 +45,7 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> StreamConfig:
         if _is_encrypted(raw):
             raise EncryptedMetaError(Position(file, 1, 1), "a stream's configuration", "an encrypted one")
         text, _ = json_places.text_of(raw, file)
-        # Raises with the place of what is wrong; what only it can read is left to it.
+        # The slower parser raises an error with the position of the fault.
         json_places.leaves(text, file)
         _fail(file, "a stream's configuration as a JSON object", "something else")
     try:
@@ -57,7 +57,7 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> StreamConfig:
 def canonical(config: dict[str, Any], fingerprint: Fingerprint) -> tuple[tuple[str, str], ...]:
     """Return all of a configuration but the name as sorted (dotted path, JSON) pairs, for comparison between nodes.
 
-    Left out are the server's own `_nats.` metadata, and what is false, zero or empty, as older servers do. In the
+    It omits the server's `_nats.` metadata, and false, zero or empty values, which older servers do not write. In the
     subjects `OWN_NAME` takes the place of the stream's own.
     """
     found: list[tuple[str, str]] = []
@@ -91,12 +91,11 @@ _FIELDS: Final = frozenset(
         "allow_msg_schedules", "allow_batched", "persist_mode", "pedantic",
     }
 )  # fmt: skip
-"""What says where messages come from and how they are kept. The rest, `description` and `metadata`, is for people, who
-write there what they like."""
+"""Settings for the origin and storage of messages. `description` and `metadata` are free text, and not listed."""
 
 
 def masked_text(value: object, fingerprint: Fingerprint, names: tuple[str, ...] = ()) -> object:
-    """Return metadata or a description with every value masked, but for what the server or the doctor wrote."""
+    """Mask the values of metadata or a description, except those that the server or the doctor wrote."""
     if isinstance(value, dict):
         return {
             key if _is_own(key, part) else harmless.shown_key(key, fingerprint): (
@@ -111,7 +110,7 @@ def masked_text(value: object, fingerprint: Fingerprint, names: tuple[str, ...] 
 
 
 _OWN: Final = "_nats."
-"""What the keys of metadata begin with that the server writes."""
+"""The prefix of the metadata keys that the server writes."""
 
 
 def _is_own(key: str, value: object) -> bool:
@@ -124,7 +123,7 @@ def _is_encrypted(raw: bytes) -> bool:
     try:
         raw.decode()
     except UnicodeDecodeError:
-        # Ciphertext has no run of zeros; what a crash leaves behind has.
+        # Ciphertext has no run of zeros, but a file damaged by a crash has.
         return bytes(8) not in raw
     return False
 
@@ -167,11 +166,11 @@ def _upstream(value: object) -> str | None:
 
 
 _LONGEST_PATH: Final = 300
-"""Characters: each leaf has its whole path, and a long key may stand before a hundred thousand."""
+"""Maximum characters of a key path. Each leaf stores its path, so one long key could be copied 100,000 times."""
 
 
 def flatten(value: object, path: str, found: list[tuple[str, str]]) -> None:
-    """Append the leaves below a value: a large cluster has a million, so nothing is made for those left out."""
+    """Append (path, JSON) for each non-empty leaf. Skip the others early: a large cluster has a million."""
     if not value:
         return
     if isinstance(value, dict):
@@ -186,7 +185,7 @@ def flatten(value: object, path: str, found: list[tuple[str, str]]) -> None:
 
 
 def _spelled(value: object) -> str:
-    """Give a value's JSON; a large cluster has a million of them, and most need no encoder."""
+    """Return a value's JSON; a large cluster has a million of them, and most need no encoder."""
     if value is True:
         return "true"
     if type(value) is str and value.isalnum():

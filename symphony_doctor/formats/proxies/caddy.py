@@ -27,7 +27,7 @@ _STEADY: Final = frozenset({"ip_hash", "client_ip_hash", "cookie", "header", "fi
 
 
 class _Scope(Struct, frozen=True):
-    """What holds in a block: its site, and how clients get there."""
+    """The context of a block: its site, and the listeners and the path that lead to it."""
 
     title: str
     site: Line
@@ -110,7 +110,7 @@ def _pool(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> P
         timeouts=caddy_settings.timeouts(line, path),
         policies=caddy_settings.policies(scope.blocks, path, show),
     )
-    return Pool(title, where, True, servers, policy, (forwarding,), open_ended)  # noqa: FBT003 - as the class has it
+    return Pool(title, where, True, servers, policy, (forwarding,), open_ended)  # noqa: FBT003 - a positional field
 
 
 def _server(written: str, where: str, show: Callable[[str], str]) -> PoolServer:

@@ -38,7 +38,7 @@ def parse(data: bytes, path: str, show: Show) -> Balancing:
 
 
 class _Reader:
-    """Reads backends and listens as pools, frontends and listens as what forwards to them."""
+    """Reader that turns backends into pools and frontends into forwardings. A ``listen`` section is both."""
 
     def __init__(self, sections: tuple[Section, ...], show: Show) -> None:
         self.show = show
@@ -63,7 +63,7 @@ class _Reader:
         return Balancing("HAProxy", tuple(pools), tuple(self.undecided))
 
     def _lines(self, section: Section) -> tuple[Line, ...]:
-        """Return the lines that hold in a section: those of its defaults, then its own."""
+        """Return the lines that apply to a section: those of its defaults, then its own."""
         return (*self.defaults[section.where], *section.lines)
 
     def _targets(self, section: Section) -> Iterator[str]:
@@ -169,7 +169,7 @@ class _Reader:
         )
 
     def _wrappers(self, section: Section) -> Iterator[tuple[Wrapper, str]]:
-        """Give what the servers of a backend get first; one line can switch it off again."""
+        """Yield TLS and PROXY if the backend uses them toward a server, each with the first such server's line."""
         shared = [word for line in self._lines(section) if line.starts("default-server") for word in line.words[1:]]
         for wrapper, words, off in (
             (Wrapper.TLS, {"ssl"}, {"no-ssl"}),
@@ -182,14 +182,14 @@ class _Reader:
                     break
 
     def _obstacles(self, lines: Iterable[Line], where: str) -> Evidence[tuple[Obstacle, ...]]:
-        """HAProxy passes a handshake on by itself: only a rule that changes its headers is in the way."""
+        """Return the header rules that break a WebSocket handshake, which HAProxy otherwise forwards."""
         found: list[Obstacle] = []
         undecided: Missing | None = None
         for line in lines:
             if not line.starts("http-request") or len(line.words) < 3 or line.words[2].lower() not in _HOP_BY_HOP:  # noqa: PLR2004
                 continue
             action, header, value = line.words[1], line.words[2].lower(), " ".join(line.words[3:4]).lower()
-            # a condition behind it can compare with a secret
+            # omit the rule's condition, which can contain a secret
             shown = " ".join((*line.words[:3], *(self.show(header_value(each)) for each in line.words[3:4])))
             if action == "set-header" and value == {"upgrade": "websocket", "connection": "upgrade"}[header]:
                 continue
@@ -215,5 +215,5 @@ def _defaults_of(sections: tuple[Section, ...]) -> dict[str, tuple[Line, ...]]:
 
 
 def _expression(text: str) -> str:
-    """Return an expression that names a backend, as one that may be a secret where it has constants."""
+    """Return an expression that selects a backend. Mark it for masking if it has constants, which may be secret."""
     return text if _OF_REQUEST.fullmatch(text) else Unlisted(text)

@@ -1,7 +1,7 @@
 """haproxy.cfg as sections of lines with their words.
 
-No parser for it on PyPI is kept up (the one that there was had its last release in 2019), and the format is
-simple: a section begins with its keyword and holds the lines up to the next one.
+No parser for it on PyPI is maintained (the last release was in 2019), and the format is simple: a section begins with
+its keyword and holds the lines up to the next one.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def _lines(data: bytes, path: str) -> Iterator[Line]:
         try:
             words = shlex.split(raw, comments=True)
         except ValueError as error:
-            # its words: No closing quotation, No escaped character
+            # the error is "No closing quotation" or "No escaped character"
             raise FormatError(Position(path, number, 1), "a line of words", str(error).lower()) from None
         if words:
             yield Line(tuple(words), f"{path}:{number}")

@@ -1,8 +1,7 @@
-"""Load balancing in an nginx configuration: upstreams, and the places that forward to them.
+"""Load balancing in an nginx configuration: upstreams, and the directives that forward to them.
 
-A file may also be a fragment, as those in conf.d and sites-enabled are: what stands outside of ``http`` and
-``stream`` belongs to ``http``, but for a ``server`` that has a ``proxy_pass`` of its own, as only those of
-``stream`` have.
+A file can be a fragment, as in conf.d or sites-enabled. Directives outside ``http`` and ``stream`` count as ``http``.
+The exception is a ``server`` with a direct ``proxy_pass``, which only ``stream`` allows.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ _WITHIN_LOCATION: Final = frozenset({"location", "if", "limit_except"})
 _OWN: Final = frozenset({"http", "stream", "server", "upstream", "location"})
 _TARGET: Final = re.compile(r"(?:(https?|\$scheme|\$\{scheme\})://)([^/?#]+)")
 _PATH: Final = re.compile(r"\$\{?(?:request_uri|uri|document_uri)\b.*")
-"""Variables that begin with a slash: they are of the path, and say nothing of the server."""
+"""Variables whose values begin with a slash. They belong to the path, and do not select the server."""
 
 _IS_KEY: Final = re.compile(r"(?:\$\w+|\$\{\w+\}|[^\w$]{1,3})+")
 """The key of a ``hash`` that is made of variables alone."""
@@ -72,13 +71,13 @@ _STREAM_WRAPPERS: Final = {"proxy_protocol": Wrapper.PROXY, "proxy_ssl": Wrapper
 
 
 def _wrappers(block: Iterable[Directive]) -> _Wrappers:
-    """Return what a server of the stream module adds; its own directives are after those of the module."""
+    """Return the protocols, TLS or PROXY, that a stream server adds. Later directives override earlier ones."""
     last = {each.name: each for each in block if each.name in _STREAM_WRAPPERS}
     return tuple((_STREAM_WRAPPERS[name], each.where) for name, each in last.items() if each.arguments == ("on",))
 
 
 class _Scope(Struct, frozen=True):
-    """What holds in a block. ``level`` is ``None`` in the stream module."""
+    """The settings in effect in a block. ``level`` is ``None`` in the stream module."""
 
     level: Level | None
     values: Values
@@ -104,7 +103,7 @@ class _Reader:
         self.maps = Maps(each for each in (*self.stream, *self.http) if each.name in {"map", "geo", "split_clients"})
         self.servers = Servers(self.http, show)
         self.drafts: dict[tuple[Layer, str], Pool] = {}
-        # a fragment's upstreams are of either layer: the same directive is the same pool
+        # a fragment's upstream can belong to either layer, so one directive must give one pool
         self.read_before: dict[int, Pool] = {}
         self.used_by: dict[int, list[Forwarding]] = {}
         self.undecided: list[Missing] = []
@@ -182,7 +181,7 @@ class _Reader:
         undecided: Missing | None = None
         for each in block:
             if each.name == "ip_hash" or each.name.startswith("sticky"):
-                # further words, and what stands behind `=`, can be the key that a cookie is signed with
+                # further arguments, and values after `=`, can be the signing key of a cookie
                 method = (argument.partition("=")[0] for argument in each.arguments[:1])
                 return Seen(self.show(" ".join((each.name, *method))), each.where)
             if each.name == "hash" and each.arguments:
@@ -207,7 +206,7 @@ class _Reader:
         return f"the included file {self.show(written)} is missing"
 
     def _set(self, outer: Values, block: Iterable[Directive]) -> Values:
-        """Return the values that variables can have in a block; those of an ``if`` are further ones."""
+        """Return the possible values of the variables in a block. A ``set`` inside an ``if`` adds an alternative."""
         values = dict(outer)
         for each in block:
             if each.name == "set" and len(each.arguments) == 2:  # noqa: PLR2004 - a name and a value
@@ -251,7 +250,7 @@ class _Reader:
         written = directive.arguments[0]
         targets = self.maps.possible(written, scope.values) or (written,)
         for target in targets:
-            # with several targets, more than the path decides
+            # with several targets, no path is certain to reach this one
             self._forward_to(target, directive, title, scope if len(targets) == 1 else replace(scope, path=None))
 
     def _forward_to(self, target: str, directive: Directive, title: str, scope: _Scope) -> None:

@@ -29,7 +29,7 @@ EMPTY: Final = '""'
 
 
 class Level(Struct, frozen=True):
-    """What holds in one block: the version, its headers by lower-case name, and headers that are shadowed."""
+    """The handshake settings of a block: HTTP version, headers by lower-case name, and shadowed outer headers."""
 
     version: Directive | None = None
     headers: Mapping[str, Directive] = field(default_factory=dict)
@@ -38,7 +38,7 @@ class Level(Struct, frozen=True):
     """an include whose file is missing: it may set any of them"""
 
     def within(self, block: Iterable[Directive]) -> Level:
-        """Return what holds in a block inside of this one. Raises ``FormatError``."""
+        """Return the settings in effect in a nested block. Raises ``FormatError``."""
         own: dict[str, Directive] = {}
         level = self
         for each in block:
@@ -52,7 +52,7 @@ class Level(Struct, frozen=True):
 
 
 def obstacles(level: Level, where: str, maps: Maps, show: Callable[[str], str]) -> Evidence[tuple[Obstacle, ...]]:
-    """Return what keeps a handshake from being passed on by the ``proxy_pass`` at ``where``."""
+    """Return the settings that stop the ``proxy_pass`` at ``where`` from forwarding a handshake."""
     found: list[Obstacle] = []
     undecided: Missing | None = None
     version = level.version
@@ -85,7 +85,7 @@ _HEADER_VALUE: Final = re.compile(
 
 
 def header_value(value: str) -> str:
-    """Return a value of the headers of a handshake, as one that may be a secret where it is nothing usual."""
+    """Return the value of a handshake header. Mark an unusual one for masking, because it may be a secret."""
     return value if _HEADER_VALUE.fullmatch(value) else Unlisted(value)
 
 

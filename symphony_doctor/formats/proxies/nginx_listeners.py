@@ -16,7 +16,7 @@ _PLAIN_PATTERN: Final = re.compile(r"\^(/[\w/-]*)(?:/\?)?(?:\(?\.\*\)?)?\$?")
 
 
 class Servers:
-    """The servers of ``http`` or ``stream``. They share what one ``listen`` says of an address, such as ``ssl``."""
+    """The servers of ``http`` or ``stream``. Those on one address share its ``listen`` options, such as ``ssl``."""
 
     def __init__(self, block: Sequence[Directive], show: Callable[[str], str]) -> None:
         self.show = show

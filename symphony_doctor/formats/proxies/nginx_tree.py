@@ -1,7 +1,7 @@
 """An nginx configuration as one tree, with every ``include`` in its place.
 
-``crossplane`` parses each file. It would open included files by itself, and wait for ever on a FIFO, so it
-gets the bytes of one file at a time, and who reads them is the caller's matter.
+``crossplane`` parses each file. It would open included files by itself, and wait for ever on a FIFO, so it gets the
+bytes of one file at a time, which the caller reads.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from msgspec.structs import replace
 from symphony_doctor.formats.position import FormatError, Position
 
 DEPTH: Final = 50
-"""Blocks and includes within each other; nginx itself gives up on includes by the limit of open files."""
+"""Maximum nesting of blocks and includes. In nginx, only the limit of open files ends an include loop."""
 
 MOST_DIRECTIVES: Final = 200_000
-"""Directives with all includes expanded, so that files that include each other often stay bounded."""
+"""Maximum directives after expanding includes, which can multiply them."""
 
 KNOWN: Final = "known:"
-"""Begins the name of a file that is missing, and whose usual content is given."""
+"""Prefix for the name of a missing file whose standard content is used instead."""
 
 ReadInclude: TypeAlias = Callable[[str], Iterable[tuple[str, bytes]]]
-"""From the argument of ``include`` to paths and contents, sorted; raises ``OSError`` with words for people."""
+"""Returns the sorted paths and contents for an ``include`` argument. Raises ``OSError`` with a message for users."""
 
 
 class Directive(Struct, frozen=True):
@@ -92,7 +92,7 @@ class _Reader:
         try:
             files = list(self.read_include(arguments[0]))
         except FileNotFoundError:
-            # a copied configuration comes without some of its files: what is in the others counts all the same
+            # a copied configuration often lacks some files; the others are still checked
             yield Directive("include", arguments, f"{place.file}:{place.line}")
             return
         except OSError as error:
@@ -111,7 +111,7 @@ def _parse_file(data: bytes, path: str) -> list[dict[str, Any]]:
 
     if b"\0" in data:
         raise FormatError(Position(path, data[: data.index(b"\0")].count(b"\n") + 1, 1), "text", "a NUL byte")
-    # without a line feed at the end crossplane drops the last word without a sound
+    # without a final line feed, crossplane silently drops the last word
     with _in_memory(data + b"\n") as name:
         _check_statements(crossplane.lex(name), path)
         payload = crossplane.parse(name, single=True, check_ctx=False, check_args=False)
@@ -122,7 +122,7 @@ def _parse_file(data: bytes, path: str) -> list[dict[str, Any]]:
 
 
 def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> None:
-    """Refuse what nginx refuses and crossplane lets pass: a statement that nothing ends, a block without a name."""
+    """Refuse the errors that crossplane misses: an unterminated statement, or a block without a name."""
     import crossplane.errors  # noqa: PLC0415
 
     before, line, depth = ";", 1, 0
@@ -136,11 +136,11 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
             if sign in {";", "{"} and before:
                 raise FormatError(Position(path, at, 1), "a directive", f'"{sign}"')
             depth += {"{": 1, "}": -1}.get(sign, 0)
-            if depth > DEPTH:  # crossplane would recurse, and say of it what each Python says
+            if depth > DEPTH:  # crossplane would hit the recursion limit, whose message varies
                 raise FormatError(Position(path, at, 1), f"at most {DEPTH} nested blocks", "more")
             before, line = sign, at
     except crossplane.errors.NgxParserSyntaxError as error:
-        # its words, such as: unexpected "}"
+        # the error has a text such as: unexpected "}"
         raise FormatError(Position(path, error.lineno or line, 1), "balanced braces", str(error.strerror)) from None
     if not before:
         raise FormatError(Position(path, line, 1), '";"', "the end of the file")
@@ -148,7 +148,7 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
 
 @contextmanager
 def _in_memory(data: bytes) -> Iterator[str]:
-    """Give bytes a name that can be opened: crossplane takes names alone. Nothing is written to a disk."""
+    """Provide the bytes under a file path, because crossplane accepts only paths. Nothing is written to disk."""
     handle = _memory_file()
     try:
         with os.fdopen(os.dup(handle), "wb") as file:

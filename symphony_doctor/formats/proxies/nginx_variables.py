@@ -1,7 +1,6 @@
-"""Variables of nginx, as far as a configuration alone decides what they are.
+"""Static evaluation of nginx variables, for WebSocket handshakes, proxy targets and hash keys.
 
-A value is worked out only for one question: what a WebSocket handshake looks like when it is passed on.
-Everything else that a variable could be is left undecided, never guessed.
+A value that the configuration does not determine is unknown, and never guessed.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from symphony_doctor.formats.proxies.nginx_tree import Directive
 VARIABLE: Final = re.compile(r"\$(?:\{(\w+)\}|(\w+))")
 
 _HANDSHAKE: Final = {"http_upgrade": "websocket", "http_connection": "Upgrade"}
-"""What a browser sends; nginx has no other variables of these two headers."""
+"""The variables of the Upgrade and Connection headers, with the values in a browser's handshake."""
 
 _OF_THE_CLIENT: Final = frozenset(
     {
@@ -39,16 +38,16 @@ _STEADY: Final = frozenset(
 )  # fmt: skip
 
 _LONGEST: Final = 100
-"""Characters of a pattern, and of the text that it is tried on."""
+"""Maximum characters of a pattern, and of the text that it is matched against."""
 
 _HEAVY: Final = re.compile(r"\)[*+{]|(?:[*+}].*){5}|\{[0-9,]{4}|\[\[|--|&&|~~|\|\|", re.DOTALL)
-"""In a pattern: what may take for ever to try, and what Python reads otherwise than nginx, with a warning."""
+"""Regex constructs that can be very slow, or that Python warns about and reads differently from nginx."""
 
 _OF_GEO: Final = frozenset({"proxy", "proxy_recursive", "ranges", "delete"})
-"""What is no value in a ``geo`` block."""
+"""Directives of a ``geo`` block that do not define a value."""
 
 _DEPTH = 5
-"""Maps whose values are variables of other maps."""
+"""Maximum depth of maps that refer to other maps."""
 
 
 def names_in(text: str) -> tuple[str, ...]:
@@ -57,9 +56,9 @@ def names_in(text: str) -> tuple[str, ...]:
 
 
 def is_of_the_client(key: str) -> bool | None:
-    """Tell whether the key of ``hash`` is one and the same for all connections of a client, as a cookie is.
+    """Tell whether the key of ``hash`` is the same for all connections of a client, as a cookie is.
 
-    ``None`` where it cannot be told: of a variable that other modules or maps set.
+    Return ``None`` if that is unknown, as for a variable that a map or another module sets.
     """
     names = [name.lower() for name in names_in(key)]
     if any(name in _OF_THE_CONNECTION for name in names):
@@ -74,7 +73,7 @@ Values: TypeAlias = Mapping[str, tuple[str, ...]]
 """The values that a variable can have, by its name; one that is missing may have any."""
 
 _KEPT: Final = frozenset({"scheme", "request_uri", "uri", "document_uri", "args", "is_args"})
-"""Variables that say nothing of the server: they stay in the text."""
+"""Variables that do not select the server, and stay unexpanded."""
 
 _MOST_VALUES: Final = 64
 
@@ -83,7 +82,7 @@ class Maps:
     """The ``map`` blocks of a configuration, and those of ``geo`` and ``split_clients``, which list values as well."""
 
     def __init__(self, blocks: Iterable[Directive]) -> None:
-        """Take the ``map`` directives; one without source, variable and block counts as not there."""
+        """Collect the ``map`` directives. Ignore those that lack a variable or a block."""
         self._maps: dict[str, tuple[str, tuple[Directive, ...]]] = {}
         for block in blocks:
             source, name = ("$remote_addr", *block.arguments)[-2:] if block.arguments else ("", "")
@@ -92,7 +91,7 @@ class Maps:
                 self._maps[name.removeprefix("$").strip("{}").lower()] = source, tuple(entries)
 
     def in_handshake(self, text: str, depth: int = 0) -> str | None:
-        """Return what a text becomes for a WebSocket handshake, ``None`` where that cannot be decided."""
+        """Expand the variables in a text for a WebSocket handshake; ``None`` if the result is unknown."""
         values: dict[str, str] = {}
         for name in names_in(text):
             value = self._value(name.lower(), depth)
@@ -102,7 +101,7 @@ class Maps:
         return VARIABLE.sub(lambda match: values[match[1] or match[2]], text)
 
     def possible(self, text: str, values: Values, depth: int = 0) -> tuple[str, ...] | None:
-        """Return every text that one with variables can become, ``None`` where that cannot be decided."""
+        """Return all possible expansions of a text with variables; ``None`` if they are unknown."""
         found, at = [""], 0
         for match in VARIABLE.finditer(text):
             name = (match[1] or match[2]).lower()
@@ -142,7 +141,7 @@ class Maps:
 
 
 def _chosen(given: str, entries: Iterable[Directive]) -> str | None:
-    """Choose as nginx does: the very string, then the first pattern that matches, then the default."""
+    """Choose as nginx does: the exact string, then the first pattern that matches, then the default."""
     default, by_pattern = "", None
     for entry in entries:
         if len(entry.arguments) != 1:

@@ -80,7 +80,7 @@ def pools(
         found = balancer.get("servers")
         servers = [_map(each) for each in (found if isinstance(found, list) else ())]
         addresses = (each.get("url") or each.get("address") for each in servers)
-        # what aliases of YAML join can be endless as a text
+        # take only strings: a structure of YAML aliases can be enormous when converted to text
         written = [each for each in addresses if isinstance(each, str) and each]
         if not written:
             continue
@@ -133,10 +133,10 @@ def _as_options(points: object) -> Iterator[str]:
 
 
 def _needs_tls(layer: Layer, router: Mapping[str, Any]) -> bool:
-    """Tell whether a TCP router takes only clients that begin with TLS, and passes that on.
+    """Tell whether a TCP router requires clients to begin with TLS, without terminating it.
 
-    A name in HostSNI is read from the handshake; Traefik refuses such a router without TLS. One that ends TLS is of use
-    for clients with TLS first.
+    This holds for passthrough, and for a name in HostSNI without TLS, which Traefik refuses. A router that terminates
+    TLS works for TLS-first clients.
     """
     if layer is not Layer.TCP:
         return False
@@ -154,7 +154,7 @@ def _server(written: str, where: str, show: Callable[[str], str]) -> PoolServer:
 
 
 def _place(text: str, path: str, group: str, word: str) -> str:
-    """Return the line where a word stands first; neither format tells the places of its values."""
+    """Return the first line that contains a word. The YAML and TOML parsers return no positions."""
     at = text.find(word)
     if group == "middlewares":
         header = re.search(rf"\b{re.escape(word)}(?:\s*:|\.headers)", text, re.IGNORECASE)

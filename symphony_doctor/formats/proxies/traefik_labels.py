@@ -48,7 +48,7 @@ class _Server(Struct, frozen=True):
 
 
 class _Router(Struct, frozen=True):
-    """A router as one container has it, with the services that it may mean: one, or all of its container."""
+    """A router in one container's labels. ``services`` is the one that it names, else all of the container."""
 
     where: str
     options: frozenset[tuple[str, str]]
@@ -136,7 +136,7 @@ class _Labels:
                 )
 
     def _router(self, layer: Layer, name: str, service: str) -> dict[str, object]:
-        """Return a router as a file has it."""
+        """Convert a router's labels to the structure of Traefik's configuration file."""
         options = dict(self.routers[layer, name][0].options)
         has_tls = options.get("tls", "").lower() in _TRUE or any(option.startswith("tls.") for option in options)
         tls = {"tls": {"passthrough": options.get("tls.passthrough", "")}} if has_tls else {}
@@ -144,7 +144,7 @@ class _Labels:
         return {"service": service, "rule": options.get("rule", ""), **lists, **tls}
 
     def _routers_to(self, layer: Layer, service: str) -> tuple[dict[str, str], str]:
-        """Return the routers to a service, each with its line, and why Traefik ignores them if it does so with all."""
+        """Return the routers of a service with their lines. If Traefik ignores them all, also return the reason."""
         used, ignored = {}, {}
         why = ""
         for (of, name), every in self.routers.items():
@@ -161,7 +161,7 @@ class _Labels:
         return (used, "") if used else (ignored, why)
 
     def _add_middlewares(self, service: compose_file.Service) -> None:
-        """Note the middlewares of a container, as a file has them. Routers of all containers can use them."""
+        """Record a container's middlewares in the structure of a file. Routers of all containers can use them."""
         for label, value in service.labels:
             if match := _MIDDLEWARE.fullmatch(label.lower()):
                 middleware = self.middlewares.setdefault(match[1], {})

@@ -11,7 +11,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.load_balancer import Layer, Wrapper
 
 _MOST_MIDDLEWARES: Final = 100
-"""Chains can contain each other."""
+"""A limit for expanding middleware chains, which can contain each other."""
 
 
 def options(value: object) -> Mapping[str, Any]:

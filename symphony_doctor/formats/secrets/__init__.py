@@ -1,1 +1,1 @@
-"""The search for secrets: by what a value is, and by the name that it stands under."""
+"""Detection of secrets, by the form of a value and by the name of its key."""

@@ -1,4 +1,4 @@
-r"""The values in a text that are secret by what stands before them: a name, a header, an option of a command.
+"""Detection of secrets by the name, header or command-line option that precedes them.
 
 JSON within JSON needs no parser here: a quote at depth n has 2^n - 1 backslashes before it, and the quote that ends
 the value has as many.
@@ -18,13 +18,13 @@ from symphony_doctor.formats.secrets.names import NameKind, name_kind, word_set
 Place = tuple[int, int]
 """Start and end of a value."""
 
-# a letter that is not one of ASCII has only bytes that ASCII has not
+# non-ASCII bytes are kept, because they can be part of a letter in UTF-8
 _LETTERS: Final = bytes(ord(" ") if chr(byte).isascii() and not chr(byte).isalpha() else byte for byte in range(256))
 _ALPHANUMERIC: Final = bytes(
     ord(" ") if chr(byte).isascii() and not chr(byte).isalnum() else byte for byte in range(256)
 )
 _MOST_WORDS: Final = 48
-"""Different words that are searched for one by one; a text with more is read word by word."""
+"""Maximum distinct words to search for individually. With more, the text is scanned word by word."""
 _WORD: Final = lazy_pattern(r"[^\W\d_]+")
 _NAME_BEFORE: Final = lazy_pattern(r"[\w.-]{0,64}")
 _NAME_AFTER: Final = lazy_pattern(r"[\w-]{0,64}(?:\.[\w-]{1,64}){0,4}")
@@ -44,7 +44,7 @@ _MOST_QUOTED: Final = 8192
 
 _UNQUOTED: Final = lazy_pattern(
     r"""(?:[^\s"'`\\<>(){}\[\],;&|]"""
-    # a sign that ends the value where something follows that is no more of it
+    # a separator is part of the value, unless a space, a quote, a bracket or another key follows
     r"""|[,;&|](?!\s|$|["'{\[]|\\*["']|[\w.-]{1,64}(?:\[\w{0,32}\])?[ \t]*\\*["']?[=:])"""
     r"""|[)}\]>](?![\s,;:.)}\]>"'|&]|$)"""
     r"""|[({\[<]"""
@@ -78,7 +78,7 @@ _STATES: Final = word_set(
     " abgelaufen falsch fehlt fehlerhaft gesetzt leer nicht ungültig unbekannt expiré incorrecto inválido"
     " interactive prompt authentication auth plain string text"
 )
-"""Words that say something of a secret after its name."""
+"""Words that can follow a secret's name and only describe the secret."""
 _PATH: Final = lazy_pattern(
     r"(?:/|\.{1,2}/|~/|[A-Za-z]:\\)[\w. -]+(?:[/\\][\w. -]+)*/?:?|[\w-]+\.(?:creds|nk|key|pem|crt|jwt|conf):?"
 )
@@ -104,7 +104,7 @@ _KEEPS_NAMES: Final = lazy_pattern(
     )$""",
     re.VERBOSE,
 )
-"""What stands before a name that somebody gave: `token=orders` is a good name for a stream."""
+"""The context before a user-chosen name: `token=orders` is a valid stream name, not a secret."""
 _LOOKS_BACK: Final = 160
 _BUCKETS: Final = ("KV_", "OBJ_", "KV.", "JS.", "O.")
 _UNEXPECTED: Final = lazy_pattern(
@@ -130,7 +130,7 @@ def assigned(text: str) -> Iterator[Place]:
         after = _NAME_AFTER.match(text, stop)
         last = after.end() if after is not None else stop
         name = text[first:last].rstrip(".-")
-        # a public key is no name: its letters may be those of one by chance
+        # a public key can contain the name of a secret by chance
         kind = name_kind(_PUBLIC_KEY.sub("", name))
         if (
             kind is NameKind.HARMLESS
@@ -159,13 +159,13 @@ _RUN_BEFORE: Final = lazy_pattern(r"[A-Za-z0-9+/]*")
 
 
 def _words(text: str) -> Iterator[Place]:
-    """Yield where words stand that the names of secrets are made of."""
+    """Yield the span of each word that can be part of a secret's name."""
     raw = text.encode("utf-8", "replace")
     # the letters of a public key or a digest form a name only by chance, and there can be thousands
     parts = filterfalse(_IS_KEY_OR_DIGEST, set(raw.translate(_ALPHANUMERIC).split()))
     every = {each.decode("utf-8", "replace") for each in set(b" ".join(parts).translate(_LETTERS).split())}
     if not text.isascii():
-        # other signs than letters have bytes like theirs
+        # the split by bytes has kept non-ASCII punctuation too
         every = {word for each in every for word in _WORD.findall(each)}
     words = [word for word in every if name_kind(word)]
     if not words:
@@ -188,7 +188,7 @@ def _places(text: str, word: str) -> Iterator[Place]:
 def _values(text: str, first: int, last: int, name: str, kind: NameKind) -> Iterator[Place]:
     if kind in {NameKind.HEADER, NameKind.COOKIE}:
         separator = _HEADER_SEPARATOR.match(text, last)
-        # a comma stands between name and value in a pair alone: ('Authorization', 'Basic ...')
+        # a comma separates name and value only in a pair: ('Authorization', 'Basic ...')
         if separator is None or (separator["sign"] == "," and text[first - 2 : first - 1] not in {"(", "["}):
             return
         if kind is NameKind.HEADER:
@@ -209,7 +209,7 @@ def _values(text: str, first: int, last: int, name: str, kind: NameKind) -> Iter
         if option is not None:
             yield from _checked(text, _token(text, option.end()), kind)
     elif kind is NameKind.PASSWORD:
-        # `credentials for ServiceAccount2` names an account: only words for a password have one after them
+        # `credentials for ServiceAccount2` names an account: only a word for a password introduces a secret
         yield from _in_sentence(text, last)
 
 
@@ -235,7 +235,7 @@ def _after_sign(text: str, first: int, separator: re.Match[str], name: str, kind
 
 
 def _without_scheme(text: str, place: Place, kind: NameKind) -> Iterator[Place]:
-    """Yield a value; of `token=Bearer abc` what stands after the scheme."""
+    """Yield the span of a value without its scheme: `abc` in `token=Bearer abc`."""
     scheme, space, _ = text[slice(*place)].partition(" ")
     if not _SCHEME.match(scheme):
         yield place
@@ -269,7 +269,7 @@ _PLURAL: Final = lazy_pattern(r"(?i:word|phrase|token|secret|key|seed|pin|salt|c
 
 
 def _in_sentence(text: str, last: int) -> Iterator[Place]:
-    """Yield what `password "x"` and `the password is x1` tell, and `the new password for bob reads Abc-123`."""
+    """Yield secrets in prose: `password "x"`, `the password is x1`, `the new password for bob reads Abc-123`."""
     sentence = _SENTENCE.match(text, last)
     if sentence is not None and _is_mixed(sentence["value"]):
         yield from _checked(text, sentence.span("value"), NameKind.PASSWORD)
@@ -295,7 +295,7 @@ _CLASSES_OF_PASSWORDS: Final = (str.islower, str.isupper, str.isdigit)
 
 
 def _is_mixed(value: str) -> bool:
-    """Tell whether a word has what rules for passwords ask for; names of hosts, streams and files seldom do."""
+    """Tell whether a word mixes characters as password policies require. Host, stream and file names seldom do."""
     return not _NAMED.search(value) and all(any(map(test, value)) for test in _CLASSES_OF_PASSWORDS)
 
 
@@ -349,7 +349,7 @@ def _after_quote(text: str, at: int) -> int:
 
 
 def _quoted(text: str, at: int) -> Place | None:
-    """Return where the text in quotes is that begins here; without a quote at its end it takes the line."""
+    """Return the span of the quoted text at an offset. Without a closing quote, it runs to the end of the line."""
     quote = _QUOTE.match(text, at)
     if quote is None:
         return None
@@ -365,7 +365,7 @@ def _quoted(text: str, at: int) -> Place | None:
         if slashes >= depth and (slashes - depth) % (2 * (depth + 1)) == 0:
             return start, end - depth
         if slashes < depth:
-            # what it stands in ends before it does
+            # the enclosing string ends before this one is closed
             return start, end - slashes
         end = text.find(sign, end + 1, limit)
     return start, limit
@@ -381,7 +381,7 @@ def _token(text: str, at: int) -> Place | None:
 
 
 def _credentials(text: str, separator: re.Match[str]) -> Iterator[Place]:
-    """Yield what stands after the scheme of an `Authorization`, or all of it where there is no scheme."""
+    """Yield the credentials after the scheme of an `Authorization`, or the whole value if it has no scheme."""
     place = _quoted(text, separator.end())
     if place is None:
         value = _HEADER_VALUE.match(text, separator.end())
@@ -425,7 +425,7 @@ _COOKIE: Final = lazy_pattern(r"""[^\s=;,"'\\]{1,256}=\\*"?(?P<value>[^\s;,"'\\\
 
 
 def _is_harmless(value: str, kind: NameKind) -> bool:
-    """Tell whether a value is known to be no secret, although its name is that of one."""
+    """Tell whether a value is known to be harmless, although its name suggests a secret."""
     if (
         not value
         or _MASK.search(value)

@@ -1,11 +1,10 @@
-"""The second opinion on a finished document: what in it could be a secret that the masking did not know.
+"""Independent search of a finished document for secrets that the masking missed.
 
-It shares neither lists nor patterns with the masking, so a fault there does not silence it. It finds what was never
-masked; a password that looks like a name is as unknown here as there.
+It shares no lists or patterns with the masking, so one bug cannot disable both. Neither recognises a password that
+looks like a name.
 
-The masking knows what secrets look like. This takes a document apart into its distinct words and asks what each of them
-is. Suspicious is a long text that is neither language nor a digest, a public key or an id, and a value without a
-harmless explanation after a name that speaks of access.
+The masking matches known forms of secrets. This module instead classifies each distinct word. It reports long strings
+that are not language, digests, public keys or IDs, and unexplained values after credential-related names.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from msgspec import Struct
 
 
 class Suspicion(StrEnum):
-    """What something in a document could be."""
+    """The kind of a suspected secret."""
 
     KEY = "private key"
     SEED = "seed"
@@ -34,7 +33,7 @@ class Suspicion(StrEnum):
 
 
 class Suspect(Struct, frozen=True, order=True):
-    """Where a document holds something suspicious: `line` from 1, what it could be; never the thing itself."""
+    """The line (from 1) and the kind of a suspected secret. It never contains the value."""
 
     line: int
     kind: Suspicion
@@ -59,7 +58,7 @@ _JOINED: Final = (
     (b"ucket ", b"ucket>"),
     (b"ilestore [", b"ilestore>"),
 )
-"""What makes one word of a name and its value; a name after `>` or `stream` was given by a tenant."""
+"""Replacements that join a name and its value into one word. A name after `>` or `stream` is a tenant's."""
 _ESCAPES: Final = (
     (b'\\"', b'"'),
     (b"\\/", b"/"),
@@ -85,9 +84,9 @@ _BORDERS: Final = bytes(ord(" ") if chr(byte) in "\t\n\r\0,;&|(){}[]?`" else byt
 
 
 def _words(content: bytes) -> set[str]:
-    """Return the distinct words of a document; a name, its sign and the beginning of its value are one."""
+    """Return the distinct words of a document. A name, its separator and the start of its value form one word."""
     if b"\\" in content:
-        # JSON in JSON doubles them with each depth
+        # each level of JSON inside JSON doubles the backslashes
         while b"\\\\" in content:
             content = content.replace(b"\\\\", b"\\")
         content = _ESCAPED_SIGN.sub(_plain_sign, _replaced(content, _ESCAPES))
@@ -120,13 +119,13 @@ def _plain_sign(match: re.Match[bytes]) -> bytes:
 
 
 def detect(content: bytes) -> Iterator[Suspect]:
-    """Yield what could be a secret in a document, in the order of its lines; of very many the first ones found."""
+    """Yield the suspected secrets in line order. The search stops after ``_MOST_SUSPECTS`` texts."""
     places = {Suspect(_line(content, match.start()), Suspicion.KEY) for match in _PRIVATE_BLOCK.finditer(content)}
     public = _PUBLIC_BLOCK.sub(b"", content) if b"-----BEGIN" in content else content
     hidden: dict[str, Suspicion] = {}
     everything = (found for part in _parts(public) for found in chain(_suspicious(_words(part)), _near_access(part)))
     for found in islice(everything, _MOST_SUSPECTS):
-        # the name of an option was made up, and one with escapes is not spelt so
+        # retry without the name, which ``_words`` may have inserted or unescaped
         lines = tuple(_lines(content, found.text, found.name)) or tuple(_lines(content, found.text, ""))
         places.update(Suspect(line, found.kind) for line in lines)
         if not lines:
@@ -150,7 +149,7 @@ def _parts(content: bytes) -> Iterator[bytes]:
 _PART_SIZE: Final = 1024 * 1024
 _MOST_SUSPECTS: Final = 300
 _MOST_PLACES: Final = 20
-"""Lines that are named for one suspicious text."""
+"""Maximum lines reported for one suspicious text."""
 _PUBLIC_BLOCK: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*(?:CERTIFICATE|PUBLIC KEY|CRL)[A-Z ]*-----[^-]*-----END")
 _PRIVATE_BLOCK: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY")
 
@@ -186,7 +185,7 @@ _NEAR: Final = 128
 
 
 def _in_escaped_lines(content: bytes, hidden: dict[str, Suspicion]) -> Iterator[Suspect]:
-    """Yield the lines of what is spelt with escapes, or the whole document where a line does not have it alone."""
+    """Locate suspects that appear only after unescaping. Report line 1 for those that no single line contains."""
     left = dict(hidden)
     for number, line in enumerate(content.split(b"\n"), 1):
         if left and (b"%" in line or b"\\" in line or b"&" in line):
@@ -197,7 +196,7 @@ def _in_escaped_lines(content: bytes, hidden: dict[str, Suspicion]) -> Iterator[
 
 
 def _suspicious(words: set[str], *, encoded: bool = False) -> Iterator[_Found]:
-    """Yield each text that could be a secret; ``encoded`` says that the words stood in a run of base64."""
+    """Yield each text that could be a secret. ``encoded`` is true if the words were decoded from base64."""
     for word in words:
         if "@" in word:
             yield from (
@@ -225,11 +224,11 @@ _NEARBY: Final = (
 _ABOUT_ACCESS: Final = {
     mark: re.compile(mark + _NEARBY) for mark in (b"assw", b"ASSW", b"assphrase", b"ennwort", b"passe")
 }
-"""Beginnings of words for a password. After `token` or `credentials` a sentence names a thing as often."""
+"""Fragments of words for "password". `token` and `credentials` are omitted: harmless names often follow them."""
 
 
 def _near_access(content: bytes) -> Iterator[_Found]:
-    """Yield what has the mixture of a password and stands a few words after one about access, without any sign."""
+    """Yield words with mixed case and digits that closely follow a word for "password", even without `=` or `:`."""
     near: set[bytes] = set()
     for mark, pattern in _ABOUT_ACCESS.items():
         if mark in content:
@@ -244,7 +243,7 @@ _NO_PASSWORD: Final = re.compile(r"[/\\:@=(){}\[\]]|\dT\d|^(?:KV|OBJ|SHA|TLS)[_-
 
 
 def _with_names_of_access(words: set[str]) -> Iterator[str]:
-    """Yield the words with a name that speaks of access: there are few names, each before thousands of values."""
+    """Yield the words with a credential-related name. Results are cached, because the same few names recur."""
     known: dict[str, bool] = {}
     for word in words:
         name = word[: max(word.rfind("="), word.rfind(":"), word.rfind(">"), word.rfind("\uff1a"))].translate(
@@ -297,7 +296,7 @@ _ACCESS: Final = re.compile(
     r"|парол|секрет|κωδικ|密|口令|パスワ|暗証|비밀|סיסמ|รหัส",
     re.IGNORECASE,
 )
-"""Roots of names that speak of access; `k8` begins Kubernetes and the codes of its checks."""
+"""Stems of credential-related names; `k8` begins Kubernetes and the codes of its checks."""
 _ABOUT: Final = re.compile(
     r"(?:(?<!secret_)(?<!secret)id|file|path|dir|url|uri|ttl|time|timeout|type|kind|names?|required|count|size|length|limit|at|age|expir\w*"
     r"|interval|claim|policy|enabled|violation|errors?|failed|status|public|lookup|scheme|method|nodes|verify|users?|hosts?"
@@ -305,12 +304,12 @@ _ABOUT: Final = re.compile(
     r"|ordering|authors?|authority|\.(?:java|go|py|rs|cs|js|kt)|(?<!x-)(?<!proxy-)authentic\w*|(?<=_)cookie|\w+ing)$",
     re.IGNORECASE,
 )
-"""Ends of names that only tell something about a secret."""
+"""Suffixes of names whose values only describe a secret."""
 _GIVEN: Final = re.compile(
     r"(?:^|[\W_])(?:name|stream|subjects?|bucket|consumer|mirror|source|filter|topic|kind|key_?id|title|detail)$|^(?:KV|OBJ)_",
     re.IGNORECASE,
 )
-"""Names of values that tenants chose, or that say what something is."""
+"""Keys whose values are tenant-chosen names or descriptions."""
 _FINGERPRINT: Final = re.compile(
     r"secret:(?:[0-9a-f]{8}|empty)|(?<![a-z])s(?:e(?:c(?:r(?:e(?:t(?::[0-9a-f]{0,8})?)?)?)?)?)?(?:…|\.{3}|\\+u2026|&hellip;|&#8230;)"
 )
@@ -363,14 +362,14 @@ def _is_explained(name: str, value: str, *, in_sentence: bool) -> bool:
         return not _is_opaque(value, _SHORT)
     if value.isdigit():
         return len(value) < _DIGITS or (name.lower().endswith("s") and not name.lower().endswith("ss"))
-    # of a name that is no word of a sentence the value is none either
+    # a plain word counts as prose, unless the name before it is an identifier
     return in_sentence and value.strip(".,!").isalpha() and not _IDENTIFIER.search(name)
 
 
 _KEY_SALT: Final = re.compile(r"[0-9a-f]{16}")
 """The tag that ``symphony-doctor credentials`` adds to an account's JWT, which is public."""
 _DIGITS: Final = 3
-"""Digits of a number from which on it can be a password; below it is a count."""
+"""Minimum digits of a number that can be a password. A shorter one is a count."""
 _IDENTIFIER: Final = re.compile(r"[\w][_-]\w|[a-z][A-Z]")
 
 
@@ -393,7 +392,7 @@ _KNOWN_FORM: Final = re.compile(
 )
 _PART: Final = re.compile(r"[/_.-]")
 _LONGEST_LANGUAGE: Final = 0.58
-"""Of the neighbouring letters of names and words more are usual pairs; of random ones half as many."""
+"""Threshold for the share of common letter pairs. Names and words exceed it; random text stays below."""
 _LETTER_PAIRS: Final = _set_of(
     "ab ac ad af ag ai ak al am an ap ar as at au av aw ay ba be bi bl bo br bu by ca cc ce ch ci ck cl co cr ct "
     "cu da de di do dr ds du ea ec ed ee ef eg ei el em en eo ep eq er es et ev ew ex ey fa fe ff fi fl fo fr ft "
@@ -406,14 +405,14 @@ _LETTER_PAIRS: Final = _set_of(
 
 
 def _run_kind(run: str, *, encoded: bool) -> Suspicion | None:
-    """Tell what a long run of letters and digits could be; ``encoded`` says that it stood in another one."""
+    """Classify a long run of letters and digits. ``encoded`` is true if it was itself decoded from base64."""
     if _is_public(run):
         return None
     if not encoded and (plain := _text(run)) is not None:
         if _PRIVATE_BLOCK.search(plain) is not None:
             return Suspicion.KEY
         return next((found.kind for found in _suspicious(_words(plain), encoded=True)), None)
-    # of a path or a name with an id in it only the rest counts
+    # ignore the IDs inside a path or a name
     rest = "".join(part for part in _PART.split(run) if _KNOWN_FORM.fullmatch(part) is None)
     return Suspicion.OPAQUE if _is_opaque(rest, _REST) else None
 
@@ -428,7 +427,7 @@ def _is_opaque(text: str, length: int) -> bool:
 
 
 def _text(run: str) -> bytes | None:
-    """Return the text that a run of base64 stands for, where it is one."""
+    """Decode a run of base64; ``None`` if the result is not text."""
     raw = _bytes(run)
     return raw if len(raw) >= _SHORT and raw.isascii() and raw.decode().replace("\n", "").isprintable() else None
 

@@ -1,4 +1,4 @@
-"""Changes the texts in a finished document, and leaves what makes it valid: JSON, HTML, XML, or plain text."""
+"""Replacement of the texts in a finished JSON, HTML, XML or plain document, without breaking its syntax."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _ATTRIBUTE: Final = lazy_pattern(r'="([^"]*)"')
 
 
 def change_texts(document: str, form: Form, change: Callable[[str], str]) -> str:
-    """Return the document with each text in it changed; one that stays the same is left as it is spelt."""
+    """Return the document with each text transformed. An unchanged text keeps its original escapes."""
     if form is Form.PLAIN:
         return change(document)
     import html  # noqa: PLC0415 - the screen does not need its table of entities

@@ -30,13 +30,13 @@ def jwts(text: str) -> Iterator[re.Match[str]]:
         match = _JWT.match(text, at)
         if match is not None:
             yield match
-        # where none begins at the first eyJ of a run of letters, none does at a later one of it
+        # if the first eyJ in a run of letters does not start a JWT, no later one in that run does
         letters = match or _LETTERS.match(text, at)
         at = letters.end() if letters is not None else at + 1
 
 
 SHORTEST: Final = 24
-"""Characters from which on a run is long: no word of a text is."""
+"""Minimum length of a long run of characters. Ordinary words are shorter."""
 
 _ALPHABET: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/_-"
 _DIVIDED: Final = bytes(byte if byte in _ALPHABET else ord(" ") for byte in range(256))
@@ -44,12 +44,12 @@ _RUN: Final = re.compile(rb"[A-Za-z0-9+/_-]{24,}")
 
 
 def runs(document: bytes) -> frozenset[bytes]:
-    """Return each long run once, whole; twice as fast as a pattern finds them."""
+    """Return the distinct long runs of letters and digits. This is twice as fast as a regular expression."""
     return frozenset(run for run in set(document.translate(_DIVIDED).split()) if len(run) >= SHORTEST)
 
 
 def is_run(text: bytes) -> bool:
-    """Tell whether a text can only stand inside of a long run."""
+    """Tell whether a text is itself a long run, so that a search for it needs only the long runs."""
     return _RUN.fullmatch(text) is not None
 
 
@@ -92,7 +92,7 @@ _URL_ALPHABET: Final = str.maketrans("-_", "+/")
 
 
 _ESCAPES: Final = {
-    # \u0026, \u003c and \u003e are what Go makes of signs that are no syntax here
+    # Go writes &, < and > as \u0026, \u003c and \u003e; they are not syntax here
     "\\u": lazy_pattern(r"\\\\*u(?!00(?:26|3[ceCE]))(?P<code>[0-9a-fA-F]{4})"),
     "%": lazy_pattern(r"%(?:25){0,4}(?P<byte>2[1-9a-fA-F]|[3-6][0-9a-fA-F]|7[0-9a-eA-E])"),
     "&": lazy_pattern(r"&(?:amp;){0,3}(?P<entity>quot|apos|amp|lt|gt|\#34|\#39|\#x22|\#x27);"),
@@ -110,7 +110,7 @@ _ENTITIES: Final = {
     "gt": ">",
 }
 _WORD: Final = lazy_pattern(r"[A-Za-z0-9_.-]{0,19}")
-"""Too short for any secret that stands alone."""
+"""A word that is too short to be recognised as a secret without a name."""
 _MOST_PASSES: Final = 8
 
 
@@ -131,7 +131,7 @@ def find(text: str) -> tuple[SecretSpan, ...]:
     # The longer of two secrets that start together comes first.
     for span in sorted((*_candidates(text), *_escaped(text)), key=lambda span: (span.start, -span.end)):
         if found and found[-1].kind is SecretKind.SEED and _AFTER_NAME.fullmatch(text, found[-1].end, span.start):
-            continue  # letters of the seed sounded like the name of a secret
+            continue  # the end of the seed matched the name of a secret by chance
         if found and span.start < found[-1].end:
             last = found[-1]
             if span.end > last.end:
@@ -142,7 +142,7 @@ def find(text: str) -> tuple[SecretSpan, ...]:
 
 
 def _touches(span: SecretSpan, masked: list[tuple[int, int]]) -> bool:
-    """Tell whether something in a span was masked before: then all of it was looked at."""
+    """Tell whether a span overlaps an existing mask, which means that it was already searched."""
     at = bisect_right(masked, (span.start, span.start))
     before = at > 0 and masked[at - 1][1] > span.start
     return before or (at < len(masked) and masked[at][0] < span.end)
@@ -150,7 +150,7 @@ def _touches(span: SecretSpan, masked: list[tuple[int, int]]) -> bool:
 
 def mask(text: str, fingerprint: Callable[[str], str]) -> str:
     """Replace every secret in a text by its fingerprint; a text that was masked comes back unchanged."""
-    # a mask can bring forth another assignment, as in `password:token==`
+    # masking can expose another assignment, as in `password:token==`
     for _ in range(_MOST_PASSES):
         spans = find(text)
         if not spans:
@@ -166,11 +166,11 @@ def mask(text: str, fingerprint: Callable[[str], str]) -> str:
 
 
 def may_stand_alone(text: str) -> bool:
-    """Tell whether `find` may yield a secret that is one without a name: a key, a password hash, or encoded JSON.
+    """Tell whether the text may contain a secret that needs no name: a key, a password hash, or encoded JSON.
 
-    It is ten times as fast as `find`, and true at times where that yields none.
+    This prefilter is ten times as fast as `find`, but has false positives.
     """
-    # none of them needs a quote or a line break to be found, and documents repeat most of what is between these
+    # such secrets span no quote or line break, so each distinct part between these is searched once
     parts = "\n".join(dict.fromkeys(text.replace('"', "\n").split("\n")))
     return any(True for search in (_by_form, partial(_escaped, search=_by_form)) for _ in search(parts))
 
@@ -183,7 +183,7 @@ def _by_form(text: str) -> Iterator[SecretSpan]:
 
 
 _JSON: Final = lazy_pattern(r"eyJ(?<![A-Za-z0-9+_]{2}eyJ)(?!\w…)")
-"""Where encoded JSON begins: an option of one letter may stand before it. `eyJ0…` is how a JWT is displayed."""
+"""The start of base64-encoded JSON, also after a one-letter option. Excludes `eyJ0…`, the display form of a JWT."""
 
 
 def _keys(text: str) -> Iterator[SecretSpan]:
@@ -282,11 +282,11 @@ def _escaped(text: str, search: Callable[[str], Iterator[SecretSpan]] = _candida
 
 
 def encoded(text: str, long: Iterable[bytes]) -> Iterator[SecretSpan]:
-    """Yield the runs of base64 that stand for a text with a secret in it, each as a whole."""
+    """Yield each whole run of base64 whose decoded text contains a secret."""
     kinds: dict[str, SecretKind] = {}
-    # the name of an account stands in a report at each of its streams
+    # a report repeats an account's key for each of its streams
     every = tuple(long)
-    # most are keys and digests: their beginnings give them away, and are decoded all at once
+    # decode all beginnings in one call, to rule out keys and digests cheaply
     begins = _raw("".join([each[:SHORTEST].decode() for each in every]))
     for number, each in enumerate(every):
         if not begins[number * _BEGIN_BYTES : (number + 1) * _BEGIN_BYTES].isascii():
@@ -303,18 +303,18 @@ def encoded(text: str, long: Iterable[bytes]) -> Iterator[SecretSpan]:
 
 
 def _may_be_random(run: bytes) -> bool:
-    # public keys and digests have letters of one kind: of thousands none is decoded
+    # public keys and digests have only one letter case, and need no decoding
     return not run.isupper() and not run.islower() and decoded(run.decode()) is None
 
 
 def decoded(run: str) -> str | None:
-    """Return the text that a run of base64 stands for, where it is one: keys, digests and paths are not."""
+    """Decode a run of base64; ``None`` if the result is not text, as for keys, digests and paths."""
     text = _raw(run.rstrip("=")).decode("ascii", "replace")
     return text if _READABLE.fullmatch(text) else None
 
 
 def _raw(run: str) -> bytes:
-    """Decode a run as far as it goes: nothing where it is none."""
+    """Decode as much of a run of base64 as possible; empty if it is invalid."""
     try:
         return binascii.a2b_base64(run.translate(_URL_ALPHABET) + "=" * (-len(run) % 4))
     except ValueError:
@@ -327,7 +327,7 @@ def _bearers(text: str) -> Iterator[SecretSpan]:
             yield SecretSpan(*match.span("value"), SecretKind.TOKEN)
 
 
-# No word of a sentence is as long.
+# Words in prose are shorter than this.
 _SENTENCE_WORD: Final = 24
 
 
@@ -351,7 +351,7 @@ _SECRET_NAME: Final = lazy_pattern(
     r"secret|password|passwd|passphrase|passcode|pass$|pwd|token|salt|seed|private|apikey|credential|creds"
 )
 _KEY_NAME: Final = lazy_pattern(r"key|auth|cipher|nonce|hash|pin$|code$")
-# What only describes a secret: where it is, how long it lives, who gives it.
+# Names that only describe a secret: its location, lifetime or issuer.
 _DESCRIPTION: Final = lazy_pattern(
     r"(?:file|path|dir|directory|url|uri|endpoint|^host|address|addr|ttl|expiry|expires|expiration|lifetime|duration"
     r"|interval|timeout|type|kind|name|enabled|required|algorithm|alg|header|issuer|claim|policy|public|length)$"
@@ -370,15 +370,15 @@ _KEY_LENGTH: Final = 16
 
 
 def sounds_secret(names: tuple[str, ...]) -> bool:
-    """Whether what stands under these names (a path of keys) is secret by their sound."""
+    """Tell whether a key path suggests a secret: a key names one, and the last key does not merely describe it."""
     sounds = [(_known if len(name) <= _LONGEST_NAME else _sound)(name) for name in names]
     return any(secret for secret, _ in sounds) and not sounds[-1][1]
 
 
 def _sound(name: str) -> tuple[bool, bool]:
-    """Tell whether a name is that of a secret, and whether of what describes one: the same few come again and again."""
+    """Return whether a name suggests a secret, and whether it suggests a mere description of one."""
     if nkey.is_public(name):
-        return False, False  # its letters may be those of a name by chance
+        return False, False  # a public key can contain such a name by chance
     plain = re.sub(r"[^a-z0-9]+", "", re.sub(r"[-_.]pass$|^pass$", "password", name.lower()))
     return _SECRET_NAME.search(plain) is not None, _DESCRIPTION.search(plain) is not None
 
@@ -388,10 +388,10 @@ _known = lru_cache(maxsize=4096)(_sound)
 
 
 def is_secret(names: tuple[str, ...], value: str) -> bool:
-    """Whether a whole value is a secret by its name or its looks, so that documents are searched for it.
+    """Tell whether a whole value is a secret by its name or form, so that documents must be searched for it.
 
-    That it is none by these signs does not make it harmless: see `harmless`. A value that merely contains a secret
-    (a URL with a password) is the matter of `find`.
+    False does not mean that the value may be shown: see `harmless`. Use `find` for a value that only contains a secret,
+    such as a URL with a password.
     """
     if not value or is_public(value):
         return False
@@ -416,13 +416,13 @@ def is_secret(names: tuple[str, ...], value: str) -> bool:
 _PASSWORD: Final = lazy_pattern(
     r"(?=[^a-z]*[a-z])(?=[^A-Z]*[A-Z])(?=[^0-9]*[0-9])(?=[^!#$%&*+=?^~|;]*[!#$%&*+=?^~|;])[!-~]{8,64}"
 )
-"""What people are told to make a password of: small and large letters, digits and signs."""
+"""A typical password: lower-case and upper-case letters, digits and punctuation."""
 _RANDOM: Final = lazy_pattern(r"[A-Za-z0-9+/_=-]{16,}")
 _BORDER: Final = lazy_pattern(r"(?<=[a-z])(?=[A-Z0-9])|(?<=[A-Z])(?=[0-9])|(?<=[0-9])(?=[A-Za-z])")
 
 
 def is_random(value: str) -> bool:
-    """Whether a word is random, as keys are, and no name: letters of both kinds and digits change all the time."""
+    """Tell whether a word looks random: it has high entropy, or often switches between cases and digits."""
     if not _RANDOM.fullmatch(value) or _UUID.fullmatch(value) or is_public(value):
         return False
     entropy = _entropy(value)
@@ -433,7 +433,7 @@ def is_random(value: str) -> bool:
 
 
 _MOST_IN_A_ROW: Final = 3
-"""Letters of a kind that follow each other in random text, on average, at most."""
+"""Maximum average length of a sequence of one character class in random text."""
 
 
 def _is_path(value: str) -> bool:

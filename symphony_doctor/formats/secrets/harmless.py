@@ -1,7 +1,7 @@
 """Allowlist of values that may be shown: known settings whose value has the expected form.
 
 Everything else is masked, numbers and booleans included. A table of known settings gives each the `Shape` of its
-values: `nats_config.known_values` for nats.config, `symphony_values` for symphony.config.
+values: `nats.config.known_values` for nats.config, `symphony_values` for symphony.config.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Fingerprint: TypeAlias = Callable[[str], str]
 
 
 class Unlisted(str):
-    """A value that is masked because nothing says that it is harmless.
+    """A value that is masked only because it is not on the allowlist.
 
     A fingerprint takes its place, but no document is searched for it: it may be `true`, or the name of a host.
     """
@@ -46,7 +46,7 @@ class Shape(Enum):
     DIGEST = r"(?i:(?:sha-?(?:1|256|512)[:-])?[0-9a-f]{7,128})"
     CIPHER = r"(?:TLS|SSL|ECDHE|DHE|RSA|AES|X|Curve|CurveP|P|SecP|MLKEM)[A-Z0-9_-]{2,60}|(?i:aes|chacha(?:poly)?)"
     PUBLIC = r"(?!)"
-    """Nothing but what is public by itself: the public key of an nkey, the JWT of an operator or account."""
+    """Only inherently public values: a public nkey, or the JWT of an operator or account."""
     ADDRESS = r"[^\s\"'\\<>]{0,2048}|(?i:url)\(\s*\"?[^\s\"'\\<>]{0,2048}\"?\s*\)"
     """A host, `host:port`, a network or a URL; what a URL has besides scheme, host, port and path is masked."""
     PLACE = (
@@ -59,14 +59,14 @@ class Shape(Enum):
     """An ID that is public although it may be random, such as that of an OIDC client."""
     PATH = r"[^\0-\x1f\x7f]{0,1024}"
     NAME = r"[^\0-\x1f\x7f]{0,512}"
-    """Text that people or programs gave: names, subjects, a line of prose."""
+    """Free text: names, subjects, a line of prose."""
 
 
 class Block(Struct, frozen=True):
-    """A group of settings: the known ones by their name in lower case.
+    """A group of settings, with the rules for the `known` ones by lower-case name.
 
-    `each` are those under keys that are data, such as names of accounts. `plain` is the shape of a single value in
-    the place of the group.
+    `each` is the rule for user-chosen keys, such as account names. `plain` is the shape of a single value that is
+    written instead of the group.
     """
 
     known: Mapping[str, Shape | Block]
@@ -74,12 +74,12 @@ class Block(Struct, frozen=True):
     plain: Shape | None = None
 
     def inside(self, key: str) -> Rule:
-        """Return what is known of the setting with this key."""
+        """Return the rule for the setting with this key."""
         return self.known.get(key.lower(), self.each)
 
 
 Rule: TypeAlias = "Shape | Block | None"
-"""What is known of a setting, or of a group; `None` where nothing is."""
+"""The allowlist rule for a setting or a group; `None` if it is not listed."""
 
 
 def every(shape: Shape | Block, names: str) -> dict[str, Shape | Block]:
@@ -89,7 +89,7 @@ def every(shape: Shape | Block, names: str) -> dict[str, Shape | Block]:
 
 @cache
 def _pattern(shape: Shape) -> re.Pattern[str]:
-    # where it is needed: all of them cost more than the rest of the module
+    # compiled on demand: compiling all shapes takes longer than the rest of the import
     return re.compile(shape.value)
 
 
@@ -99,17 +99,17 @@ _STRICT: Final = frozenset(
         Shape.DIGEST, Shape.CIPHER, Shape.IMAGE,
     }
 )  # fmt: skip
-"""Shapes that no secret worth its name has."""
+"""Shapes that are too restrictive to hold a real secret."""
 _SIMPLE: Final = lazy_pattern(r"[A-Za-z0-9 ._:/-]{0,15}")
-"""Too short for a seed, a token or a key, and without what a password in a URL or behind a name needs."""
+"""Text that is too short for a seed, token or key, and lacks the `@` or `=` that marks a password."""
 _URL: Final = lazy_pattern(r"(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*://)?(?:(?P<login>.*)@)?(?P<place>[^?#]*)(?P<query>.*)")
 _WRAPPED: Final = lazy_pattern(r"(?i:(url\(\s*\"?))(.*?)(\"?\s*\))")
 
 
 def shown(rule: Rule, text: str, fingerprint: Fingerprint, *, names: tuple[str, ...] = ()) -> tuple[str, bool]:
-    """Return how to show a value, and whether something of it is masked.
+    """Return the text to display for a value, and whether any of it is masked.
 
-    `names` is the path of its keys: where that, or the value, speaks of a secret, documents are searched for it.
+    `names` is its key path. If the path or the value suggests a secret, documents are searched for the value.
     """
     if not text or secret_values.is_public(text):
         return text, False
@@ -157,7 +157,7 @@ def masked(text: str, fingerprint: Fingerprint, names: tuple[str, ...] = ()) -> 
     spans = secret_values.find(text)
     for span in spans:
         fingerprint(text[span.start : span.end])
-    # a key that was masked says nothing of the value: its fingerprint begins with the word
+    # ignore masked keys: the text of a fingerprint would itself suggest a secret
     plain_names = tuple(name for name in names if not secret_values.FINGERPRINT.fullmatch(name))
     return fingerprint(text if spans or secret_values.is_secret(plain_names, text) else Unlisted(text))
 
@@ -188,7 +188,7 @@ _TERMS: Final = lazy_pattern(
     r"(?i:(?:ipv?|oauth|http|tls|sha|s|md|utf|x|k|h|ec|base|p|v|aes|rsa|socks|level|l)?\d{1,4}"
     r"|(?:node|server|host|peer|route|replica|region|zone|dc|instance|cluster|backend|site|rack)\d{1,3})"
 )
-"""Terms that have digits; in other words digits are a sign of a password."""
+"""Known terms with digits. In any other word, digits suggest a password."""
 _SEPARATORS: Final = lazy_pattern(r"[._-]")
 _LONGEST_KEY: Final = 64
 
@@ -205,7 +205,7 @@ def is_key_name(key: str) -> bool:
 
 
 def shown_key(key: str, fingerprint: Fingerprint) -> str:
-    """Return how to show a key that no table has."""
+    """Return an unlisted key for display. Mask it unless it is public or looks like a setting's name."""
     return key if is_key_name(key) or secret_values.is_public(key) else masked(key, fingerprint)
 
 

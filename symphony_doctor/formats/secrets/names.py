@@ -10,7 +10,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 
 
 class NameKind(IntEnum):
-    """What the name before a value says about the value."""
+    """How strongly a name suggests that its value is a secret."""
 
     HARMLESS = 0
     OPAQUE = 1
@@ -74,7 +74,7 @@ _DESCRIPTIONS: Final = word_set(
     " backend engine mount volume class location cache validation verification check protection authentication"
     " management audience scope scopes realm"
 )
-"""Last words of names for what only describes a secret: where it is, how long it lives, how many there are."""
+"""Last words of names that only describe a secret: its location, lifetime or count."""
 _QUALIFIERS: Final = word_set(
     "no without missing unexpected public max min num total number has is use uses using require requires required"
     " allow allows expired bad wrong skip show hide ask prompt forgot invalid count next continuation page pagination"
@@ -90,11 +90,11 @@ _SECRET_KEYS: Final = word_set(
 _PARTS: Final = lazy_pattern(r"[A-Z]+(?![a-z])|[A-Z]?[^\W\d_A-Z]+")
 _BYPASS: Final = lazy_pattern(r"(?:com|by|tres|sur|over|under|im)pass$")
 _MOST: Final = 64
-"""Characters of a name that are looked at: the last ones."""
+"""Number of characters examined at the end of a name."""
 
 
 def name_kind(name: str) -> NameKind:
-    """Tell what kind of value stands after a name such as `DB_PASS`, `x-api-key` or `clientSecret`."""
+    """Classify a name such as `DB_PASS`, `x-api-key` or `clientSecret`."""
     return _judge(name[-_MOST:])
 
 
@@ -114,7 +114,7 @@ def _judge(name: str) -> NameKind:
 
 
 def _is_id(parts: list[str]) -> bool:
-    # the id of a token is no secret; AppRole's secret_id and the id of a session are
+    # a token's id is not secret, but AppRole's secret_id and a session's id are
     return parts[-1] in {"id", "ids"} and parts[-2] not in {"secret", "session"}
 
 

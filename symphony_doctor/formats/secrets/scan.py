@@ -10,7 +10,7 @@ from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.find import SecretKind
 
 _ENCODED: Final = frozenset({SecretKind.SEED, SecretKind.PRIVATE_KEY, SecretKind.TOKEN, SecretKind.PASSWORD_HASH})
-"""What is a secret by itself; that a password is one is told by the name before it alone."""
+"""Kinds of secrets that their form identifies. A password is recognised only by the name before it."""
 _MOST_TIMES: Final = 4
 
 
@@ -24,7 +24,7 @@ def unquoted(text: str) -> str:
 
 
 def in_url(text: str, plain: str) -> Iterator[tuple[SecretKind, str]]:
-    """Yield kind and text of each secret in ``plain`` that its URL encoding, ``text``, does not hold as it is."""
+    """Yield kind and text of each secret that is found in the decoded ``plain``, but not in the encoded ``text``."""
     if plain != text:
         known = {text[span.start : span.end] for span in secret_values.find(text)}
         for span in secret_values.find(plain):

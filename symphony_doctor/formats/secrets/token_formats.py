@@ -56,7 +56,7 @@ _BY_MARK: Final = {
     "AKIA": _BY_PREFIX,
     "ASIA": _BY_PREFIX,
 }
-"""Tokens with dots or too short for a run, each with a text that it has in it."""
+"""Patterns for tokens that have dots or are short, keyed by a substring for a quick first search."""
 
 _HASHES: Final = {
     # modular crypt format: $6$, $2b$, $argon2id$, $apr1$ and all others
@@ -77,7 +77,7 @@ _HASHES: Final = {
         ),
     ),
 }
-"""What programs store of passwords, each with a text that it has in it."""
+"""Patterns for password hashes, keyed by a substring for a quick first search."""
 
 _HOST: Final = lazy_pattern(
     r"(?:tcp[46]?|udp|unix|cloudsql\w*)\("
@@ -116,7 +116,7 @@ _COMMANDS: Final = {
     "--": lazy_pattern(r"--(?:proxy-)?user(?:name)?[ =][\"']?[^\s:\"'=]{1,64}:(?!\d+(?:\s|$))(?P<value>[^\s\"']+)"),
     "AUTH": lazy_pattern(r"AUTH(?:ENTICATE)? (?:PLAIN|LOGIN|XOAUTH2|OAUTHBEARER|CRAM-MD5) (?P<value>[\w+/=-]{6,})"),
 }
-"""Commands that a secret follows, each with a text that it has in it."""
+"""Patterns for commands that take a secret, keyed by a substring for a quick first search."""
 
 _VALUE: Final = r"""(?:\\?"(?P<double>[^"\\\n]{1,512})|'(?P<single>[^'\n]{1,512})|(?P<bare>[^\s"'`,;|&]{1,512}))"""
 _OPTION: Final = lazy_pattern(rf"""(?<=[\s"'\[])-(?P<flag>[pPwauU])(?P<gap>\\?["'],[ ]*|[ =]?){_VALUE}""")
@@ -148,7 +148,7 @@ def tokens(text: str, runs: Iterable[bytes]) -> Iterator[Place]:
 
 
 def hashes(text: str) -> Iterator[Place]:
-    """Yield what programs store of passwords."""
+    """Yield the password hashes in a text."""
     return _marked(text, _HASHES)
 
 

@@ -8,7 +8,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 
 _INTERPRETER = lazy_pattern(r"(?:.*/)?(?:java|node|python[\d.]*|sh|bash)")
 _WITH_VALUE = frozenset({"-cp", "-classpath", "--class-path", "-p", "--module-path"})
-"""Options of java that the next word belongs to."""
+"""Options of java that take the next word as their value."""
 
 
 def program_of(words: list[str]) -> str:

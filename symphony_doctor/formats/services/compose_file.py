@@ -1,4 +1,4 @@
-"""Compose files: what their services mount, publish and are started with. Only these keys are looked at."""
+"""Parser of Compose files. It reads only the keys that the doctor needs, such as mounts, ports and commands."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _PORT = re.compile(
     r"(?:(?P<host_ip>\[[^\]]*\]|[^:\[\]]*):)??(?:(?P<published>[\d-]*):)?(?P<target>[\d-]+)(?:/(?P<protocol>\w+))?"
 )
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
-"""In the order in which Compose looks for them."""
+"""The default file names, in the order in which Compose tries them."""
 
 OVERRIDES = tuple(name.replace(".y", ".override.y") for name in NAMES)
-"""Files that Compose joins with those."""
+"""The override files that Compose merges into the default files."""
 
 _NULL = re.compile(r"(?:~|null|Null|NULL|)$")
 _NOT_TEXT = re.compile(
@@ -38,9 +38,9 @@ _SOURCES = ("configs", "secrets")
 _MOST_VALUES = 100_000
 _LONGEST_NUMBER = 100
 _DEEPEST = 16
-"""Services that extend one another."""
+"""Maximum depth of ``extends`` and ``include``."""
 _WIDEST = 1024
-"""Ports in one range."""
+"""Maximum ports in one range."""
 
 
 class Mount(Struct, frozen=True):
@@ -59,10 +59,10 @@ class EnvFile(Struct, frozen=True):
 
 
 class Service(Struct, frozen=True):
-    """A service: ``words`` are its command, ``values`` its environment's; ``ports`` are (inside, host, outside).
+    """A service. ``words`` is its command, and ``values`` are the values of its environment.
 
-    ``environment`` holds its variables as they are written, with variables of Compose in them. ``exposed`` are its
-    ports inside, published or not; its image may expose more.
+    ``ports`` are (container port, host, published port). ``environment`` is not interpolated. ``exposed`` are the
+    container ports, published or not; the image may expose more.
     """
 
     name: str
@@ -81,14 +81,14 @@ class Service(Struct, frozen=True):
 
 
 class Volume(Struct, frozen=True):
-    """A named volume. ``name`` is what Docker calls it where that is written, ``device`` the directory it binds."""
+    """A named volume. ``name`` is its explicit name in Docker, if any; ``device`` is the directory that it binds."""
 
     name: str | None
     device: str | None
 
 
 class Project(Struct, frozen=True):
-    """What one or several files say together. ``is_whole`` is false where they refer to further files.
+    """The merged content of Compose files. ``is_whole`` is false if they refer to unread files.
 
     ``configs`` are the files of its ``configs`` and ``secrets``, which services mount by their names.
     """
@@ -100,7 +100,7 @@ class Project(Struct, frozen=True):
 
 
 ReadFile: TypeAlias = Callable[[str], bytes | None]
-"""The path of a file that another one refers to, from the directory of the project -> its content, if it is there."""
+"""Reads a file by its path relative to the project directory. Returns ``None`` if it is missing."""
 
 
 def parse(
@@ -109,9 +109,9 @@ def parse(
     read_file: ReadFile = lambda _: None,
     name: str = "",
 ) -> Project:
-    """Read files, each with where it is from; later ones go before earlier ones. Raises ``FormatError``.
+    """Parse and merge (content, path) pairs; later files override earlier ones. Raises ``FormatError``.
 
-    ``name`` is that of the project where neither a variable nor a file gives one.
+    ``name`` is the project's name if neither a variable nor a file sets one.
     """
     document: dict[str, Any] = {}
     where = ""
@@ -133,7 +133,7 @@ def _load(content: bytes, where: str) -> dict[str, Any]:
     class Loader(yaml.SafeLoader):
         """Reads scalars as Compose does, and all as texts: in YAML 1.1 the port 22:22 is a number of base 60."""
 
-        yaml_implicit_resolvers = {  # noqa: RUF012 - as there
+        yaml_implicit_resolvers = {  # noqa: RUF012 - as in PyYAML
             "<": [("tag:yaml.org,2002:merge", re.compile("<<"))],
             **{first: [("tag:yaml.org,2002:null", _NULL)] for first in ("~", "n", "N", "")},
             **{first: [("!plain", _NOT_TEXT)] for first in "+-.0123456789tTfF"},
@@ -150,11 +150,11 @@ def _load(content: bytes, where: str) -> dict[str, Any]:
         mark = error.problem_mark
         place = Position(where, mark.line + 1, mark.column + 1) if mark is not None else Position(where, 1, 1)
         problem = error.problem or "something else"
-        # a password can begin with *, & or !, and is then repeated
+        # the error would quote a password that begins with *, & or !
         named = any(word in problem for word in ("alias", "anchor", "tag", "directive"))
         raise FormatError(place, "YAML", problem.partition("'")[0].strip() if named else problem) from None
     except (yaml.YAMLError, RecursionError, ValueError, LookupError, AttributeError, TypeError, ArithmeticError):
-        # what a tag such as !!int says of a text that is none ends in any of them
+        # a value that does not fit its tag, such as `!!int x`, can raise any of these
         raise FormatError(Position(where, 1, 1), "YAML", "something else") from None
     if not isinstance(document, dict):
         raise FormatError(Position(where, 1, 1), "a compose file with services", "a different structure")
@@ -186,19 +186,19 @@ def _untagged(loader: Any, node: Any) -> Any:  # noqa: ANN401 - of a library imp
 
 
 class _Mapping(dict[str, Any]):
-    """One that replaces what an earlier file has (``!override``)."""
+    """A mapping that replaces the value of an earlier file (``!override``)."""
 
 
 class _List(list[Any]):
-    """One that replaces what an earlier file has (``!override``)."""
+    """A list that replaces the value of an earlier file (``!override``)."""
 
 
 class _Reset(_List):
-    """Takes away what an earlier file has (``!reset``)."""
+    """A marker that removes the value of an earlier file (``!reset``)."""
 
 
 def _merged(base: dict[str, Any], other: dict[str, Any], depth: int = 0, *, nulls: bool = False) -> dict[str, Any]:
-    """Join two files: mappings by key, lists one behind the other. With ``nulls``, a key without a value counts."""
+    """Merge two files: mappings by key, lists by appending. With ``nulls``, a key without a value counts."""
     found = dict(base)
     for key, written in other.items():
         before, value = found.get(key), written
@@ -213,7 +213,7 @@ def _merged(base: dict[str, Any], other: dict[str, Any], depth: int = 0, *, null
             before, value = _list(before), _list(value)
         if isinstance(value, _Mapping | _List):
             found[key] = value
-        # services, a service, its environment: nothing that is looked at is deeper
+        # the doctor reads nothing deeper than services.NAME.environment
         elif isinstance(before, dict) and isinstance(value, dict) and depth < 4:  # noqa: PLR2004
             found[key] = _merged(before, value, depth + 1, nulls=key == "environment")
         elif isinstance(before, list) and isinstance(value, list) and key not in _WORDS:
@@ -224,7 +224,7 @@ def _merged(base: dict[str, Any], other: dict[str, Any], depth: int = 0, *, null
 
 
 def _pairs(value: Any) -> Any:  # noqa: ANN401 - of YAML
-    """Return a list of NAME=VALUE as the mapping that can also be written."""
+    """Convert a list of NAME=VALUE to the equivalent mapping."""
     if not isinstance(value, list):
         return value
     pairs = (_text(each).partition("=") for each in value)
@@ -233,7 +233,7 @@ def _pairs(value: Any) -> Any:  # noqa: ANN401 - of YAML
 
 def _text(value: object) -> str:
     if isinstance(value, dict | list):
-        raise ValueError("several values instead of one")  # noqa: TRY004 - as of all that is built otherwise
+        raise ValueError("several values instead of one")  # noqa: TRY004 - parse shows its text
     return "" if value is None else str(value)
 
 
@@ -242,7 +242,7 @@ def _list(value: object) -> list[Any]:
 
 
 def _size(value: object, sizes: dict[int, int]) -> int:
-    """Count the values that one holds, with all aliases written out; one that holds itself has no end."""
+    """Count the nested values with all aliases expanded. A cycle exceeds the limit."""
     if not isinstance(value, dict | list):
         return 1
     if id(value) not in sizes:
@@ -255,7 +255,7 @@ def _size(value: object, sizes: dict[int, int]) -> int:
 def _with_others(
     document: dict[str, Any], read_file: ReadFile, variables: Mapping[str, str], depth: int
 ) -> dict[str, Any]:
-    """Join a file with those that it includes and extends; what cannot be read is left as it is written."""
+    """Merge a file with those that it includes and extends. Keep references to unreadable files unchanged."""
     left: list[Any] = []
     included: dict[str, Any] = {}
     for each in _list(document.get("include")):
@@ -265,7 +265,7 @@ def _with_others(
         files = [_text(path) for path in _list(written.get("env_file"))] or [str(folder / ".env")]
         templates = [templates_of((read_file(path) or b"").decode("utf-8", "replace")) for path in files]
         own = values_of({name: value for each in templates for name, value in each.items()}, variables)
-        # those of the project that includes it go before them
+        # the variables of the including project take precedence
         own = {name: value for name, value in own.items() if name not in variables}
         other = _other(paths, folder, read_file, variables, depth, own)
         if other is None:
@@ -286,7 +286,7 @@ def _other(
     depth: int,
     own: Mapping[str, str] | None = None,
 ) -> dict[str, Any] | None:
-    """Return other files, joined, with paths counted from the directory of the project; ``own`` are their variables."""
+    """Load and merge referenced files, with paths relative to the project. ``own`` are their variables."""
     other: dict[str, Any] = {}
     for path in paths:
         content = read_file(path) if depth < _DEEPEST else None
@@ -321,7 +321,7 @@ def _with_values(value: Any, variables: Mapping[str, str]) -> Any:  # noqa: ANN4
 
 
 def _rebased_path(path: str, folder: PurePosixPath) -> str:
-    """Count a path from another directory; one that begins with a variable is left, as it is absolute most often."""
+    """Prefix a relative path with a folder. A path that begins with a variable is assumed to be absolute."""
     return path if path.startswith(("/", "~", "$")) else f"./{folder / path}"
 
 
@@ -332,7 +332,7 @@ def _from(value: Any, key: str, folder: PurePosixPath) -> Any:  # noqa: ANN401 -
 
 
 def _rebased(service: dict[str, Any], folder: PurePosixPath) -> dict[str, Any]:
-    """Count the paths of a service from another directory."""
+    """Prefix the relative paths of a service with a folder."""
 
     def moved(each: Any) -> Any:  # noqa: ANN401 - of YAML
         if isinstance(each, dict):
@@ -366,7 +366,7 @@ def _extended(
             inherited = whole(wanted, level + 1) if wanted in services else None
         if inherited is None:
             return dict(service)
-        # services that depend on others do not pass that on
+        # dependencies are not inherited
         kept = {key: value for key, value in inherited.items() if key not in {"depends_on", "links", "extends"}}
         return _merged(kept, {key: value for key, value in service.items() if key != "extends"}, 1)
 
@@ -470,7 +470,7 @@ def _variables(service: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _word(value: object, read: Callable[[Any], str]) -> str:
-    """Read what only may name a directory: a variable that is demanded, and set elsewhere, is no fault here."""
+    """Interpolate a word that might name a directory; empty on failure, as a variable may be set elsewhere."""
     try:
         return read(value)
     except ValueError:
@@ -491,7 +491,7 @@ def _mount(written: Any, read: Callable[[Any], str]) -> Iterator[Mount]:  # noqa
             yield Mount(source, PurePosixPath(target), kind == "volume")
         return
     source, colon, rest = read(written).partition(":")
-    if colon:  # without one it is a volume without a name, which nobody finds again
+    if colon:  # otherwise it is an anonymous volume, which cannot be located
         yield Mount(source, PurePosixPath(rest.partition(":")[0]), not source.startswith((".", "/", "~")))
 
 

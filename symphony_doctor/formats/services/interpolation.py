@@ -1,4 +1,4 @@
-"""Variables in compose files, as the Compose specification has them: $VAR, ${VAR}, ${VAR:-default} and their kin."""
+"""Interpolation of variables by the Compose specification: $VAR, ${VAR}, ${VAR:-default} and similar forms."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets.harmless import is_variable_name
 
 _LONGEST: Final = 16 * 1024
-"""Characters of a line; one that is longer sets no variable here."""
+"""Maximum characters of a line. Longer lines are ignored."""
 
 _PAIR: Final = lazy_pattern(r"\s*([A-Za-z_][A-Za-z0-9_.]*):\s+(.*)", re.DOTALL)
 
@@ -43,7 +43,7 @@ def _bindings(text: str, *, colons: bool = False) -> Iterator[tuple[str, str | N
     """Yield each name with its value and the lines that set it."""
     from dotenv.parser import parse_stream  # noqa: PLC0415 - only where there is such a file: start-up time
 
-    # for a line of blanks alone it takes a time that grows with the square of their number
+    # the library takes quadratic time for a line that has only blanks
     lines = (line for line in text.splitlines(keepends=True) if len(line) <= _LONGEST)
     for each in parse_stream(io.StringIO("".join(lines))):
         if each.key is not None:
@@ -56,14 +56,14 @@ _NAME = lazy_pattern(r"[A-Za-z_][A-Za-z0-9_]*")
 _SIMPLE = lazy_pattern(r"\$\$|\$(?:([A-Za-z_][A-Za-z0-9_]*)|\{([A-Za-z_][A-Za-z0-9_]*)(:?[-?][^{}]*)?\})")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
 _DEEPEST = 16
-"""Defaults within defaults; people write one."""
+"""Maximum nesting of default values."""
 
 
 def interpolate(text: str, variables: Mapping[str, str], *, depth: int = 0, all_set: bool = False) -> str:
-    """Replace every variable; one that is not set is empty, and ``$$`` is a dollar sign.
+    """Replace every variable. An unset one is empty, and ``$$`` is a dollar sign.
 
-    Raises ``ValueError`` for what is no variable, and for ``${VAR:?}`` of one that is not set; with ``all_set`` for
-    every one that is not set and has no default.
+    Raises ``ValueError`` for invalid syntax, and for ``${VAR:?}`` if VAR is unset. With ``all_set``, it does so for
+    every unset variable without a default.
     """
     if depth > _DEEPEST:
         raise ValueError("variables are nested too deeply")
@@ -91,7 +91,7 @@ def interpolate(text: str, variables: Mapping[str, str], *, depth: int = 0, all_
 
 
 def _closing(text: str, start: int) -> int:
-    """Find the brace that ends what began before ``start``; braces of variables inside are theirs."""
+    """Return the offset of the brace that closes a variable opened before ``start``. Skip nested variables."""
     depth = 1
     at = start
     while at < len(text):
@@ -129,7 +129,7 @@ def _expanded(inner: str, variables: Mapping[str, str], depth: int, *, all_set: 
 
 
 def values_of(templates: Mapping[str, str], variables: Mapping[str, str]) -> dict[str, str]:
-    """Return variables with their values; ``variables`` go before them, and can be used in them."""
+    """Return ``variables`` and the interpolated templates. ``variables`` take precedence."""
     found = dict(variables)
     for name, template in templates.items():
         try:
@@ -140,7 +140,7 @@ def values_of(templates: Mapping[str, str], variables: Mapping[str, str]) -> dic
 
 
 def with_values(text: str, variables: Mapping[str, str]) -> str:
-    """Replace the variables that these set, and leave all others as they are written."""
+    """Replace the given variables in a text, and leave all others unchanged."""
 
     def value(match: re.Match[str]) -> str:
         known = variables.get(match[1] or match[2] or "")
@@ -151,5 +151,5 @@ def with_values(text: str, variables: Mapping[str, str]) -> str:
 
 
 def _shown(name: str) -> str:
-    """Return a name for a message, where it is one of a variable and not a part of a password."""
+    """Return a variable's name for an error message; empty if it could be part of a password."""
     return f" {name}" if is_variable_name(name) else ""

@@ -44,14 +44,14 @@ class _Object(Struct, rename="camel", frozen=True):
 
 
 class Owner(_Object, frozen=True):
-    """The object that made another one."""
+    """An owner reference."""
 
     kind: str
     name: str
 
 
 class Metadata(_Object, frozen=True):
-    """What all objects have."""
+    """The metadata of an object."""
 
     name: str = ""
     namespace: str = ""
@@ -135,7 +135,7 @@ class ProbeSpec(_Object, frozen=True):
 
     @property
     def probe(self) -> Probe:
-        """Return it as checks read it."""
+        """Convert to the model's ``Probe``."""
         url = _URL_PATH.search(" ".join(self.exec.command))
         path = self.http_get.path if self.http_get is not None else url[1] if url else ""
         return Probe(path, self.period_seconds * self.failure_threshold, needs_quorum(path))
@@ -188,7 +188,7 @@ class _Terminated(_Object, frozen=True):
 
     @property
     def described(self) -> ContainerExit:
-        """Return it as checks read it."""
+        """Convert to the model's ``ContainerExit``."""
         out_of_memory = self.reason == "OOMKilled"
         return ContainerExit(self.reason, self.exit_code, seconds_of(self.finished_at), out_of_memory=out_of_memory)
 
@@ -200,7 +200,7 @@ class _ContainerState(_Object, frozen=True):
 
 
 class ContainerStatus(_Object, frozen=True):
-    """A container as it is."""
+    """The status of a container."""
 
     name: str
     restart_count: int = 0
@@ -209,7 +209,7 @@ class ContainerStatus(_Object, frozen=True):
 
 
 class PodStatus(_Object, frozen=True):
-    """A pod as it is."""
+    """The status of a pod."""
 
     phase: str = ""
     pod_ip: str = field(default="", name="podIP")
@@ -239,7 +239,7 @@ class PodObject(_Object, frozen=True):
 
     @property
     def workload(self) -> str:
-        """Return the kind and the name of what makes it, empty for a pod that nothing makes again."""
+        """Return the kind and the name of the pod's owner; empty if it has none."""
         return next((f"{each.kind} {each.name}" for each in self.metadata.owner_references), "")
 
     @property
@@ -325,7 +325,7 @@ class PodObject(_Object, frozen=True):
         return next(found, ContainerStatus(container))
 
     def described(self, container: ContainerSpec) -> Pod:
-        """Return it as checks read it, with the container that runs the node."""
+        """Convert to the model's ``Pod``. ``container`` is the one that runs the node."""
         volumes = {str(each.get("name")): each for each in self.spec.volumes}
         kinds = {name: next((key for key in each if key != "name"), "") for name, each in volumes.items()}
         status = self.status_of(container.name)
@@ -438,7 +438,7 @@ class ServiceObject(_Object, frozen=True):
     spec: _ServiceSpec = field(default_factory=_ServiceSpec)
 
     def selects(self, labels: dict[str, str]) -> bool:
-        """Tell whether it leads to a pod with these labels; one without a selector leads to none by itself."""
+        """Tell whether the Service selects a pod with these labels. Without a selector, it selects none."""
         return bool(self.spec.selector) and _has(labels, self.spec.selector)
 
     def targets(self, pod: PodObject) -> dict[str, int]:
@@ -452,14 +452,14 @@ class ServiceObject(_Object, frozen=True):
         return found
 
     def described(self, pod: PodObject) -> PodService:
-        """Return it as checks read it, with the ports that it leads to on a pod."""
+        """Convert to the model's ``PodService``, with the target ports on a pod."""
         known = tuple(dict.fromkeys(self.targets(pod).values()))
         has_affinity = self.spec.session_affinity != "None" or self.metadata.has_affinity
         return PodService(self.metadata.name, known, has_affinity)
 
     @property
     def is_headless(self) -> bool:
-        """Tell whether it only gives names to pods, and spreads no connections."""
+        """Tell whether the Service is headless: it gives pods DNS names, and balances no connections."""
         return self.spec.cluster_ip == "None"
 
 
@@ -607,7 +607,7 @@ def _fulfils(labels: dict[str, str], expression: dict[str, object]) -> bool:
 
 
 def seconds_of(text: str | None) -> float | None:
-    """Return a time of Kubernetes or Docker in Unix seconds; ``None`` for what is not one."""
+    """Convert a timestamp of Kubernetes or Docker to Unix seconds; ``None`` if it is invalid."""
     try:
         return datetime.fromisoformat(text or "").timestamp()
     except (ValueError, OverflowError):

@@ -1,4 +1,4 @@
-"""Unit files of systemd, with their drop-ins: assignments in order, specifiers, and what a command line is made of."""
+"""Parser of systemd unit files and drop-ins: assignments, specifiers and command lines."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ def split(text: str) -> list[str]:
 
 
 _PREFIXES = "@-:+!|"
-"""Before the program of ExecStart: how it is run."""
+"""The special prefixes of the executable in ExecStart."""
 
 _SPECIFIER = lazy_pattern(r"%(.)")
 
 
 class Unit(Struct, frozen=True):
-    """The assignments of [Service]: each key with its values, those before an empty one forgotten as systemd does."""
+    """The values of each key in [Service]. An empty assignment resets the key, as in systemd."""
 
     settings: Mapping[str, tuple[str, ...]]
 
     def last(self, key: str) -> str:
-        """Return the value that counts of a key with one value; empty where there is none."""
+        """Return the last value of a key; empty if it is not set."""
         values = self.settings.get(key, ())
         return values[-1] if values else ""
 
@@ -40,7 +40,7 @@ class Unit(Struct, frozen=True):
 
 
 def parse(texts: Iterable[str]) -> Unit:
-    """Read a unit file and then its drop-ins. Lines that are none are passed over, as systemd does."""
+    """Parse a unit file, then its drop-ins. Ignore invalid lines, as systemd does."""
     settings: dict[str, list[str]] = {}
     for text in texts:
         section = ""
@@ -60,7 +60,7 @@ def parse(texts: Iterable[str]) -> Unit:
 
 
 def _lines(text: str) -> Iterable[str]:
-    """Yield logical lines: a backslash at the end goes on, and comments in between are left out."""
+    """Yield logical lines: join those that end in a backslash, and skip comments between them."""
     pending = ""
     for raw in text.splitlines():
         line = raw.strip()
@@ -77,7 +77,7 @@ def _lines(text: str) -> Iterable[str]:
 
 
 def program(words: list[str]) -> str:
-    """Return the program of a command line, without what says how it is run."""
+    """Return the program of a command line, without systemd's special prefixes."""
     return words[0].lstrip(_PREFIXES) if words else ""
 
 

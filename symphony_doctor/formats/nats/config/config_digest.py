@@ -35,7 +35,7 @@ def _json(value: Value) -> str:
     """Write a value as Go's JSON encoder does. Raises ``_UnsureError``."""
     match value:
         case Map():
-            # servers before 2.12 leave out what a variable refers to
+            # servers before 2.12 omit the keys that are used as variables
             if value.unread is not None or any(entry.referenced for entry in value.entries):
                 raise _UnsureError
             last = {entry.key: entry.value for entry in value.entries}

@@ -1,4 +1,4 @@
-"""A text that is being read: where reading stands, and what is refused there."""
+"""The lexer's position in a text, and syntax errors at that position."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _BYTE: Final = lazy_pattern("[\udc80-\udcff]")
 
 
 def decoded(data: bytes) -> str:
-    """Decode as Go does: UTF-8, with U+FFFD for each byte that is none."""
+    """Decode as Go does: UTF-8, with U+FFFD for each invalid byte."""
     text = data.decode("utf-8", "surrogateescape")
     return text if text.isascii() else _BYTE.sub("\ufffd", text)
 
 
 class Token(Struct, frozen=True):
-    """A token: its text as it is meant, without quotes and escapes, and where it stands, ``[start:end]``."""
+    """A token: its text without quotes and escapes, and its span ``[start:end]``."""
 
     kind: str
     text: str
@@ -50,7 +50,7 @@ class Cursor:
         return Position(self.file, line - 1 + self._first_line, offset - self._lines[line - 1] + 1)
 
     def fail(self, expected: str, at: int | None = None) -> NoReturn:
-        """Refuse the text at an offset, naming the kind of what stands there and never its value."""
+        """Raise ``FormatError`` at an offset. The error names the kind of text found, never its value."""
         offset = self.at if at is None else at
         raise FormatError(self.position(offset), expected, self._found(offset))
 
@@ -74,5 +74,5 @@ class Cursor:
         return self.text[self.at] if self.at < len(self.text) else ""
 
     def token(self, kind: str, value: str, offset: int) -> Token:
-        """Return a token from ``offset`` up to where reading stands."""
+        """Return the token from ``offset`` to the current position."""
         return Token(kind, value, offset, self.at)

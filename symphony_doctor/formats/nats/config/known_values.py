@@ -285,9 +285,9 @@ OPTIONS: Final = Block(
 
 SECRET: Final = frozenset(
     {
-        # the login of a user without an own one
+        # the default login for clients without credentials
         "default_sentinel",
-        # what operators write into them is theirs
+        # free text, which can contain secrets
         "server_metadata", "websocket.headers", "ws.headers",
         "authorization.user", "authorization.username", "authorization.pass", "authorization.password",
         "authorization.token", "authorization.users",
@@ -304,4 +304,4 @@ LOGIN: Final = frozenset(
         "proxy_required", "publish", "subscribe", "allow", "deny", "headers",
     }
 )  # fmt: skip
-"""Keys of what is masked as a whole, such as users: any other one there can be a secret itself."""
+"""Keys that may be shown inside a masked block such as ``users``. Any other key there could be a secret."""

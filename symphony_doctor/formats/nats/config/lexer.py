@@ -32,7 +32,7 @@ _INCLUDE_VALUE: Final = lazy_pattern(r"'([^']*)'|\"([^\"]*)\"|(?![\[{(\\\d'\"-])
 
 
 class Source(Cursor):
-    """A text as its tokens."""
+    """The tokenizer for one file."""
 
     def tokens(self) -> Iterator[Token]:
         """Yield the tokens; raise ``FormatError`` where the server would refuse the text."""
@@ -91,7 +91,7 @@ class Source(Cursor):
         self.at = match.end() if match else self.at
 
     def _end_of_braces(self, levels: list[str]) -> None:
-        """Close braces that stand around the whole file, and what is around those."""
+        """Consume the closing braces, possibly nested, of a file that is enclosed in braces."""
         while True:
             levels.pop()
             self.at += 1
@@ -147,7 +147,7 @@ class Source(Cursor):
             self._end_of_item("array")
 
     def _leave(self, levels: list[str]) -> None:
-        """Close an array or a map, and end the value that it is in what is around it."""
+        """Close an array or a map, and finish it as a value of the enclosing level."""
         levels.pop()
         self._ended_value = True
         if levels[-1] in _ENDS:

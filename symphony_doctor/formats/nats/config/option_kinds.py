@@ -13,7 +13,7 @@ from symphony_doctor.formats.nats.jwt import JwtError, decode
 from symphony_doctor.formats.patterns import lazy_pattern
 
 Verdict: TypeAlias = str | None
-"""What was expected, ``None`` where the value is right."""
+"""A description of the expected value; ``None`` if the value is valid."""
 Kind: TypeAlias = Callable[[Value], Verdict]
 
 _DURATION: Final = lazy_pattern(r"[-+]?(?:0|(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:ns|us|µs|μs|ms|s|m|h))+)")
@@ -55,7 +55,7 @@ def duration(text: str) -> float | None:
 
 
 def scalar(value: Value | None) -> object:
-    """Return what stands there, ``None`` for nothing, a list, a map and what is unknown."""
+    """Return the Python value of a scalar; ``None`` for a missing or unknown value, a list or a map."""
     return value.value if isinstance(value, Scalar) else None
 
 
@@ -168,7 +168,7 @@ def _resolver(value: Value) -> Verdict:
 def _operator(value: Value) -> Verdict:
     for item in value.items if isinstance(value, Array) else (value,):
         text = scalar(item)
-        # anything else is the path of a file, which is read by whoever has the file system
+        # anything else is the path of a file, which this parser does not read
         if isinstance(text, str) and text.startswith("eyJ") and (flaw := _jwt(text, "operator")):
             return flaw
     return _text_or_texts(value)
@@ -195,7 +195,7 @@ def _maps(value: Value) -> Verdict:
 
 
 def _one_of(*words: str) -> Kind:
-    """Expect one of some words, the case as written."""
+    """Expect one of the given words, case-sensitively."""
 
     def judge(value: Value) -> Verdict:
         return None if scalar(value) in words else f"{', '.join(words[:-1])} or {words[-1]}"
@@ -216,7 +216,7 @@ def _each_of(known: frozenset[str], what: str) -> Kind:
 
 
 def _timeout(value: Value) -> Verdict:
-    """Expect seconds, or a duration; old servers take a text for 1 second, so that only a wrong one is refused."""
+    """Expect a number of seconds or a valid duration. Old servers read any string as 1 second."""
     found = scalar(value)
     if isinstance(found, int | float) and not isinstance(found, bool):
         return None
@@ -237,7 +237,7 @@ def _min_version(value: Value) -> Verdict:
 
 
 def _compression(value: Value) -> Verdict:
-    """Expect what parses; whether the mode exists is judged when the server starts."""
+    """Expect a string, a boolean or a map. The server validates the mode only when it starts."""
     if isinstance(value, Map):
         return None
     return None if isinstance(scalar(value), str | bool) else "a mode such as s2_fast, true, false or a map { ... }"
@@ -340,7 +340,7 @@ def _urls(value: Value) -> Verdict:
 
 
 def _accounts(value: Value) -> Verdict:
-    # the server accepts no notice of a single string
+    # the server ignores a single string
     return None if isinstance(value, Map) or isinstance(scalar(value), str) else _texts(value) and "a map of accounts"
 
 
@@ -544,7 +544,7 @@ _INNER: Final[tuple[tuple[Mapping[str, Kind], Mapping[str, Mapping[str, Kind]]],
 
 
 def block_of(outer: Mapping[str, Kind], name: str) -> Mapping[str, Kind] | None:
-    """Return the keys of a block, or of each map in a list; ``None`` where they are not judged."""
+    """Return the known keys of a block, or of each map in a list; ``None`` if they are not validated."""
     if outer is TOP:
         return BLOCKS.get(name)
     return next((inner.get(name) for table, inner in _INNER if table is outer), None)

@@ -47,7 +47,7 @@ def problems(config: Map) -> tuple[Problem, ...]:
 
 
 def without_variables(config: Map) -> Map:
-    """Leave out what is set for ``$variables`` alone: it counts where they are used."""
+    """Drop the keys that only define ``$variables``. Their values are validated where they are used."""
     options = (entry for entry in config.entries if not entry.referenced or entry.key.lower() in TOP)
     return Map(tuple(options), config.position, config.unread)
 
@@ -152,4 +152,4 @@ _OWN_RULES: Final[Mapping[str, Callable[[Map], Iterator[Problem]]]] = {
     "resolver_preload": _preload_block,
     **dict.fromkeys(RESOLVERS, _resolver_block),
 }
-"""Blocks with keys that are names, or with rules between their settings."""
+"""Validators for blocks whose keys are user-chosen names, or whose settings depend on each other."""

@@ -1,6 +1,6 @@
-"""Values that the server reads other than they are written, and says nothing of.
+"""Detection of values that the server silently reads differently than their author intends.
 
-Found here and not among the problems, as the server starts all the same (opts.go, conf/parse.go).
+These are not validation errors, because the server still starts (opts.go, conf/parse.go).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _SUFFIXED: Final = re.compile(r"-?[0-9]+[kmgtpe]", re.IGNORECASE)
 
 
 class Pitfall(Struct, frozen=True):
-    """One such value: its key, what stands there, how the server reads it, and how to write what is meant."""
+    """A misread value: its key, its spelling, the server's interpretation, and advice on how to write it."""
 
     path: tuple[str, ...]
     position: Position
@@ -31,7 +31,7 @@ class Pitfall(Struct, frozen=True):
 
 
 def pitfalls(config: Map) -> tuple[Pitfall, ...]:
-    """Return every pitfall of a file, in the order of the file. No value is in it but numbers of harmless options."""
+    """Return all pitfalls in file order. They quote no values, except numbers of harmless options."""
     found = [*_map(config, (), OPTIONS), *_server_name(config)]
     return tuple(sorted(found, key=lambda pitfall: (pitfall.position, pitfall.path)))
 
@@ -56,7 +56,7 @@ def _twice(config: Map, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
     for entry in config.entries:
         name = entry.key.lower() if folds else entry.key
         known = first.setdefault(name, entry)
-        # a value that replaces an included one is meant to
+        # overriding a value from another file is intentional
         if known is entry or known.position.file != entry.position.file:
             continue
         if known.key == entry.key:
@@ -78,10 +78,10 @@ def _suffixed(value: Scalar, path: tuple[str, ...], rule: Rule) -> Iterator[Pitf
     if match is None or not isinstance(value.value, int):
         return
     if not isinstance(rule, Shape):
-        # a password of digits and a letter
+        # the value may be a password made of digits and a letter, so it is not shown
         yield Pitfall(path, value.position, "a number with a unit", "a different number", "write the value in quotes")
         return
-    # a size such as 10G is read as it is meant, by the documentation of the server
+    # the server documents how it reads a size such as 10G
     if path[-1].lower() in DURATION_KEYS:
         advice = f'write the duration in quotes, as "{match[0]}"'
         yield Pitfall(path, value.position, value.written, f"{value.value:,} seconds", advice)
@@ -112,6 +112,6 @@ def _server_name(config: Map) -> Iterator[Pitfall]:
 
 
 def _shown(key: str, rule: Rule) -> str:
-    """Return a key that is the name of an option: among users it can be a password."""
+    """Return the key if it is an option name, else a placeholder: in a block of users it could be a password."""
     is_name = is_key_name(key) if isinstance(rule, Block) else key.lower() in LOGIN
     return key if is_name else "(a key)"

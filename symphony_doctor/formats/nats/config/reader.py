@@ -1,4 +1,4 @@
-"""From the bytes of a nats.config to its values: includes read, variables looked up."""
+"""Parser of nats.config, which reads includes and resolves variables."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from symphony_doctor.formats.position import FormatError, Position
 from symphony_doctor.formats.secrets.harmless import is_variable_name
 
 ReadInclude: TypeAlias = Callable[[str], bytes]
-"""The path of an included file, from where the including file's path counts -> its content; raises ``OSError``."""
+"""Reads an included file, whose path is already joined to the including file's directory. Raises ``OSError``."""
 
 MOST_INCLUDES: Final = 64
 _UNITS: Final = {
@@ -72,7 +72,7 @@ _Raw: TypeAlias = Scalar | _Variable | _RawMap | _RawArray
 
 
 class _Scope(Struct):
-    """A map that is being read: what is set so far, and which of it a variable has taken.
+    """A map that is being parsed: its values so far, and the keys that were used as variables.
 
     ``unread`` is an included file that could not be read, and may set anything.
     """
@@ -119,7 +119,7 @@ class _Reader:
         except FormatError:
             if not text.startswith("\ufeff"):
                 raise
-            # it is read as a key, so that a comment or an empty line after it is an error
+            # the server reads the mark as a key, so a comment or an empty line after it is an error
             raise FormatError(Position(file, 1, 1), "a key or a comment", "a byte order mark") from None
         return self._map(raw, [], (*including, file))
 
@@ -189,7 +189,7 @@ class _Reader:
         self.includes += 1
         if self.includes > MOST_INCLUDES:
             raise FormatError(include.position, f"at most {MOST_INCLUDES} includes", "more; check for a loop")
-        # the server joins the two, so that an absolute path counts from the including file as well
+        # the server treats even an absolute path as relative to the including file
         name = posixpath.normpath(f"{posixpath.dirname(path[-1]) or '.'}/{include.path}")
         try:
             data = self.read_include(name)
@@ -197,7 +197,7 @@ class _Reader:
             refused = FormatError(include.position, "a file to include", f"none: {error}")
             if not self.keep_unknown:
                 raise refused from None
-            # that it is not there, the server says as well; that it cannot be read may be for this user alone
+            # a missing file stops the server too; an unreadable one may only be unreadable for this user
             is_absent = isinstance(error, FileNotFoundError)
             unread = Unknown(f"include {include.path}", include.position, str(refused) if is_absent else "")
             return Map((), include.position, unread)
@@ -205,12 +205,12 @@ class _Reader:
 
 
 def _wrapped(number: int) -> int:
-    """Return what 64 bits keep: a size such as 10E overflows in the server, without a word."""
+    """Wrap a number to a signed 64-bit integer: a size such as 10E silently overflows in the server."""
     return (number + 2**63) % 2**64 - 2**63
 
 
 class _Tree:
-    """Puts the tokens of a file together; that each stands where it may is the lexer's matter."""
+    """Builder of a tree from tokens. The lexer has already validated their order."""
 
     def __init__(self, source: Source) -> None:
         self.source = source
@@ -264,7 +264,7 @@ class _Tree:
     def _integer(self, token: Token) -> int:
         match = _NUMBER.fullmatch(token.text)
         unit = match[3].lower() if match else ""
-        # longer ones are cut off before they can cost anything
+        # check the length first: converting a very long number is slow
         if match is None or (unit and unit not in _UNITS) or len(match[2]) > _LONGEST:
             raise FormatError(self._at(token), "a 64-bit integer", "an invalid number")
         number = int(match[1] + match[2])

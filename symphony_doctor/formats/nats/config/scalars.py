@@ -33,9 +33,9 @@ def single(cursor: Cursor) -> Token:
 
 
 def block(cursor: Cursor) -> Token:
-    """Read a block in parentheses, taken as it stands."""
+    """Read a block in parentheses verbatim."""
     token = _matched(cursor, _BLOCK, "a line with only ')', which ends the block")
-    # where the file ends right behind it, the server accepts the parenthesis into the value
+    # at the very end of the file, the server includes the closing parenthesis in the value
     return token if cursor.peek() else cursor.token("STRING", f"{token.text})", token.start)
 
 
@@ -103,7 +103,7 @@ def bare(cursor: Cursor, begin: int | None = None) -> Token:
     start = offset if begin is None else min(begin, len(cursor.text))
     match = _BARE.match(cursor.text, start)
     cursor.at = match.end() if match else start
-    # a backslash that only made a string of a number is not taken for an escape
+    # a backslash that turned a number into a string does not start an escape
     text = cursor.text[offset:start] + _unescaped(cursor, cursor.text[start : cursor.at], start)
     if cursor.peek() == "'":
         cursor.at += 1

@@ -1,7 +1,7 @@
-"""What keeps nats-server from starting although each setting of its file is valid by itself.
+"""Combinations of settings that stop nats-server from starting, although each setting is valid.
 
-``nats-server -t`` accepts such a file, and the server then exits (server.go, ``validateOptions`` and what it calls).
-A rule that needs an unknown value does not judge.
+``nats-server -t`` accepts such a file, and the server then exits (server.go, ``validateOptions`` and what it calls). A
+rule that needs an unknown value is skipped.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def start_problems(config: Map, operators: Sequence[Jwt] | None) -> tuple[Proble
 
 
 class _Block:
-    """A block whose settings are asked for; one that is not set has none."""
+    """Access to the settings of a block. A missing block has no settings."""
 
     def __init__(self, block: Value | None) -> None:
         self.map = block if isinstance(block, Map) else None
@@ -111,7 +111,7 @@ class _User(Struct, frozen=True):
 
 
 class _Setup(_Block):
-    """The whole file, and what several rules ask of it."""
+    """The whole configuration, with the derived values that several rules need."""
 
     def __init__(self, config: Map, operators: Sequence[Jwt] | None) -> None:
         super().__init__(config)
@@ -221,7 +221,7 @@ def _sentinel(setup: _Setup) -> Iterator[Problem]:
 
 
 def _not_with_operators(setup: _Setup) -> Iterator[Problem]:
-    """Refuse what an operator's JWTs replace: accounts, users and keys of the file."""
+    """Refuse accounts, users and keys in the file if an operator is set: its JWTs replace them."""
     beside = "an operator is set, so accounts and users come from JWTs"
     if setup.account_names and setup.accounts is not None:
         yield Problem(setup.accounts.position, f"accounts: {beside}")

@@ -39,7 +39,7 @@ class Array(Struct, frozen=True):
 
 
 class Entry(Struct, frozen=True):
-    """A key with its value. ``referenced``: some ``$variable`` took it, so that it may have any name."""
+    """A key with its value. If it is ``referenced`` as a ``$variable``, it may have any name."""
 
     key: str
     position: Position
