@@ -22,7 +22,7 @@ from symphony_doctor.sources.progress import ProgressControl
 
 
 class Verification(Struct, frozen=True):
-    """The streams whose messages are verified; all if there are no ``names``. ``rate`` is in bytes per second."""
+    """The streams whose messages are verified; all if ``names`` is empty. ``rate`` is in bytes per second."""
 
     names: tuple[str, ...] = ()
     rate: int | None = None

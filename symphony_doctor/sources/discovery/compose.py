@@ -32,7 +32,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 _VOLUMES = "/var/lib/docker/volumes"
 _LIMIT = 256 * 1024
 _INSIDE = ("symphony", "config", "conf", "etc", "data")
-"""Where in a mounted directory a configuration may be."""
+"""Subdirectories of a mount that may contain the configuration."""
 
 
 class _Files(Struct, frozen=True):
@@ -221,7 +221,7 @@ def _normalized(name: str) -> str:
 
 
 class _Places(Struct, frozen=True):
-    """Where a project's mounts are on this machine."""
+    """The locations of a project's mounts on this machine."""
 
     search: Search
     files: _Files

@@ -1,4 +1,4 @@
-"""A node's container as it is seen from outside: where its directories are, and how its ports are reached."""
+"""A node's container as seen from its host: the locations of its directories and the addresses of its ports."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ FOLDERS = (
     "/usr/lib/systemd/system",
     "/lib/systemd/system",
 )
-"""Where units are: a file in an earlier folder hides one of its name in a later one."""
+"""The unit directories. A file in an earlier one hides a file with the same name in a later one."""
 
 _LIMIT = 256 * 1024
 _MOST = 20_000

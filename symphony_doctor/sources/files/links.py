@@ -1,8 +1,8 @@
 """Symbolic links that root follows out of a node's directory.
 
 A link that only root can change is followed. So is one that the node's owner can change, if it leads to a directory of
-that user or to a file that this user can read: the server could not use anything else, and root must not read it for
-a user who cannot.
+that user or to a file that this user can read. The server could not use anything else, and root must not bypass that
+user's permissions.
 """
 
 from __future__ import annotations

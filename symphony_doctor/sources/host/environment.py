@@ -243,6 +243,6 @@ def _is_same(one: Path, other: Path) -> bool:
 
 
 def read_words(file: Path | str) -> list[str]:
-    """Return the words of a file in /proc, which zero bytes separate; none if it is empty or cannot be read."""
+    """Return the NUL-separated strings in a file of /proc; an empty list if it is empty or unreadable."""
     text = text_of(read_file(file, _LIMIT))
     return text.rstrip("\0").split("\0") if text else []

@@ -112,5 +112,5 @@ class MountedFiles(FileSystem):
         return None
 
     def open_log(self, path: Path) -> OpenLog:
-        """Raise ``OSError``: there are no logs."""
+        """Raise ``OSError``, because mounted files contain no logs."""
         raise OSError(errno.EHOSTUNREACH, "the container is not running", str(path))

@@ -362,7 +362,7 @@ class Connection:
     async def _reply_of(self, server_id: str, subject: str, body: bytes, deadline: Deadline) -> bytes:
         """Return the reply of one server to a request that others respond to as well. Raises ``TimeoutError``.
 
-        Before 2.12 there is no ``exact_match``: node10 responds to a request for node1.
+        Servers before 2.12 lack ``exact_match``: node10 responds to a request for node1.
         """
 
         def is_there(replies: list[bytes]) -> bool:

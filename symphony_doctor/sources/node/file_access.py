@@ -14,7 +14,7 @@ _SERVER: Final = re.compile(rb"(?:^|[\0/])(?:symphony|nats-server)\0")
 
 
 def may_be_public(path: Path, files: FileSystem) -> bool:
-    """Tell whether more than the file's own mode decides who can read it."""
+    """Tell whether a file is world-readable or a link. Its directories or its target then decide the access."""
     entry = files.entry(path)
     return entry is not None and bool(stat.S_ISLNK(entry.mode) or entry.mode & stat.S_IROTH)
 

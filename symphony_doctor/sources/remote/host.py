@@ -54,7 +54,7 @@ class SshHost(Struct, frozen=True):
 
 
 RemoteHost: TypeAlias = SshHost | ContainerHost
-"""Where a shell can be opened that reads and changes the files of a node."""
+"""A host or container with a shell that can read and change the files of a node."""
 
 
 def is_remote(text: str) -> bool:
