@@ -15,7 +15,7 @@ from symphony_doctor.backup.folder import seal
 from symphony_doctor.backup.restore_plan import Action, StreamStep, is_empty
 from symphony_doctor.backup.saving import usable_space
 from symphony_doctor.backup.stream_copy import save_stream, write_file
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.errors import DoctorError, NotDoneError
 from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedStream
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import close_stream, for_replacement, is_replacing, reopened, restoring
@@ -25,10 +25,8 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.sources.backups import reason_of
 
 
-class StreamInTheWay(DoctorError):  # noqa: N818 - named by what it is
+class StreamInTheWay(NotDoneError):  # noqa: N818 - named by what it is
     """An existing stream must not be deleted: it has messages that nobody has given up, or cannot be examined."""
-
-    exit_code = 1
 
 
 async def reopen(client: JetStream, name: str) -> None:

@@ -21,7 +21,7 @@ from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.node_shell import NodeFailed
 from symphony_doctor.changes.temporary_keys import AccountClients
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedStream, safe_name
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import covers, issued_at, trusted_jwts
@@ -58,10 +58,8 @@ _RESERVE: Final = 256 * 1024 * 1024
 _CHECK_EVERY: Final = 16 * 1024 * 1024
 
 
-class NoSpaceError(DoctorError):
+class NoSpaceError(NotDoneError):
     """The disk is too full for the backup."""
-
-    exit_code = 1
 
 
 def usable_space(directory: Path) -> int:

@@ -24,7 +24,7 @@ from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.check import Check
@@ -44,25 +44,19 @@ Diagnosis = tuple[Report, Cluster]
 _PAUSE: Final = 0.5
 
 
-class Declined(DoctorError):  # noqa: N818 - named by what it is
+class Declined(NotDoneError):  # noqa: N818 - named by what it is
     """The plan was not confirmed."""
 
-    exit_code = 1
 
-
-class Outdated(DoctorError):  # noqa: N818 - named by what it is
+class Outdated(NotDoneError):  # noqa: N818 - named by what it is
     """The cluster changed after planning, so the plan was not applied."""
-
-    exit_code = 1
 
     def __init__(self, difference: str) -> None:
         super().__init__(f"The cluster changed since the plan: {difference}. Run the same command again for a new plan")
 
 
-class GateRefused(DoctorError, RepairFailed):  # noqa: N818 - named by what it is
+class GateRefused(NotDoneError, RepairFailed):  # noqa: N818 - named by what it is
     """The gate objects, so the nodes were not touched."""
-
-    exit_code = 1
 
     def __init__(self, names: Iterable[str], operation: Operation, objection: Objection) -> None:
         nodes, verb = tuple(names), "stopped" if operation is Operation.STOP else f"{operation}ed"

@@ -19,7 +19,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import paste_lines
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, Pod
@@ -75,10 +75,8 @@ _MAINTAIN_SECONDS: Final = 3600.0
 _NO_VOLUMES: Final = DockerVolumes()
 
 
-class NodeFailed(DoctorError):  # noqa: N818 - named by what it is
+class NodeFailed(NotDoneError):  # noqa: N818 - named by what it is
     """A command on a node failed; the message names the node and what the command printed."""
-
-    exit_code = 1
 
 
 class NodeShell(Struct, frozen=True):

@@ -14,7 +14,7 @@ from symphony_doctor.changes import restart_record
 from symphony_doctor.changes.frame import Change, Diagnosis, GateRefused
 from symphony_doctor.changes.leaders import Moved, leads_of, meta_leader, move_leaders, stalled_leads
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node, with_earlier
 from symphony_doctor.model.command import Operation
@@ -46,10 +46,8 @@ _HEALTH: Final = frozenset(Goal.CURRENT.value.split(","))
 """Checks that must find nothing new before the next node is restarted."""
 
 
-class RestartFailed(DoctorError):  # noqa: N818 - named by what it is
+class RestartFailed(NotDoneError):  # noqa: N818 - named by what it is
     """A node did not stop or did not return. The message names it and the reason."""
-
-    exit_code = 1
 
 
 class Phase(StrEnum):

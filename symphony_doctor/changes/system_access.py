@@ -16,7 +16,7 @@ from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.frame import Change, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restarter import Restarter, operation_for
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
@@ -47,10 +47,8 @@ _KEY: Final = (
 _PAUSE: Final = "A peer is missing already, so writes can fail until the restart is over."
 
 
-class KeyFailed(DoctorError):  # noqa: N818 - named by what it is
+class KeyFailed(NotDoneError):  # noqa: N818 - named by what it is
     """The system account did not get its key; the message names the reason."""
-
-    exit_code = 1
 
 
 class KeyPlan(Struct, frozen=True):

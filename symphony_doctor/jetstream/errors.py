@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from enum import IntEnum
 from typing import Final
 
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.errors import DoctorError, NotDoneError
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 
 
@@ -66,10 +66,8 @@ FAILURES: Final = (DoctorError, RepairFailed, RepairRefused, RepairUncertain)
 """All that a login, a request or an operation on streams raises."""
 
 
-class RequestFailed(DoctorError, RepairFailed):  # noqa: N818 - named by what it is
+class RequestFailed(NotDoneError, RepairFailed):  # noqa: N818 - named by what it is
     """A request did not succeed. The message is the ``context``, such as the subject, followed by the ``reason``."""
-
-    exit_code = 1
 
     def __init__(self, reason: str, code: int | None = None, context: str = "") -> None:
         super().__init__(f"{context.removeprefix('$JS.API.')}: {reason}" if context else reason)

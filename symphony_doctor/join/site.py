@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.frame import Change, Frame, GateRefused, Outdated
 from symphony_doctor.changes.temporary_keys import KeyRecord
-from symphony_doctor.errors import DoctorError, InputError
+from symphony_doctor.errors import InputError, NotDoneError
 from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
@@ -63,10 +63,8 @@ Work = Callable[[JetStream, Sequence[StreamRecord]], Awaitable[None]]
 Skipped = Callable[[Sequence[StreamRecord]], None]
 
 
-class JoinFailed(DoctorError):  # noqa: N818 - named by what it is
+class JoinFailed(NotDoneError):  # noqa: N818 - named by what it is
     """The join stopped. The message names the failed step and where the data is. The same command continues it."""
-
-    exit_code = 1
 
 
 def request_for(access: Request, nodes: Sequence[PlannedNode]) -> Request:
