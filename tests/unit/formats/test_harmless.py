@@ -13,7 +13,7 @@ import pytest
 from symphony_doctor.formats import symphony_config
 from symphony_doctor.formats.nats import config as nats_config
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.formats.nats.config.known_values import OPTIONS, SECRET
+from symphony_doctor.formats.nats.config.known_values import OPTIONS
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, RESOLVER, TOP
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.secrets.harmless import Block, Rule, Shape, is_key_name, is_variable_name, shown
@@ -37,6 +37,21 @@ def nats(text: str) -> dict[str, Setting]:
 
     tree = nats_config.parse(text.encode(), "nats.config", read_include=lambda _: b"", environment={})
     return {each.key: each for each in nats_settings(tree, "nats.config", no_token, no_token, show).settings}
+
+
+SECRET = frozenset(
+    {
+        # the default login for clients without credentials
+        "default_sentinel",
+        # free text, which can contain secrets
+        "server_metadata", "websocket.headers", "ws.headers",
+        "authorization.user", "authorization.username", "authorization.pass", "authorization.password",
+        "authorization.token", "authorization.users",
+        "jetstream.key", "jetstream.ek", "jetstream.encryption_key",
+        "jetstream.prev_key", "jetstream.prev_ek", "jetstream.prev_encryption_key",
+    }
+)  # fmt: skip
+"""Options that are masked whatever their value is."""
 
 
 def test_every_option_of_the_server_is_harmless_or_secret() -> None:

@@ -1,7 +1,7 @@
 """Allowlist of the nats.config values that may be shown: harmless options (opts.go), each with its shape.
 
-An option that is not here is masked. `SECRET` names those that the server knows and that hold secrets, so that a new
-option cannot be forgotten: a test demands that each is in one of the two.
+An option that is not here is masked. So that no new option is forgotten, tests/unit/formats/test_harmless.py demands
+that each is either here or in its list of secret options.
 """
 
 from __future__ import annotations
@@ -282,20 +282,6 @@ OPTIONS: Final = Block(
         "proxies": Block({"trusted": Block(every(_PUBLIC, "key public_key"))}),
     }
 )
-
-SECRET: Final = frozenset(
-    {
-        # the default login for clients without credentials
-        "default_sentinel",
-        # free text, which can contain secrets
-        "server_metadata", "websocket.headers", "ws.headers",
-        "authorization.user", "authorization.username", "authorization.pass", "authorization.password",
-        "authorization.token", "authorization.users",
-        "jetstream.key", "jetstream.ek", "jetstream.encryption_key",
-        "jetstream.prev_key", "jetstream.prev_ek", "jetstream.prev_encryption_key",
-    }
-)  # fmt: skip
-"""Options that are masked whatever their value is."""
 
 LOGIN: Final = frozenset(
     {
