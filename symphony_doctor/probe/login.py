@@ -32,9 +32,8 @@ from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.path_targets import Target, find_targets
 from symphony_doctor.sources.remote.container_host import ContainerHost
+from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER
 
-UNKNOWN_ISSUER: Final = frozenset({2, 18, 19, 20, 21})
-"""OpenSSL's codes for a certificate that no known CA signed (x509_vfy.h)."""
 _WRONG_NAME: Final = frozenset({62, 64})
 _MOST_ADVERTISED: Final = 64
 

@@ -20,11 +20,10 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.probe import OidcProvider, ProbeStep
 from symphony_doctor.probe.client import StepError
-from symphony_doctor.probe.login import UNKNOWN_ISSUER
 from symphony_doctor.sources.channel import describe_tls_error
 from symphony_doctor.sources.deadline import Deadline, connection_failure, run_in_thread
 from symphony_doctor.sources.http_client import MOST_REDIRECTS, REDIRECTS, NotHttpError, Response, get
-from symphony_doctor.sources.tls_context import client_context
+from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER, client_context
 
 WELL_KNOWN: Final = "/.well-known/openid-configuration"
 LARGEST_DOCUMENT: Final = 256 * 1024

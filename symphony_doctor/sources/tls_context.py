@@ -3,6 +3,9 @@
 import ssl
 from pathlib import Path
 
+UNKNOWN_ISSUER = frozenset({2, 18, 19, 20, 21})
+"""OpenSSL's codes for a certificate that no trusted CA signed (x509_vfy.h)."""
+
 
 def client_context(authority: Path | None = None, *, trusts_system: bool = False) -> ssl.SSLContext:
     """Return a context that verifies as Go's clients do. Raises ``OSError`` if ``authority`` has no certificate.

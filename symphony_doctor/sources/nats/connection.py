@@ -27,6 +27,7 @@ from symphony_doctor.sources.nats.info import Info, greeting_of
 from symphony_doctor.sources.nats.monitoring import Envelope, Identified, UserInfo
 from symphony_doctor.sources.nats.own_users import USER_INFO
 from symphony_doctor.sources.observation import Record
+from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER
 
 OWN_NAME = "symphony-doctor"
 """Name of the doctor's connections in the list of clients."""
@@ -246,15 +247,11 @@ def _refusal(error: BaseException, address: str, credentials: Credentials) -> Mi
 def _unverified(error: ssl.SSLCertVerificationError, credentials: Credentials) -> str:
     text = error.verify_message.lower().rstrip(".")
     why = f"the certificate is not trusted: {text}"
-    if error.verify_code in _NO_ISSUER:
+    if error.verify_code in UNKNOWN_ISSUER:
         authority = credentials.tls.authority
         cause = f"{authority} did not sign it, or its intermediate certificate is missing"
         return f"{why}; " + (cause if authority else "use --tlsca FILE for its CA certificate")
     return why
-
-
-_NO_ISSUER = frozenset({2, 18, 19, 20, 21})
-"""OpenSSL's codes for a certificate that no trusted CA signed (x509_vfy.h)."""
 
 
 class _Sent(msgspec.Struct):
