@@ -110,6 +110,7 @@ ODD_IN_DOCSTRINGS = {
     "model": 0,
     "remedies": 0,
     "safety": 0,
+    "sources": 0,
     "steps": 0,
 }
 """The odd phrases that are left in each part of symphony_doctor/. Lower a number or add a part; never raise one."""

@@ -29,7 +29,7 @@ _WHO: Final = "stores"
 
 
 class StoppedError(Exception):
-    """Nobody waits for the result any more."""
+    """The caller no longer waits for the result."""
 
 
 class Effort:

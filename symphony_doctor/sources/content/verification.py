@@ -71,7 +71,7 @@ async def with_stored_copies(
 
 
 async def _run(work: _Work, effort: Effort, seconds: float) -> Missing:
-    """Do the work in a thread, as long as it makes progress. Return the reason for what it leaves undone."""
+    """Do the work in a thread, as long as it makes progress. Return the reason for any unfinished work."""
     task = asyncio.create_task(run_in_thread(work.run, Deadline.after(365 * 86400.0)))
     try:
         # a host's own deadline ends first, and has the better reason

@@ -1,7 +1,7 @@
 """Configuration of the nats command line: saved contexts and environment variables.
 
-The names come from its source (natscli ``main.go``, jsm.go ``natscontext``): NATS_URL, NATS_USER (a token, if there is
-no password), NATS_PASSWORD, NATS_TOKEN, NATS_CREDS, NATS_NKEY, NATS_CERT, NATS_KEY, NATS_CA and NATS_CONTEXT. The
+The names come from its source (natscli ``main.go``, jsm.go ``natscontext``): NATS_URL, NATS_USER (a token, if the
+password is unset), NATS_PASSWORD, NATS_TOKEN, NATS_CREDS, NATS_NKEY, NATS_CERT, NATS_KEY, NATS_CA and NATS_CONTEXT. The
 precedence of credentials is also the same: user, creds, nkey, token.
 """
 
