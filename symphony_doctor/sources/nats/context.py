@@ -21,7 +21,7 @@ from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.sources.child_environment import child_environment
-from symphony_doctor.sources.files.reading import list_directory, read_text, text_of
+from symphony_doctor.sources.files.reading import list_directory, read_text
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, checked_tls, creds_file, nkey_file
 
 _LIMIT = 1024 * 1024
@@ -114,7 +114,8 @@ def selected_context(environment: Mapping[str, str]) -> str:
     """Return the name that ``nats context select`` wrote, or an empty string."""
     if not environment.get("XDG_CONFIG_HOME") and not environment.get("HOME"):
         return ""
-    return text_of(read_text(_folder(environment) / "context.txt", _LIMIT)).strip()
+    found = read_text(_folder(environment) / "context.txt", _LIMIT)
+    return found.value.decode("utf-8", "replace").strip() if isinstance(found, Seen) else ""
 
 
 def saved_contexts(environment: Mapping[str, str]) -> tuple[tuple[str, tuple[str, ...]], ...]:

@@ -19,7 +19,6 @@ from symphony_doctor.formats.nats.stream_meta import EncryptedMetaError
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Disk, Position, Store, StreamDirectory, UnusedStore
-from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.sources.files.file_system import MOST_ENTRIES, AccountStreams, FileSystem
 from symphony_doctor.sources.files.partial_read import PartialRead, Reading, partly
@@ -62,11 +61,12 @@ def unused_stores(folder: Path, used: Path | None, files: FileSystem) -> tuple[U
 
 def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
     """Return the streams in a store that no nats.config names; ``None`` where there are none."""
+    accounts = files.list_directory(path, MOST_ENTRIES)
     every: list[tuple[str, str]] = []
-    for account in items_of(files.list_directory(path, MOST_ENTRIES)):
+    for account in accounts.value if isinstance(accounts, Seen) else ():
         if is_account_key(account):
             streams = files.list_directory(f"{path}/{account}/streams", MOST_ENTRIES)
-            every += ((account, name) for name in items_of(streams))
+            every += ((account, name) for name in (streams.value if isinstance(streams, Seen) else ()))
     if not every:
         return None
     sample = {*every[:: max(1, len(every) // SAMPLE)][:SAMPLE]}
@@ -83,7 +83,8 @@ def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
 
 def last_record(folder: str, files: FileSystem) -> Record | None:
     """Return the last message of a stream, ``None`` where it cannot be read."""
-    for name in reversed(block_names(items_of(files.list_directory(folder, MOST_ENTRIES)))):
+    names = files.list_directory(folder, MOST_ENTRIES)
+    for name in reversed(block_names(names.value) if isinstance(names, Seen) else ()):
         block = files.read_file(f"{folder}/{name}", LARGEST_BLOCK)
         if isinstance(block, Missing):
             return None
