@@ -105,6 +105,7 @@ ODD_IN_DOCSTRINGS = {
     "api.py": 0,
     "changes": 0,
     "cli": 0,
+    "formats": 48,
     "jetstream": 0,
     "join": 0,
     "model": 0,
