@@ -71,7 +71,7 @@ def load() -> None:
     """Import every module of the doctor."""
     for module in pkgutil.walk_packages(symphony_doctor.__path__, "symphony_doctor."):
         # NumPy starts threads, which a fork does not keep
-        if not module.name.endswith(("__main__", "highway_lanes")):
+        if not module.name.endswith(("__main__", "highway_lanes", "block_scan")):
             importlib.import_module(module.name)
 
 

@@ -6,7 +6,7 @@ A hash is sequential, but the records of a block are independent. See ``highway_
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,75 +16,75 @@ from symphony_doctor.formats.nats.highway_hash import FIRST, SECOND, ZIPPER
 _Lanes: TypeAlias = NDArray[np.uint64]
 
 _PACKET: Final = 32
-_ROWS: Final = 1024
+PADDING: Final = bytes(_PACKET)
+_ROWS: Final = 2048
 """Messages that are hashed together: their state fits the processor's cache."""
 
 _LOW: Final = np.uint64(0xFFFFFFFF)
 _HALF: Final = np.uint64(32)
-_ZIPPED: Final = (np.arange(_ROWS)[:, None] * _PACKET + np.array(list(ZIPPER))).ravel()
+_FEW: Final = 128
+"""Rows up to which NumPy shuffles faster byte by byte than column by column."""
+
+_SOURCES: Final = (np.arange(_FEW)[:, None] * _PACKET + np.array(list(ZIPPER))).ravel()
+_TARGETS: Final = np.argsort(list(ZIPPER[:16]))
+_WHOLE_WORDS: Final = np.tri(8, k=-1, dtype="<u4")  # row n keeps the first n words of a packet
 
 
-def _last_packet(size: int) -> list[int]:
-    """Return the source of each byte of the packet that ``size`` remaining bytes make; -1 for a zero."""
-    odd = size % 4
-    sources = [*range(size - odd), *[-1] * (_PACKET - size + odd)]
-    if size >= _PACKET // 2:
-        sources[28:] = range(size - 4, size)
-    elif odd:
-        sources[16:19] = size - odd, size - odd + odd // 2, size - 1
-    return sources
-
-
-_LAST_PACKETS: Final = np.array([_last_packet(size) for size in range(_PACKET)])
+def at_every_byte(data: bytes | bytearray, dtype: str) -> NDArray[Any]:
+    """Return a view of ``data`` whose item ``n`` is the value that begins at byte ``n``."""
+    return np.ndarray((len(data) - np.dtype(dtype).itemsize + 1,), dtype, data, strides=(1,))
 
 
 def checksums(key: bytes, messages: Sequence[bytes]) -> list[bytes]:
     """Return the 8 bytes of the hash of each message, with a key of 32 bytes."""
     sizes = np.fromiter(map(len, messages), np.int64, len(messages))
-    starts = np.cumsum(sizes) - sizes
-    joined = b"".join((*messages, bytes(_PACKET)))
-    # a packet begins at every byte
-    packets: NDArray[np.void] = np.ndarray((len(joined) - _PACKET + 1,), f"V{_PACKET}", joined, strides=(1,))
-    hashes = np.empty(len(messages), "<u8")
-    longest_first = np.argsort(-sizes)
-    for at in range(0, len(messages), _ROWS):
+    return list(hash_ranges(key, b"".join((*messages, PADDING)), np.cumsum(sizes) - sizes, sizes).view("V8").tolist())
+
+
+def hash_ranges(key: bytes, data: bytes | bytearray, starts: NDArray[np.int64], sizes: NDArray[np.int64]) -> _Lanes:
+    """Return the hash of each range of ``data``, which must end with ``PADDING``."""
+    hashes, longest_first = np.empty(len(sizes), "<u8"), np.argsort(-(sizes // _PACKET), kind="stable")
+    for at in range(0, len(sizes), _ROWS):
         rows = longest_first[at : at + _ROWS]
-        hashes[rows] = _hashes(np.frombuffer(key, "<u8"), packets, starts[rows], sizes[rows])
-    found: list[bytes] = hashes.view("V8").tolist()
-    return found
+        hashes[rows] = _hashes(np.frombuffer(key, "<u8"), at_every_byte(data, "V32"), starts[rows], sizes[rows])
+    return hashes
 
 
 def _hashes(key: _Lanes, packets: NDArray[np.void], starts: NDArray[np.int64], sizes: NDArray[np.int64]) -> _Lanes:
-    """Hash messages that are sorted by falling size, so that the unfinished ones are always the first rows."""
-    first, second = np.array(FIRST, "<u8"), np.array(SECOND, "<u8")
-    state = np.empty((4, len(sizes), 4), "<u8")
-    state[:] = np.array((first ^ key, second ^ _swapped(key), first, second))[:, None]
-    whole, rest = np.divmod(sizes, _PACKET)
+    """Hash messages that are sorted by falling number of packets, so that the unfinished ones are the first rows."""
+    first, second, swapped = np.array(FIRST, "<u8"), np.array(SECOND, "<u8"), key >> _HALF | key << _HALF
+    state = np.array((first ^ key, second ^ swapped, first, second))[:, None].repeat(len(sizes), axis=1)
+    whole, rest = sizes // _PACKET, sizes & _PACKET - 1
     done = 0
-    for until in np.unique(whole).tolist():
+    for until in np.flatnonzero(np.bincount(whole)).tolist():
         count = np.count_nonzero(whole >= until)
-        lanes, at = tuple(state[:, :count]), starts[:count] + done * _PACKET
-        for _ in range(until - done):
-            _update(lanes, packets[at].view("<u8").reshape(count, 4))
-            at += _PACKET
+        lanes, at = tuple(state[:, :count]), starts[:count]
+        for number in range(done, until):
+            _update(lanes, packets[number * _PACKET :][at].view("<u8").reshape(count, 4))
         done = until
-    if (rows := np.flatnonzero(rest)).size:
-        ends = packets[(starts + whole * _PACKET)[rows]].view(np.uint8).reshape(-1, _PACKET)
-        state[:, rows] = _with_rest(np.ascontiguousarray(state[:, rows]), ends, rest[rows])
+    # a message of whole packets has no rest, and keeps its state
+    kept = state[:, rest == 0]
+    _update_rest(state, packets[starts + whole * _PACKET].tobytes(), rest)
+    state[:, rest == 0] = kept
+    permuted = np.empty((len(sizes), 8), "<u4")
     for _ in range(4):
-        _update(tuple(state), _swapped(state[0][:, [2, 3, 0, 1]]))
-    found: _Lanes = state[:, :, 0].sum(axis=0)
-    return found
+        permuted[:, [5, 4, 7, 6, 1, 0, 3, 2]] = state[0].view("<u4")
+        _update(tuple(state), permuted.view("<u8"))
+    return np.asarray(state[:, :, 0].sum(axis=0))
 
 
-def _with_rest(state: _Lanes, ends: NDArray[np.uint8], sizes: NDArray[np.int64]) -> _Lanes:
-    bits = sizes.astype(np.uint32)[:, None]
-    state[0] += bits.astype(np.uint64) * np.uint64((1 << 32) + 1)
-    halves = state[1].view("<u4")
+def _update_rest(state: _Lanes, ends: bytes, sizes: NDArray[np.int64]) -> None:
+    """Add the last 1 to 31 bytes of each message to its state. In ``ends``, they begin at multiples of 32."""
+    bits, halves = sizes.astype("<u4").repeat(8).reshape(-1, 8), state[1].view("<u4")
+    state[0] += bits.view("<u8")
     halves[:] = halves << bits | halves >> (np.uint32(32) - bits)
-    sources = _LAST_PACKETS[sizes]
-    _update(tuple(state), (np.take_along_axis(ends, sources, axis=1) * (sources >= 0)).view("<u8"))
-    return state
+    packet = np.frombuffer(ends, "<u4").reshape(-1, 8) * _WHOLE_WORDS.take(sizes // 4, axis=0)
+    stops, odd, is_long = np.arange(0, len(ends), _PACKET) + sizes, sizes & 3, sizes >= _PACKET // 2
+    packet[:, 7] = at_every_byte(ends, "<u4")[stops - 4] * is_long
+    short = np.flatnonzero(~is_long & (odd > 0))
+    for column, source in enumerate((stops - odd, stops - odd + odd // 2, stops - 1), 16):
+        packet.view(np.uint8)[short, column] = np.frombuffer(ends, np.uint8)[source[short]]
+    _update(tuple(state), packet.view("<u8"))
 
 
 def _update(state: tuple[_Lanes, ...], packet: _Lanes) -> None:
@@ -94,10 +94,13 @@ def _update(state: tuple[_Lanes, ...], packet: _Lanes) -> None:
     mul0 ^= (v1 & _LOW) * (v0 >> _HALF)
     v0 += mul1
     mul1 ^= (v0 & _LOW) * (v1 >> _HALF)
-    order = _ZIPPED[: v0.nbytes]
-    v0 += v1.view(np.uint8).take(order, mode="clip").view("<u8").reshape(-1, 4)
-    v1 += v0.view(np.uint8).take(order, mode="clip").view("<u8").reshape(-1, 4)
+    v0 += _zipped(v1)
+    v1 += _zipped(v0)
 
 
-def _swapped(values: _Lanes) -> _Lanes:
-    return values >> _HALF | values << _HALF
+def _zipped(lanes: _Lanes) -> _Lanes:
+    if len(lanes) <= _FEW:
+        return lanes.view(np.uint8).take(_SOURCES[: lanes.nbytes], mode="clip").view("<u8").reshape(-1, 4)
+    zipped = np.empty_like(lanes)
+    zipped.view(np.uint8).reshape(-1, 16)[:, _TARGETS] = lanes.view(np.uint8).reshape(-1, 16)
+    return zipped

@@ -21,13 +21,15 @@ from symphony_doctor.model.stored_copy import LARGEST_BLOCK, BlockDamage, Damage
 Checksums: TypeAlias = Callable[[bytes, Sequence[bytes]], list[bytes]]
 """Returns the HighwayHash of each message under one key."""
 
+Scan: TypeAlias = Callable[[bytes, bytes], tuple[bytes, bytes, bytes] | None]
+
 CHECKSUM: Final = 8
 _HEAD: Final = struct.Struct("<IQqH")
-_EMPTY: Final = _HEAD.size + CHECKSUM
+EMPTY: Final = _HEAD.size + CHECKSUM
 _LENGTH: Final = struct.Struct("<I")
-_HAS_HEADERS: Final = 1 << 31
-_TOMBSTONE: Final = 1 << 62
-_END_OF_HEADERS: Final = b"\r\n\r\n"
+HAS_HEADERS: Final = 1 << 31
+TOMBSTONE: Final = 1 << 62
+END_OF_HEADERS: Final = b"\r\n\r\n"
 
 _BATCH: Final = 32_768
 """Records whose checksums are computed together, which bounds the memory for small ones."""
@@ -54,15 +56,16 @@ class MessageBlock:
     """The records of block ``number`` of a stream. Without ``checksums``, only their structure is checked.
 
     ``sequences`` and ``offsets`` describe the intact messages, in rising order. ``deleted`` are the sequences of
-    tombstones and of erased messages. ``data`` is the content without compression.
+    tombstones and of erased messages. ``data`` is the content without compression. ``scan`` is the fast path of
+    ``block_scan``, with the same result.
     """
 
-    def __init__(self, content: bytes, stream: str, number: int, checksums: Checksums | None) -> None:
+    def __init__(
+        self, content: bytes, stream: str, number: int, checksums: Checksums | None, scan: Scan | None = None
+    ) -> None:
         self.number = number
         self.sequences, self.offsets, self.deleted = array("Q"), array("L"), array("Q")
         self.damage: list[BlockDamage] = []
-        self.newest = 0.0
-        """the time of the last intact message, in Unix seconds"""
         self._key = hashlib.sha256(f"{stream}-{number}".encode(errors="surrogateescape")).digest()
         self._checksums = checksums
         self.data = content
@@ -73,9 +76,10 @@ class MessageBlock:
             if not self._is_record(0):
                 self.damage.append(BlockDamage(number, 0, DamageKind.COMPRESSION))
                 return
-        self._read()
-        if self.offsets:
-            self.newest = self.time(len(self.offsets) - 1)
+        if checksums and scan and (intact := scan(self._key, self.data)):
+            self.sequences, self.offsets, self.deleted = map(array, "QLQ", intact)
+        else:
+            self._read()
 
     def find(self, sequence: int) -> int | None:
         """Return the position of a message in ``sequences``."""
@@ -85,14 +89,14 @@ class MessageBlock:
     def record(self, at: int) -> bytes:
         """Return a message without its checksum, which depends on the block: it is the same on every replica."""
         start = self.offsets[at]
-        return self.data[start : start + _LENGTH.unpack_from(self.data, start)[0] % _HAS_HEADERS - CHECKSUM]
+        return self.data[start : start + _LENGTH.unpack_from(self.data, start)[0] % HAS_HEADERS - CHECKSUM]
 
     def content(self, at: int) -> tuple[int, int, bytes, bytes]:
         """Return the time in nanoseconds, the sequence, the headers and the payload of a message."""
         record = self.record(at)
         length, sequence, time, subject = _HEAD.unpack_from(record)
         start = end = _HEAD.size + subject
-        if length >= _HAS_HEADERS:
+        if length >= HAS_HEADERS:
             start += _LENGTH.size
             end = start + _LENGTH.unpack_from(record, end)[0]
         return time, sequence, record[start:end], record[end:]
@@ -129,13 +133,13 @@ class MessageBlock:
         data, size, head = self.data, len(self.data), _HEAD.unpack_from
         offsets, sequences = [], []
         for _ in range(most):
-            if at + _EMPTY > size:
+            if at + EMPTY > size:
                 break
             length, sequence, _time, subject = head(data, at)
-            if length >= _HAS_HEADERS:
-                length -= _HAS_HEADERS
+            if length >= HAS_HEADERS:
+                length -= HAS_HEADERS
                 subject += _LENGTH.size
-            if length < _EMPTY + subject or at + length > size:
+            if length < EMPTY + subject or at + length > size:
                 break
             offsets.append(at)
             sequences.append(sequence)
@@ -151,25 +155,24 @@ class MessageBlock:
         for at, after in zip(offsets, (*offsets[1:], end), strict=True):
             start, stop = at + _HEAD.size, after - CHECKSUM
             stored.append(data[stop:after])
-            if data[at + 3] < _HAS_HEADERS >> 24:
+            if data[at + 3] < HAS_HEADERS >> 24:
                 covered.append(data[at + 4 : at + 20] + data[start:stop])
                 continue
             middle = start + data[at + 20] + (data[at + 21] << 8)
             rest = data[middle + _LENGTH.size : stop]
             covered.append(data[at + 4 : at + 20] + data[start:middle] + rest)
             size = _LENGTH.unpack_from(data, middle)[0]
-            if rest[size - 4 : size] != _END_OF_HEADERS and _is_wrong_header_length(size, rest):
+            if rest[size - 4 : size] != END_OF_HEADERS and _is_wrong_header_length(size, rest):
                 bad.add(at)
         computed = self._checksums(self._key, covered)
-        if computed != stored:
-            bad.update(at for at, one, other in zip(offsets, computed, stored, strict=True) if one != other)
+        bad.update(at for at, one, other in zip(offsets, computed, stored, strict=True) if one != other)
         return bad
 
     def _keep(self, records: Iterator[tuple[int, int]]) -> None:
         last = self.sequences[-1] if self.sequences else 0
         for offset, sequence in records:
-            if sequence >= _TOMBSTONE:
-                self.deleted.append(sequence % _TOMBSTONE)
+            if sequence >= TOMBSTONE:
+                self.deleted.append(sequence % TOMBSTONE)
             elif sequence > last:  # the server ignores the others
                 self.sequences.append(last := sequence)
                 self.offsets.append(offset)
@@ -180,8 +183,8 @@ class MessageBlock:
         likely = _LIKELY_HEAD.finditer(self.data, start + 1)
         tried = zip(range(_ATTEMPTS if len(self.damage) < _MOST_DAMAGE else 0), likely, strict=False)
         found = next((each.start() for _, each in tried if self._is_record(each.start())), size)
-        length = int.from_bytes(self.data[start : start + 4], "little") % _HAS_HEADERS
-        is_cut = found == size and start + max(length, _EMPTY) > size
+        length = int.from_bytes(self.data[start : start + 4], "little") % HAS_HEADERS
+        is_cut = found == size and start + max(length, EMPTY) > size
         self.damage.append(BlockDamage(self.number, start, DamageKind.CUT_OFF if is_cut else DamageKind.RECORD))
         return found
 
@@ -192,8 +195,8 @@ class MessageBlock:
 
 def _is_wrong_header_length(size: int, rest: bytes) -> bool:
     """Tell whether a header length is damaged. A client can also send headers without their empty last line."""
-    end = rest.find(_END_OF_HEADERS)
-    return size > len(rest) or (end >= 0 and (size ^ end + len(_END_OF_HEADERS)).bit_count() == 1)
+    end = rest.find(END_OF_HEADERS)
+    return size > len(rest) or (end >= 0 and (size ^ end + len(END_OF_HEADERS)).bit_count() == 1)
 
 
 def _uncompressed(content: bytes) -> bytes:

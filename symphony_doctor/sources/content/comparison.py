@@ -176,7 +176,8 @@ class Comparison:
         from symphony_doctor.formats.nats.message_block import MessageBlock  # noqa: PLC0415 - most runs need none
 
         key = (number, hash(data))
-        block = MessageBlock(data, self._config.name, number, None if key in self._intact else checksums)
+        checksums = None if key in self._intact else checksums
+        block = MessageBlock(data, self._config.name, number, checksums, self._effort.scan)
         for place in block.damage:
             self.doubted.add(number)
             self._by_subject.setdefault(block.subject_at(place.offset), [])

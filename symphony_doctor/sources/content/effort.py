@@ -14,7 +14,7 @@ from symphony_doctor.sources.progress import Progress
 from symphony_doctor.sources.request import Verification
 
 if TYPE_CHECKING:
-    from symphony_doctor.formats.nats.message_block import Checksums
+    from symphony_doctor.formats.nats.message_block import Checksums, Scan
 
 _IN_A_RUN: Final = 96 * 1024
 """Bytes whose checksums a diagnosis computes without a suspicion: some hundredths of a second in plain Python."""
@@ -44,6 +44,8 @@ class Effort:
         """the bytes of all blocks, as far as they are known"""
         self.busy_until = clock()
         """when the thread last made progress, or will end its pause"""
+        self.scan: Scan | None = None
+        """the fast path for intact blocks, once ``checksums`` has loaded NumPy"""
         self._rate = verification.rate if verification is not None else None
         self._progress = progress
         self._stop = threading.Event()
@@ -94,9 +96,11 @@ class Effort:
         # its threads for linear algebra would only take memory
         os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
         try:
-            from symphony_doctor.formats.nats.highway_lanes import checksums  # noqa: PLC0415 - NumPy is optional
+            from symphony_doctor.formats.nats.block_scan import scan  # noqa: PLC0415 - NumPy is optional
+            from symphony_doctor.formats.nats.highway_lanes import checksums  # noqa: PLC0415
         except (ImportError, RuntimeError):  # the second on a processor that NumPy was not built for
             return None
+        self.scan = scan
         return checksums
 
     def _hide(self) -> None:

@@ -189,7 +189,7 @@ class Reader:
         if state is None or not (self.replica.is_live and retention.has_every_sequence and block.sequences):
             return False
         # a stream that was created again since then has newer messages
-        return state.last_sequence > self.last and state.last_at > block.newest
+        return state.last_sequence > self.last and state.last_at > block.time(-1)
 
     def _short_blocks(self, retention: Retention) -> list[BlockDamage]:
         """Return the blocks that lack records of the index, unless the server has written since."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import random
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from symphony_doctor.formats.nats import block_index, s2
 from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums
 from symphony_doctor.model.stored_copy import DamageKind
 from tests.measure.damage.stores import flipped
+from tests.unit.sources import blocks as written
 
 SOUND = Path(__file__).parents[2] / "fuzz" / "sound"
 BLOCKS = sorted((SOUND / "message-block").iterdir())
@@ -78,8 +80,50 @@ def test_every_flipped_bit_of_compressed_data_is_damage_or_changes_no_message() 
 def test_both_ways_compute_the_same_checksums() -> None:
     lanes = pytest.importorskip("symphony_doctor.formats.nats.highway_lanes")
     chance = random.Random(1)  # noqa: S311 - repeatable on purpose
-    key, messages = chance.randbytes(32), [chance.randbytes(size % 131) for size in range(1100)]
+    key, messages = chance.randbytes(32), [chance.randbytes(size % 131) for size in range(2100)]
     assert lanes.checksums(key, messages) == plain_checksums(key, messages)
+
+
+def is_scanned(content: bytes) -> bool:
+    """Tell whether the fast path accepts a block, and assert that its result is then that of plain Python."""
+    scan = pytest.importorskip("symphony_doctor.formats.nats.block_scan").scan
+    if scan(hashlib.sha256(b"S-1").digest(), content) is None:
+        return False
+    assert vars(MessageBlock(content, "S", 1, plain_checksums, scan)) == vars(read(content))
+    return True
+
+
+HEADERS = b"NATS/1.0\r\nA: b\r\n\r\n"
+TOMBSTONE = written.Record(1 | written.TOMBSTONE)
+
+
+def test_the_fast_path_accepts_headers_tombstones_and_payloads_that_look_like_records() -> None:
+    inner = b"x" + written.block("S", 1, written.messages([1, 2]))
+    records = [written.Record(n, b"s" * (n % 7), inner[: n % 110], HEADERS * (n % 2)) for n in range(1, 300)]
+    assert is_scanned(written.block("S", 1, [*records, TOMBSTONE]))
+    assert is_scanned(written.block("S", 1, [TOMBSTONE]))
+
+
+def test_the_fast_path_changes_no_result_for_any_flipped_bit_or_truncation() -> None:
+    content = written.block("S", 1, [*written.messages([1]), TOMBSTONE, written.Record(2, b"s", b"body", HEADERS)])
+    assert sum(is_scanned(content[:size]) for size in range(len(content) + 1)) == 3
+    accepted = {at for at in range(len(content)) for bit in range(8) if is_scanned(flipped(content, at, bit))}
+    assert accepted == {20}  # no checksum covers the length of a subject
+
+
+@pytest.mark.parametrize(
+    "records",
+    [
+        written.messages([0, 1]),
+        written.messages([1, 1]),
+        written.messages([2, 1]),
+        written.messages([1, 1 << 40]),
+        [written.Record(1), written.Record(2 | written.ERASED, time=0)],
+        [written.Record(1, b"s", b"body", b"\r\n")],
+    ],
+)
+def test_the_fast_path_declines_unusual_records(records: list[written.Record]) -> None:
+    assert not is_scanned(written.block("S", 1, records))
 
 
 @pytest.mark.parametrize(
