@@ -20,7 +20,7 @@ from symphony_doctor.formats.nats.s2 import uvarint
 _MAGIC: Final = 11
 _VERSIONS: Final = range(1, 5)
 _WITH_LAST_BLOCKS: Final = 4
-"""The version from which on every subject has the number of its last block."""
+"""The first version that stores the number of the last block for every subject."""
 
 _SET: Final = b"\x16\x02"
 _SET_HEAD: Final = 10
@@ -30,7 +30,7 @@ _CHECKSUM: Final = 8
 
 
 class IndexedBlock(Struct, frozen=True):
-    """The range of sequences in a block. ``deleted`` has a bitmap for each 2,048 of them, by the first one."""
+    """The range of sequences in a block. ``deleted`` has a bitmap for every 2,048, keyed by the first of them."""
 
     number: int
     first: int
@@ -58,7 +58,7 @@ class BlockIndex(Struct, frozen=True):
     last_checksum: bytes
 
     def is_deleted(self, sequence: int) -> bool:
-        """Tell whether a message had been removed. A later message is unknown here."""
+        """Tell whether a message had been removed. Return false for a message that is newer than the index."""
         if sequence > self.last:
             return False
         at = bisect_left(self.blocks, sequence, key=lambda each: each.last)
@@ -66,7 +66,7 @@ class BlockIndex(Struct, frozen=True):
 
 
 def is_intact(content: bytes, stream: str) -> bool:
-    """Tell whether the file has its checksum. This is slow for a large file, so ``parse`` leaves it out."""
+    """Tell whether the file's checksum matches. This is slow for a large file, so ``parse`` leaves it out."""
     key = hashlib.sha256(stream.encode(errors="surrogateescape")).digest()
     return highway_hash.checksum(key, content[:-_CHECKSUM]) == content[-_CHECKSUM:]
 

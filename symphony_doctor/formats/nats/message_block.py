@@ -1,4 +1,4 @@
-"""A stream's message block, ``msgs/N.blk``: its intact records and its damage. No content raises an error.
+"""A stream's message block, ``msgs/N.blk``: its intact records and its damage. Invalid content never raises.
 
 A record is: length (4 bytes, the highest bit for headers), sequence (8), time (8), subject length (2), subject,
 [header length (4), headers,] body, checksum (8). The checksum covers neither of the two inner lengths.
@@ -35,10 +35,10 @@ _BATCH: Final = 32_768
 """Records whose checksums are computed together, which bounds the memory for small ones."""
 
 _MOST_DAMAGE: Final = 100
-"""Damaged places after which the rest of a block is not read."""
+"""Number of damaged records after which the rest of a block is skipped."""
 
 _ATTEMPTS: Final = 16
-"""Places that are tried as the next record after a damaged one."""
+"""Number of offsets that are tried as the next record after a damaged one."""
 
 _LIKELY_HEAD: Final = lazy_pattern(rb"(?s)(?=...[\x00\x01\x80\x81]......\x00[\x00\x40\x80].......[\x10-\x2f])")
 """A length below 32 MiB, a sequence below 2**48, and a time between 2006 and 2079."""

@@ -35,7 +35,7 @@ class BlockFiles(Protocol):
     is_local: bool
 
     def listings(self, folder: str, streams: Sequence[str]) -> list[Listing]:
-        """List the blocks of some streams in the ``streams`` directory of an account, each in their order."""
+        """List the blocks of some streams in the ``streams`` directory of an account, sorted by number."""
 
     def read(self, path: str, limit: int) -> Evidence[bytes]:
         """Read a file of at most ``limit`` bytes."""
@@ -61,7 +61,7 @@ class LocalBlocks:
         return self._files.read_file(path, limit)
 
     def digest(self, path: str) -> str:  # noqa: ARG002 - the protocol's signature
-        """Return nothing: local files are compared byte for byte."""
+        """Return an empty string, because local files are compared byte for byte."""
         return ""
 
     def _listing(self, folder: str) -> Listing:
@@ -80,9 +80,9 @@ class LocalBlocks:
 
 
 class RemoteBlocks:
-    """The blocks of a store on another host. ``ask`` sends one round to the script of ``remote.script``.
+    """The blocks of a store on another host. ``ask`` sends one request to the script of ``remote.script``.
 
-    A listing brings the digests of the blocks below ``digested`` bytes, which saves a round for each.
+    A listing includes the digests of the blocks below ``digested`` bytes, which saves a round trip for each.
     """
 
     is_local = False

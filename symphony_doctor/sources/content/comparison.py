@@ -1,4 +1,4 @@
-"""One reading of all copies of a stream, side by side in the order of their sequences.
+"""Compares all replicas of a stream in one pass, in the order of the sequences.
 
 Replicas cut, compact and compress their blocks at different moments, so messages are compared by sequence and digest.
 A record that only some copies have is mostly a removed message that is not compacted yet. It stays a suspect until a
@@ -32,7 +32,7 @@ _APPLIED: Final = 10.0
 
 
 class Suspect(Struct):
-    """A message that the copies do not have alike. ``versions`` are the copies of each content, the most first."""
+    """A message that differs between replicas. ``versions`` groups them by its content, the largest group first."""
 
     sequence: int
     subject: bytes
@@ -72,9 +72,9 @@ class _Content:
 
 
 class Comparison:
-    """Reads the copies of one stream. The blocks with a number in ``doubted`` are checked at any cost.
+    """Reads the copies of one stream. Checksums are always computed for the block numbers in ``doubted``.
 
-    ``intact`` identifies the blocks whose checksums are known to be right, and gets further ones.
+    ``intact`` identifies the blocks whose checksums are known to match. The comparison adds to it.
     """
 
     def __init__(

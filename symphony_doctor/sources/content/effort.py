@@ -1,4 +1,4 @@
-"""The effort of a verification: its rate, its progress, and which checksums it computes."""
+"""Rate limit, progress and cancellation of a verification, and the choice of which checksums to compute."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from symphony_doctor.formats.nats.message_block import Checksums, Scan
 
 _IN_A_RUN: Final = 96 * 1024
-"""Bytes whose checksums a diagnosis computes without a suspicion: some hundredths of a second in plain Python."""
+"""Bytes whose checksums a diagnosis computes in blocks that are not suspect: some hundredths of a second."""
 
 _SPARE: Final = 4 * 1024 * 1024
 """Bytes of identical blocks whose checksums `verify` computes in plain Python: about a second."""
 
 _ENOUGH: Final = 0.02
-"""The share of all bytes from which on the time of the others is estimated."""
+"""The share of all bytes that must be read before the remaining time is estimated."""
 
 _WHO: Final = "stores"
 
@@ -72,14 +72,14 @@ class Effort:
         self._done += size
 
     def pause(self, seconds: float) -> None:
-        """Wait so long. Raises ``StoppedError``."""
+        """Sleep for ``seconds``. Raises ``StoppedError`` after ``stop``."""
         if self._stop.wait(seconds):
             raise StoppedError
 
     def checksums(self, size: int, *, has_twin: bool, is_suspect: bool) -> Checksums | None:
         """Return the function for the checksums of a block, or ``None`` if they are not worth their time.
 
-        A block ``has_twin`` if another node has the same bytes, which two disks do not get wrong in the same way.
+        A block ``has_twin`` if another node has the same bytes. Two disks are unlikely to have the same damage.
         """
         if self.is_requested and self._fast is not None:
             return self._fast

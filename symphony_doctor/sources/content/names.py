@@ -21,7 +21,7 @@ def chunk_subject(stream: str, subject: bytes, record: bytes) -> bytes | None:
 
 
 def names_of(stream: str, subjects: Iterable[bytes], descriptions: Mapping[bytes, bytes]) -> list[str]:
-    """Return each name once. ``descriptions`` has the subject of an object's description by that of its chunks."""
+    """Return each name once. ``descriptions`` maps the subject of an object's chunks to that of its metadata."""
     # a damaged subject can reach into the body, which must not be shown
     plausible = (each for each in dict.fromkeys(subjects) if _SUBJECT.fullmatch(each))
     return list(dict.fromkeys(_name(stream, descriptions.get(each, each)) for each in plausible))

@@ -1,4 +1,4 @@
-"""One copy of a stream, read block by block, and the damage that its own files prove."""
+"""One copy of a stream, read block by block, and the damage that can be found without another replica."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from symphony_doctor.formats.nats.message_block import MessageBlock
 
 MOST_MESSAGES: Final = 100_000
-"""Messages of one stream that are remembered as suspect."""
+"""Maximum number of suspect messages that are tracked for one stream."""
 
 _CLOCKS: Final = 300.0
 """Seconds by which a server's clock may be ahead, so that it lets a message expire early."""
@@ -63,7 +63,7 @@ class Retention(Struct, frozen=True):
 
     @classmethod
     def of(cls, config: StreamConfig) -> Retention:
-        """Read it from a configuration."""
+        """Return the retention rules of a stream configuration."""
         settings = dict(config.settings)
         age, per_subject, messages, size = (
             int(text[:20]) if (text := settings.get(name, "")).isdecimal() else 0
@@ -81,7 +81,7 @@ class Retention(Struct, frozen=True):
 
 
 class Reader:
-    """The position in one copy, and what its blocks have shown so far."""
+    """A cursor over the blocks of one replica, with the damage found so far."""
 
     def __init__(self, replica: Replica, blocks: tuple[BlockFile, ...]) -> None:
         self.replica = replica
@@ -96,10 +96,10 @@ class Reader:
         self.unchecked = 0
         """the bytes whose checksums were not computed"""
         self.is_unconfirmed = False
-        """some of these are in no identical block of another node"""
+        """a block was neither checked nor identical to a block of another node"""
         self.damage: list[BlockDamage] = []
         self.subjects: list[bytes] = []
-        """those of the damaged records"""
+        """the subjects of the damaged records"""
         self.lost: list[int] = []
         """the sequences that the index lists and the blocks lack"""
         self.failure: Missing | None = None
@@ -131,7 +131,7 @@ class Reader:
 
     @property
     def is_at_rest(self) -> bool:
-        """Tell whether ``has_removed`` knows of the last write. Valid after the last block."""
+        """Tell whether the server's state, or else the index, includes the last write. Valid after the last block."""
         state = self.replica.state
         known = state.last_sequence if state is not None else self.index.last if self.index is not None else -1
         return known == self.last
@@ -142,17 +142,17 @@ class Reader:
         return gap <= max(sequence, self.index.last if self.index is not None else 0)
 
     def skip(self) -> None:
-        """Pass over a block that all copies have alike."""
+        """Skip a block that is identical on all replicas."""
         self.block, self.first = None, self.first or 0
 
     def lose(self, failure: Missing | None) -> None:
-        """Go on without a block that is gone. After a ``failure``, the rest of the copy is unknown."""
+        """Skip a block that could not be read. After a ``failure``, the rest of the copy is unknown."""
         self.block, self.failure = None, failure
         if failure is not None:
             self.queue.clear()
 
     def enter(self, block: MessageBlock) -> None:
-        """Go on with the next block."""
+        """Make ``block`` the current block, and record its sequences and its damage."""
         self.block, self.at = block, 0
         if self.first is None and block.sequences:
             self.first = block.sequences[0]

@@ -35,7 +35,7 @@ _SMALL: Final = 1024 * 1024
 """Bytes of a bucket's blocks on one node up to which a diagnosis verifies it."""
 
 _DIGESTED: Final = 64 * 1024
-"""Bytes of a block up to which `verify` has a host compute its digest with the listing, which no rate limits."""
+"""Bytes of a block up to which a remote listing includes its digest. `--rate` does not limit these reads."""
 
 _LISTED_TOGETHER: Final = 200
 _PAUSE: Final = 0.5
@@ -252,7 +252,7 @@ class _Work:
     def _copy(
         self, key: _Key, comparison: Comparison, reader: Reader, then: Reader, faults: Mapping[int, Fault]
     ) -> StoredCopy:
-        """Return what both readings of a copy have shown."""
+        """Return the result for one replica, with the damage that the second pass confirmed."""
         # a diagnosis may have had time for the checksums only in the second reading
         is_new = then.is_unconfirmed and bool(faults)
         seen_before = set(then.damage)
@@ -285,7 +285,7 @@ class _Work:
 
 
 def _groups(replicas: list[Replica]) -> Iterator[list[Replica]]:
-    """Yield the copies that must have the same messages. One that follows no Raft group stands alone."""
+    """Yield groups of replicas that must have the same messages. A replica outside Raft forms a separate group."""
     together = []
     for each in replicas:
         if each.config.num_replicas == 1 or (each.state is not None and not each.state.raft_group):
