@@ -4,6 +4,7 @@ Run: python -m benchmarks [--small]
 
 The sizes are those of the goals, and take about an hour; with `--small` each is run on a small cluster, once, which
 shows in two minutes that the benchmarks themselves work: its figures say nothing.
+`releases` needs a second installation, so run it separately; `--small` pairs this installation with itself.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from pathlib import Path
 
 from benchmarks import (
     backups,
@@ -25,6 +27,7 @@ from benchmarks import (
     live,
     probing,
     publishing,
+    releases,
     scaling,
     timeline,
     transports,
@@ -52,7 +55,7 @@ def whole() -> None:
     asyncio.run(publishing.main(publishing.ROUNDS, publishing.ACCOUNTS, publishing.STREAMS))
     asyncio.run(joining.main(joining.ACCOUNTS, joining.STREAMS))
     asyncio.run(scaling.main(scaling.ROUNDS, scaling.STREAMS))
-    verifying.main(verifying.ROUNDS, verifying.MEGABYTES, verifying.MESSAGE)
+    verifying.main(verifying.ROUNDS, verifying.MEGABYTES)
     asyncio.run(probing.main(probing.ROUNDS))
     asyncio.run(backups.main(backups.ROUNDS, backups.ACCOUNTS, backups.STREAMS, backups.MEGABYTES))
     timeline.main(timeline.ROUNDS, timeline.MEGABYTES)
@@ -73,7 +76,8 @@ def small() -> None:
     asyncio.run(publishing.main(1, 4, 1, seconds=1.0))
     asyncio.run(joining.main(2, 1))
     asyncio.run(scaling.main(1, 5))
-    verifying.main(1, 6, verifying.MESSAGE)
+    verifying.main(1, 6)
+    releases.main(Path(sys.prefix), 1, accounts=1)
     asyncio.run(probing.main(1))
     asyncio.run(backups.main(1, 2, 1, 2))
     timeline.main(1, 1)

@@ -1,7 +1,8 @@
 """Time and memory of `verify` on 1 GB, in paired runs against `sha256sum` of the same files.
 
-Run: .venv/bin/python -m benchmarks.verifying [ROUNDS] [MEGABYTES] [BYTES OF A MESSAGE]
+Run: .venv/bin/python -m benchmarks.verifying [ROUNDS] [MEGABYTES] [BYTES OF A MESSAGE]...
 
+By default, it measures messages of 1,000 bytes and then of 60 bytes.
 The megabytes are those of all three replicas together. One node alone has a third of them, and no identical block to
 share the work with. Without NumPy, that part is left out: it would take minutes.
 """
@@ -21,7 +22,7 @@ from symphony_doctor.lab.cluster import Lab
 
 ROUNDS = 5
 MEGABYTES = 1_000
-MESSAGE = 1_000
+MESSAGES = (1_000, 60)
 MOST_OF_SHA256SUM = 2.0
 MOST_MEMORY = 150
 
@@ -56,17 +57,17 @@ def _measure(label: str, nodes: list[Path], rounds: int) -> None:
     print(f"  memory: {most:.0f} MB, at most {MOST_MEMORY} is the goal: {'met' if most <= MOST_MEMORY else 'MISSED'}")
 
 
-def main(rounds: int, megabytes: int, message: int) -> None:
-    """Fill a cluster, stop it, and time both on its stores."""
+def main(rounds: int = ROUNDS, megabytes: int = MEGABYTES, *messages: int) -> None:
+    """For each size of messages, fill a cluster, stop it, and time both commands on its stores."""
     has_numpy = importlib.util.find_spec("numpy") is not None
-    print(f"messages of {message:,} bytes, {'with' if has_numpy else 'without'} NumPy")
-    with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name:
-        nodes = asyncio.run(_nodes(Path(name) / "lab", megabytes, message))
-        _measure("three replicas", nodes, rounds)
-        if has_numpy:
-            _measure("one node alone", nodes[:1], rounds)
+    for message in messages or MESSAGES:
+        print(f"messages of {message:,} bytes, {'with' if has_numpy else 'without'} NumPy")
+        with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name:
+            nodes = asyncio.run(_nodes(Path(name) / "lab", megabytes, message))
+            _measure("three replicas", nodes, rounds)
+            if has_numpy:
+                _measure("one node alone", nodes[:1], rounds)
 
 
 if __name__ == "__main__":
-    numbers = [int(each) for each in sys.argv[1:]]
-    main(*(numbers + [ROUNDS, MEGABYTES, MESSAGE][len(numbers) :]))
+    main(*map(int, sys.argv[1:]))
