@@ -100,7 +100,7 @@ def _update(state: tuple[_Lanes, ...], packet: _Lanes) -> None:
 
 def _zipped(lanes: _Lanes) -> _Lanes:
     if len(lanes) <= _FEW:
-        return lanes.view(np.uint8).take(_SOURCES[: lanes.nbytes], mode="clip").view("<u8").reshape(-1, 4)
+        return np.ndarray(lanes.shape, "<u8", lanes.view(np.uint8).take(_SOURCES[: lanes.nbytes], mode="clip").data)
     zipped = np.empty_like(lanes)
     zipped.view(np.uint8).reshape(-1, 16)[:, _TARGETS] = lanes.view(np.uint8).reshape(-1, 16)
     return zipped
