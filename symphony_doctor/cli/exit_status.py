@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import sys
-from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from symphony_doctor.model.finding import Severity
@@ -29,7 +28,7 @@ def report_failure(message: str, status: int, arguments: Sequence[str], reason: 
         from symphony_doctor.formats.printable import printable
 
         print(f"symphony-doctor: {redact_message(printable(message))}", file=sys.stderr)  # noqa: T201 - messages go to standard error
-    if "--format=nagios" in arguments or ("--format", "nagios") in pairwise(arguments):
+    if re.search(r"(^|\0)(--format[=\0]|-[qv]*o\0?)nagios(\0|$)", "\0".join(arguments)):
         from symphony_doctor.reports.nagios import PluginStatus, unknown
 
         print(unknown(reason or message), end="")  # noqa: T201 - Nagios reads standard output

@@ -24,3 +24,13 @@ def test_a_message_repeats_no_password(option: str, capsys: pytest.CaptureFixtur
     output = capsys.readouterr().err
     assert "hunter22" not in output
     assert "cannot read nats://app:***@host:4222" in output
+
+
+@pytest.mark.parametrize("option", ["--format nagios", "--format=nagios", "-o nagios", "-onagios", "-vo nagios"])
+def test_nagios_gets_unknown_however_its_format_is_selected(option, tmp_path, capsys):
+    assert run(["run", "--offline", "--node", str(tmp_path / "absent"), *option.split()]) == 3
+    assert "UNKNOWN" in capsys.readouterr().out
+
+
+def test_a_file_named_nagios_does_not_select_the_format():
+    assert report_failure("failed", 2, ["run", "--output", "nagios", "--node", "x-onagios"]) == 2
