@@ -33,7 +33,7 @@ class Target(Struct, frozen=True):
     """The options that select a cluster, as they were written. An option that a command lacks has its default."""
 
     login: LoginOptions
-    timeout: float
+    timeout: float | None
     nodes: tuple[str, ...] = ()
     ssh: str | None = None
     sudo: bool = False
@@ -53,6 +53,11 @@ class Target(Struct, frozen=True):
     gentle: bool = False
     samples: int = 1
     interval: float = 5.0
+
+    @property
+    def seconds(self) -> float:
+        """Return the timeout, or its default."""
+        return self.timeout or 5.0
 
 
 def request_of(target: Target) -> Request:
@@ -86,13 +91,13 @@ def request_of(target: Target) -> Request:
             directories, local=target.local, docker=docker, kubernetes=target.kubernetes, offline=offline
         )
     if not (is_named or directories or taken.servers):
-        directories = discover(wanted, offline=offline, seconds=target.timeout)
+        directories = discover(wanted, offline=offline, seconds=target.seconds)
     login = log_in(wanted, {} if offline else os.environ, named=bool(directories or bundles or taken.servers))
     reached = () if offline else (*taken.servers, *login.servers)
     if not (directories or reached or bundles or public or taken.urls):
         raise UsageError(no_cluster_error(loaded_inventory))
     if ssh is not None:
-        directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=target.timeout)
+        directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=target.seconds)
     if target.debug_pods is not None and not any(each.place.startswith(KUBERNETES) for each in directories):
         raise UsageError("--debug-pods is only for pods. Use --kubernetes or --node k8s://NAMESPACE/POD/DIR")
     judging = loaded_inventory.judging if loaded_inventory is not None else DEFAULT_JUDGING
@@ -114,7 +119,8 @@ def request_of(target: Target) -> Request:
         credentials=login.credentials[0] if login.credentials else None,
         further_credentials=login.credentials[1:],
         network=not offline,
-        seconds=target.timeout,
+        seconds=target.seconds,
+        extends_timeout=target.timeout is None,
         environment=dict(os.environ),
         load_balancers=balancers or taken.load_balancers or labelled_in(directories),
         logs=tuple(log_file(each) for each in target.logs) or taken.logs,

@@ -102,7 +102,7 @@ def command(
     wanted = _login_options(target, inventory, primary)
     login = log_in(wanted, os.environ, named=True)
     access = Request(
-        seconds=target.timeout, environment=dict(os.environ), tls=login.tls, uses_seeds=not target.no_seeds
+        seconds=target.seconds, environment=dict(os.environ), tls=login.tls, uses_seeds=not target.no_seeds
     )
     given = login.credentials if wanted.is_any else ()
     frame = open_frame(access, replace(options, credentials=(*options.credentials, *given)), needs_terminal=True)
@@ -153,7 +153,7 @@ def _shells(
         raise UsageError("two nodes have the same directory")
     if target.ssh is not None:
         # only the primary's routes count: those of a new node lead to another cluster
-        _, *peers = with_peers((shells[0].place,), (), target.ssh, sudo=target.sudo, seconds=target.timeout)
+        _, *peers = with_peers((shells[0].place,), (), target.ssh, sudo=target.sudo, seconds=target.seconds)
         print_notices(printable(f"--ssh: {each.failure.why}") for each in peers if each.failure)
         shells[1:1] = run_interruptible(unnamed_peers([shell(it) for it in peers if not it.failure], shells, replaced))
     return shells

@@ -80,7 +80,8 @@ async def collect(
         start = Deadline.after(max(seconds, _POD_START_SECONDS))
         starting = partial(hosts.update_debug_pods, nodes, request.debug_image, start)
         await do("pods", "starting debug pods", start.seconds, starting, lambda _: None)
-    deadline = Deadline.after(seconds)
+    pacer = Pacer(is_gentle=request.is_gentle, jwts=read_token.count if request.extends_timeout else None)
+    deadline = pacer.deadline(seconds)
     servers = LocalServers()
     waits = asyncio.create_task(_local_pressure(nodes, servers, deadline))
     describing = asyncio.create_task(_pods(nodes, request))
@@ -104,6 +105,7 @@ async def collect(
             for each in readers
         )
     )
+    extended = replace(request, seconds=deadline.total)
     if learn is not None:
         learn(files)
     balancers = await asyncio.gather(
@@ -127,7 +129,7 @@ async def collect(
         "logs",
         "reading",
         seconds,
-        partial(with_logs, request, nodes, files, hosts, mask),
+        partial(with_logs, extended, nodes, files, hosts, mask),
         partial(without_logs, files),
     )
     there = await do(
@@ -153,10 +155,9 @@ async def collect(
     files = await store_state.with_unused(files, systems, deadline)
     rest: list[Observation] = [*given, *balancers, *_claims(request), *await _backups(request)]
     if not request.network:
-        files = await _with_states(files, systems, request, None)
+        files = await _with_states(files, systems, extended, None)
         return with_trust([*await with_stored_copies(request, files, (), hosts, mask), *rest], request.tls.authority)
     signers = await find_signers(files, systems, Deadline.after(seconds)) if request.uses_seeds else Signers()
-    pacer = Pacer(is_gentle=request.is_gentle)
     reading = Reading(
         read_token,
         read_config,
@@ -168,6 +169,7 @@ async def collect(
         request.earlier,
         request.profiles,
         request.account,
+        read_token.accounts,
     )
     if (outline := request.outline) is not None:
         request = replace(request, outline=lambda seen: outline([*balancers, *seen]))
@@ -180,7 +182,7 @@ async def collect(
         seen = await query_network(request, files, outside, reading, signers)
     is_unlisted = store_state.is_unlisted(seen)
     if is_unlisted or request.reads_meta_log or store_state.is_needed(files, seen):
-        files = await _with_states(files, systems, request, read_config if is_unlisted else None, seen)
+        files = await _with_states(files, systems, extended, read_config if is_unlisted else None, seen)
     every = [*await with_stored_copies(request, files, seen, hosts, mask), *rest, *seen]
     return with_trust(every, request.tls.authority)
 

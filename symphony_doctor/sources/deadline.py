@@ -91,6 +91,8 @@ class Deadline(Struct, frozen=True):
     at: float
     seconds: float = 0.0
     clock: Callable[[], float] = time.monotonic
+    extension: Callable[[], float] = float
+    """returns the seconds by which the deadline has moved"""
 
     @classmethod
     def after(cls, seconds: float) -> Deadline:
@@ -100,7 +102,12 @@ class Deadline(Struct, frozen=True):
     @property
     def remaining(self) -> float:
         """Return the seconds left, never negative."""
-        return max(0.0, self.at - self.clock())
+        return max(0.0, self.at + self.extension() - self.clock())
+
+    @property
+    def total(self) -> float:
+        """Return the timeout with its extension."""
+        return self.seconds + self.extension()
 
 
 class _DaemonThreads(ThreadPoolExecutor):
@@ -145,7 +152,13 @@ async def run_in_thread(work: Callable[[], T], deadline: Deadline) -> T:
     """
     if not deadline.remaining:
         raise TimeoutError
-    return await asyncio.wait_for(asyncio.wrap_future(_DaemonThreads(1).submit(work)), deadline.remaining)
+    future = asyncio.wrap_future(_DaemonThreads(1).submit(work))
+    try:
+        while deadline.remaining and not future.done():  # the work can move the deadline
+            await asyncio.wait({future}, timeout=deadline.remaining)
+        return await asyncio.wait_for(future, 0)
+    finally:
+        future.cancel()
 
 
 def _raisable(error: BaseException) -> BaseException:

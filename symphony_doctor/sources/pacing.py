@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Hashable
+from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -21,12 +21,17 @@ _SHORTEST_PAUSE: Final = 0.75
 
 _LONGEST_PAUSE: Final = 10.0
 
+_ACCOUNTS_PER_SECOND: Final = 100
+_MOST_EXTENSION: Final = 55
+
 
 class Pacer:
-    """The rounds of one diagnosis. Unless it ``is_gentle``, no request waits."""
+    """The rounds and deadlines of one diagnosis. Unless it ``is_gentle``, no request waits."""
 
-    def __init__(self, *, is_gentle: bool = False) -> None:
-        self.is_gentle = is_gentle
+    def __init__(self, *, is_gentle: bool = False, jwts: Callable[[], int] | None = None) -> None:
+        self.is_gentle, self._jwts = is_gentle, jwts
+        self.accounts = 0
+        """the most that a server has reported"""
         self._rounds: dict[Hashable, asyncio.Event] = {}
         self._queue = asyncio.Lock()
         self._next_at = 0.0
@@ -34,8 +39,13 @@ class Pacer:
         self._paused_at: float | None = None
 
     def deadline(self, seconds: float) -> Deadline:
-        """Return a deadline for which pauses do not count."""
-        return Deadline(self._clock() + seconds, seconds, self._clock)
+        """Return a deadline for which pauses do not count, and which moves by ``extension`` seconds."""
+        return Deadline(self._clock() + seconds, seconds, self._clock, lambda: self.extension)
+
+    @property
+    def extension(self) -> int:
+        """Return the seconds that a large cluster gets in addition: 0 unless ``jwts`` counts the JWTs read so far."""
+        return min(_MOST_EXTENSION, max(self.accounts, self._jwts()) // _ACCOUNTS_PER_SECOND) if self._jwts else 0
 
     @asynccontextmanager
     async def round(self, request: Hashable) -> AsyncIterator[None]:

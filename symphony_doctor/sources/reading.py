@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from msgspec import Struct, field
 
@@ -34,6 +34,7 @@ class Reading(Struct, frozen=True):
     earlier: Sample | None = None
     profiles: Profiles | None = None
     account: str = ""
+    known_accounts: Callable[[], Mapping[bytes, Token | Flaw]] = dict
 
     def earlier_streams(self, server_id: str) -> tuple[StreamState, ...]:
         """Return the streams that a server reported in the earlier sample."""

@@ -86,6 +86,8 @@ class Request(Struct, frozen=True):
     """the public addresses of the cluster"""
     backups: Path | None = None
     """the inventory's backup directory; ``None`` also if the command line selects the cluster"""
+    extends_timeout: bool = False
+    """the user has set no timeout, so a large cluster gets more than ``seconds``"""
     walks_paths: bool = True
     """connect as clients do; only a diagnosis needs that"""
     outline: Callable[[Sequence[Observation]], Cluster] | None = None

@@ -106,7 +106,7 @@ class Inquiry:
             waiting = partial(asyncio.gather, *further)
             await do("other servers", "connecting through known servers", seconds, waiting, lambda _: [])
         # repeat both requests for the servers that responded late
-        more_holders, more_clients = await asyncio.gather(self._holders(early), self._clients(early))
+        more_holders, more_clients = await asyncio.gather(self._holders({*early, *holders}), self._clients(early))
         holders, clients = holders | more_holders, clients | more_clients
         self._asked = {key: each.with_clients(clients.get(key)) for key, each in self._asked.items()}
         await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, holders), lambda _: None)
@@ -126,12 +126,16 @@ class Inquiry:
         silent = INTERRUPTED if self._reading.control.is_over else _NOT_ALLOWED if is_restricted else _SILENT
         return [pack, *_attributed(reached, self._asked, holders, silent)]
 
+    @property
+    def _extended(self) -> float:
+        return self._seconds + self._reading.pacer.extension
+
     async def _holders(self, known: Collection[str] = ()) -> dict[str, Evidence[frozenset[str]]]:
-        asking = partial(resolver_accounts, tuple(self._connections), self._heard, self._seconds, known)
+        asking = partial(resolver_accounts, tuple(self._connections), self._heard, self._extended, known)
         return await self._reading.control.do("resolvers", "reading accounts", 1.0, asking, lambda _: {})
 
     async def _clients(self, known: Collection[str] = ()) -> dict[str, tuple[tuple[str, int], ...]]:
-        asking = partial(account_connections, tuple(self._connections), self._heard, self._seconds, known)
+        asking = partial(account_connections, tuple(self._connections), self._heard, self._extended, known)
         return await self._reading.control.do("servers", "counting clients", 1.0, asking, lambda _: {})
 
     async def _add_unresolved(self, holders: dict[str, Evidence[frozenset[str]]]) -> None:
@@ -239,11 +243,13 @@ class Inquiry:
             self._greeted.add(connection.server_id)
         connection.record = self._reading.record
         self._connections.append(connection)
-        if self._pack is None:
-            self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, Deadline.after(self._seconds)))
         server_id = connection.server_id
 
         def on_answers(heard: ServerAnswers) -> None:
+            # after VARZ, which has the size of the cluster: the pack blocks all later requests of this connection
+            if self._pack is None:
+                within = Deadline.after(deadline.remaining)
+                self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, within))
             self._hear(server_id, replace(heard, address=greeted.address, directory=greeted.directory))
 
         by_way = self._tasks.has(("server", server_id))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable
@@ -21,6 +22,7 @@ from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.server import Greeting
+from symphony_doctor.polling import now
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sign_in
 from symphony_doctor.sources.nats.info import Info, greeting_of
@@ -45,6 +47,9 @@ MOST = 256 * 1024 * 1024
 """Most bytes that one connection may receive per diagnosis. 50,000 streams with their configuration need a quarter."""
 
 _PING_VARZ = "$SYS.REQ.SERVER.PING.VARZ"
+
+_SLOWER = 4
+"""How many times longer than the others a server may need for the same request."""
 
 _PING_SHARE = 0.2
 """Share of the remaining time to wait for a PONG, before a reused connection is replaced."""
@@ -394,11 +399,15 @@ class Connection:
         deadline: Deadline,
         body: bytes = b"",
         linger: float = 0.0,
+        grace: float = math.inf,
     ) -> list[bytes]:
-        """Publish a request. Collect replies until time is over, or ``linger`` seconds after there are ``enough``."""
+        """Publish a request. Collect replies until time is over, or ``linger`` seconds after there are ``enough``.
+
+        After a reply, the next one gets ``grace`` seconds, or a multiple of the time so far if that is longer.
+        """
         if not self.permits(subject):
             return []
-        inbox = self._client.new_inbox()
+        inbox, began = self._client.new_inbox(), now()
         replies: list[bytes] = []
         # after an error, return the replies received so far
         with suppress(OSError, nats.errors.Error):
@@ -408,7 +417,8 @@ class Connection:
                 while not (is_enough := enough(replies)) or linger:
                     if is_enough and deadline.remaining > linger:
                         deadline = Deadline.after(linger)
-                    message = await subscription.next_msg(timeout=max(0.001, deadline.remaining))
+                    wait = max(grace, _SLOWER * (now() - began)) if replies else math.inf
+                    message = await subscription.next_msg(timeout=max(0.001, min(wait, deadline.remaining)))
                     if message.headers and message.headers.get("Status") == "503":
                         break
                     replies.append(message.data)

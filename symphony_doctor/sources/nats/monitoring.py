@@ -101,6 +101,7 @@ class _VarzSlowConsumers(msgspec.Struct):
 
 class _VarzJetStreamStats(msgspec.Struct):
     ha_assets: Whole = 0
+    accounts: Whole = 0
 
 
 class _VarzJetStreamLimits(msgspec.Struct):

@@ -22,7 +22,6 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import Connection
 from symphony_doctor.sources.nats.in_effect import Response
-from symphony_doctor.sources.nats.session import KnownTokens
 from symphony_doctor.sources.observation import ResolverPack, ServerAnswers
 from symphony_doctor.sources.reading import Reading
 
@@ -36,7 +35,7 @@ _EXPIRING = 60.0
 
 _SHORTEST_WAIT = 1.0
 _WAIT_SHARE = 0.2
-"""The share of the timeout for which one broadcast waits, if that is longer than ``_SHORTEST_WAIT`` seconds."""
+"""The share of the timeout to wait for a further response, if that is longer than ``_SHORTEST_WAIT`` seconds."""
 
 
 class _Held(msgspec.Struct):
@@ -151,7 +150,8 @@ async def _ask_all(
     """Broadcast a request, and return the responses by server id.
 
     A broadcast reaches the connected server and those with a route to it, so only these are awaited. The request is
-    repeated on further connections for the servers that it did not reach.
+    repeated on further connections for the servers that it did not reach, but not for those that are only slow. For
+    CLAIMS.LIST, a server verifies all its JWTs, and reads no Raft heartbeat from that route meanwhile (dirstore.go).
     """
     found: dict[str, T] = {}
     alive = answering(asked).difference(known)
@@ -170,8 +170,8 @@ async def _ask_all(
         answered = asked.get(connection.server_id)
         routes = answered.routes.value if answered and isinstance(answered.routes, Seen) else ()
         wanted = alive & {connection.server_id, *(route.remote_id for route in routes)}
-        if not wanted <= found.keys():
-            await connection.gather(subject, partial(enough, {*wanted}), Deadline.after(min(wait, deadline.remaining)))
+        if deadline.remaining and not wanted <= found.keys():
+            await connection.gather(subject, partial(enough, {*wanted}), deadline, grace=wait)
     return found
 
 
@@ -183,31 +183,27 @@ def answering(asked: Mapping[str, ServerAnswers]) -> frozenset[str]:
 async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadline) -> ResolverPack:
     """Fetch every account JWT from whichever resolver answers (accounts.go: an empty reply is the last).
 
-    If the request contains the digest of all its JWTs, a resolver sends only that empty reply.
+    If the request contains the XOR of the SHA-256 digests of all its JWTs, a resolver sends only that empty reply.
+    So the JWTs from files or earlier samples spare it the work, which can block a route for seconds.
     """
     if not connection.permits("$SYS.REQ.CLAIMS.PACK"):
         return ResolverPack(Missing.of(Reason.NOT_ALLOWED, "CLAIMS.PACK"))
     session = reading.session
-    known = session.tokens if session is not None else None
-    replies = await connection.gather(
-        "$SYS.REQ.CLAIMS.PACK",
-        lambda replies: bool(replies) and not replies[-1],
-        deadline,
-        known.digest if known is not None else b"",
-    )
+    known = (session.tokens if session is not None else None) or reading.known_accounts()
+    digest = reduce(xor, map(int.from_bytes, known)).to_bytes(sha256().digest_size) if known else b""
+    replies = await connection.gather("$SYS.REQ.CLAIMS.PACK", lambda it: bool(it) and not it[-1], deadline, digest)
     if not replies or replies[-1]:
         return ResolverPack(
             Missing.of(Reason.TIMED_OUT, "CLAIMS.PACK", "while reading the account JWTs from the resolvers")
         )
-    if known is not None and len(replies) == 1:
-        return ResolverPack(Seen(known.tokens, "CLAIMS.PACK", read_at=time.time()))
-    if len(replies) == 1:
+    if len(replies) > 1:
+        texts = (reply.partition(b"|")[2] for reply in replies[:-1])
+        known = {sha256(each).digest(): reading.token(each.decode("ascii", "replace")) for each in texts}
+    if not known:
         return ResolverPack(_empty("CLAIMS.PACK"))
-    found = (reading.token(reply.decode("ascii", "replace").partition("|")[2]) for reply in replies[:-1])
-    tokens = tuple(each for each in found if isinstance(each, Token))
     if session is not None:
-        digests = (int.from_bytes(sha256(reply.partition(b"|")[2]).digest()) for reply in replies[:-1])
-        session.tokens = KnownTokens(reduce(xor, digests, 0).to_bytes(sha256().digest_size), tokens)
+        session.tokens = known
+    tokens = tuple(each for each in known.values() if isinstance(each, Token))
     return ResolverPack(Seen(tokens, "CLAIMS.PACK", read_at=time.time()))
 
 

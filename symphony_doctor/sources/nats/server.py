@@ -83,15 +83,14 @@ async def ask(
     """
     asked_at = time.time()
 
+    def read_varz(varz: answers.Varz) -> Server:
+        if varz.jetstream and varz.jetstream.stats:
+            reading.pacer.accounts = max(reading.pacer.accounts, varz.jetstream.stats.accounts)
+        return answers.server(varz, reading.token, asked_at, time.time())
+
     async def itself() -> tuple[Evidence[Server], Evidence[tuple[Route, ...]]]:
         found = await asyncio.gather(
-            way.ask(
-                server_id,
-                "VARZ",
-                answers.Varz,
-                lambda varz: answers.server(varz, reading.token, asked_at, time.time()),
-                deadline,
-            ),
+            way.ask(server_id, "VARZ", answers.Varz, read_varz, deadline),
             way.ask(server_id, "ROUTEZ", answers.Routez, answers.routes, deadline),
         )
         tell(ServerAnswers("", server=found[0], routes=found[1]))
@@ -281,7 +280,7 @@ async def _jetstream(
     accounts, total = pages.accounts, pages.total
     # a server may report no total, or a wrong one
     what = f"the streams of {accounts:,} of {total:,}" if total > accounts else f"only the streams of {accounts:,}"
-    lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.seconds)
+    lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.total)
     return Seen(pages.jetstream(), "JSZ", lacking, read_at)
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 from msgspec import Struct
 
 from symphony_doctor.model.client_path import ClientPath
-from symphony_doctor.model.identity import Token
+from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.model.jetstream import StreamConfig
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.deadline import Deadline
@@ -31,13 +31,6 @@ StreamConfigs: TypeAlias = Mapping[tuple[str, str], tuple[StreamConfig, int]]
 """By account and name of a stream: its configuration, and the API level that it needs."""
 
 
-class KnownTokens(Struct, frozen=True):
-    """The JWTs of a resolver; ``digest`` is the XOR of their SHA-256 digests, as in nats-server's dirstore.go."""
-
-    digest: bytes
-    tokens: tuple[Token, ...]
-
-
 class KnownConfigs(Struct, frozen=True):
     """The stream configurations of a server, read after it had applied entry ``index`` of the meta group."""
 
@@ -49,7 +42,7 @@ class Session:
     """Connections by address, the JWTs of the resolvers, and stream configurations by the id of their server."""
 
     def __init__(self) -> None:
-        self.tokens: KnownTokens | None = None
+        self.tokens: Mapping[bytes, Token | Flaw] = {}
         self.configs: dict[str, KnownConfigs] = {}
         self._paths: tuple[float, object, tuple[ClientPath, ...]] | None = None
         self._connections: dict[tuple[str, str], Connection] = {}
@@ -102,7 +95,7 @@ class Session:
     async def tidy(self) -> None:
         """Close the connections that were not used since the last call; after ``LIFETIME``, drop everything."""
         if time.monotonic() - self._began >= LIFETIME:
-            self.tokens, self.configs, self._used, self._began = None, {}, set(), time.monotonic()
+            self.tokens, self.configs, self._used, self._began = {}, {}, set(), time.monotonic()
         unused, self._used = self._open.keys() - self._used, set()
         await self._close(unused)
 

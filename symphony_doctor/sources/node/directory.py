@@ -143,12 +143,12 @@ class NodeReader:
         self._store: StoreDirectory | Missing | None = None
         self._unused: tuple[UnusedStore, ...] = ()
         self._over: dict[PartialRead | None, Missing] = {}
-        self._seconds = 0.0
+        self._deadline = Deadline(0.0)
         self._may_be_public = False
 
     async def collect(self, deadline: Deadline) -> NodeFiles:
         """Read all that can be read by the deadline."""
-        self._seconds = deadline.seconds
+        self._deadline = deadline
         await asyncio.gather(self._settle(self._read_symphony_config, deadline), self._read_from_nats_config(deadline))
         if self._may_be_public:
             await self._settle(self._read_access, deadline)
@@ -163,7 +163,7 @@ class NodeReader:
     def found(self, over: Missing | None = None) -> NodeFiles:
         """Return the evidence read so far. ``over`` is the reason why the rest is missing."""
         over = over or self._over.get(None) or (self._late() if self._read_data else NOT_ASKED)
-        accounts, store, seconds = self._accounts, self._store, self._seconds
+        accounts, store, seconds = self._accounts, self._store, self._deadline.total
         return NodeFiles(
             given_name=self.node.name,
             directory=self.node.place,

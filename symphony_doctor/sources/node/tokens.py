@@ -30,6 +30,16 @@ class TokenReader:
                 self._known[digest] = Flaw(error.reason.value, error.detail)
         return self._known[digest]
 
+    def count(self) -> int:
+        """Return the number of distinct JWTs so far."""
+        return len(self._known)
+
+    def accounts(self) -> dict[bytes, Token]:
+        """Return the newest JWT so far of each account, by the SHA-256 digest of its text."""
+        found = [(key, it) for key, it in self._known.copy().items() if isinstance(it, Token) and it.kind == "account"]
+        found.sort(key=lambda each: (each[1].subject, each[1].issued_at or 0))
+        return dict({each[1].subject: each for each in found}.values())
+
 
 def token_of(jwt: Jwt) -> Token:
     """Return the public claims of a decoded JWT as the model has them."""

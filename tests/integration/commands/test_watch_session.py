@@ -159,7 +159,7 @@ def test_a_connection_that_is_lost_or_old_is_replaced(
 
             monkeypatch.setattr(sessions, "LIFETIME", 0.0)
             await session.tidy()
-            assert session.tokens is None
+            assert not session.tokens
             async with asyncio.timeout(WITHIN):
                 while await own_connections(lab):  # noqa: ASYNC110 - nothing announces it
                     await asyncio.sleep(0.1)
