@@ -38,6 +38,13 @@ def join(site: Site, *options: str, nodes: Sequence[str] = NODES, service: str =
     return [str(PROGRAM), "join", *places, "--service", service, *_access(site), *options]
 
 
+def remove_node(site: Site, name: str, *options: str) -> list[str]:
+    """Return the command line of ``remove-node``."""
+    nodes = [word for node in site.lab.nodes for word in ("--node", str(node.directory))]
+    usual = ["--service", lab_service(site.root), *_access(site), "--timeout=30s", "--allow-pause"]
+    return [str(PROGRAM), "remove-node", name, *nodes, *usual, *options]
+
+
 def _access(site: Site) -> list[str]:
     return [
         "--creds",

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import signal
-import time
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
 from symphony_doctor.lab import sample_data
-from tests.support.program import PROGRAM, crashing_service, lab_service
+from tests.support.program import crashing_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
 from tests.untidy.site import Site
@@ -31,64 +28,11 @@ _PHASES = (
 """What the journal gets when each phase begins."""
 
 
-def _command(one: Site, name: str, *more: str) -> list[str]:
-    nodes = [word for node in one.lab.nodes for word in ("--node", str(node.directory))]
-    service = lab_service(one.root)
-    access = ["--creds", str(one.lab.system_credentials), "--temporary-keys", "--journal", str(one.root / "journal")]
-    return [
-        str(PROGRAM),
-        "remove-node",
-        name,
-        *nodes,
-        "--service",
-        service,
-        *access,
-        "--timeout=30s",
-        "--allow-pause",
-        "--yes",
-        *more,
-    ]
-
-
-async def _place(one: Site, server: str, *names: data.Name) -> None:
-    """Move streams with one replica to a server. Each has its name as a tag."""
-    keys = {each.name: each.key for each in one.lab.keys.users}
-    async with one.lab.system_client() as system:
-
-        async def misplaced() -> list[str]:
-            held = await reading.replicas(one.lab)
-            left = [name for name in names if list(held[name]) != [server]]
-            for account, stream in (name for name in left if len(held[name]) == 1):
-                subject = f"$JS.API.ACCOUNT.STREAM.MOVE.{keys[account]}.{stream}"
-                await system.request(subject, json.dumps({"tags": [server]}).encode(), timeout=30)
-            return [stream for _, stream in left]
-
-        assert await reading.eventually(misplaced, audit.WITHIN, server) == []
-
-
-def _expect_replicated_consumers(one: Site) -> None:
-    for name in ("single", "volatile"):
-        one.records["alice", "ORDERS"].consumers[name].config |= {"num_replicas": 0, "name": name}
-
-
-def _print_pauses(one: Site, since: float) -> None:
-    """Print the longest times between two acknowledged writes."""
-    pauses = {}
-    for stream in one.streams:
-        name = stream.account, stream.name
-        times = sorted(each.sent for each in one.records[name].messages if each.sent > since)
-        pauses[name] = max((later - earlier for earlier, later in pairwise(times)), default=0.0)
-    count = sum(each.sent > since for record in one.records.values() for each in record.messages)
-    for title, names in (("replicated", pauses.keys() - data.UNFIT), ("single copies", data.UNFIT)):
-        longest = sorted(((round(pauses[each], 1), each[1]) for each in names), reverse=True)[:4]
-        print(f"longest pauses in seconds among {count} writes, {title}: {longest}")  # noqa: T201
-
-
 async def _assert_three_nodes(one: Site) -> None:
     assert [each.name for each in one.lab.nodes if each.pid is not None] == ["node1", "node2", "node3"]
     assert await variants.single_replicas(one) == data.UNFIT
     assert set((await audit.replica_counts(one)).values()) == {1, 3}
-    _expect_replicated_consumers(one)
+    variants.expect_replicated_consumers(one)
     assert await audit.after_change(one) == []
 
 
@@ -96,9 +40,9 @@ async def _assert_three_nodes(one: Site) -> None:
 def test_four_nodes_become_three_under_load(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=4) as one:
-            await _place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await variants.place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
             async with clients.busy(one):
-                assert (await commands.run(_command(one, "node4"))).status == 0
+                assert (await commands.run(commands.remove_node(one, "node4"))).status == 0
             await _assert_three_nodes(one)
 
     asyncio.run(scenario())
@@ -111,9 +55,9 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=nodes) as one:
             name = f"node{nodes}"
-            await _place(one, name, ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await variants.place(one, name, ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
             before = {node.name: node.pid for node in one.lab.nodes}
-            command = _command(one, name, "--service", crashing_service(one.root, "stop", before["node2"]))
+            command = commands.remove_node(one, name, "--service", crashing_service(one.root, "stop", before["node2"]))
             async with clients.busy(one):
                 stopped = await commands.run(command)
                 assert (stopped.status, "remove the peer ..." in stopped.output) == (1, False)
@@ -125,7 +69,7 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
                 await sample_data.wait_settled(one.lab, sorted(before), within=audit.WITHIN)
                 assert (await commands.run(command)).status == 0
             assert [each.name for each in one.lab.nodes if each.pid is None] == [name]
-            _expect_replicated_consumers(one)
+            variants.expect_replicated_consumers(one)
             assert await audit.after_change(one) == []
 
     asyncio.run(scenario())
@@ -135,14 +79,12 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
 def test_five_nodes_become_three_under_load(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=5, server=server) as one:
-            await _place(one, "node5", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
-            refused = await commands.run(_command(one, "node1"))
+            await variants.place(one, "node5", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            refused = await commands.run(commands.remove_node(one, "node1"))
             assert (refused.status, "PINNED" in refused.output) == (1, True)
-            began = time.monotonic()
             async with clients.busy(one):
                 for name in ("node5", "node4"):
-                    assert (await commands.run(_command(one, name))).status == 0
-            _print_pauses(one, began)
+                    assert (await commands.run(commands.remove_node(one, name))).status == 0
             await _assert_three_nodes(one)
 
     server = server_of(version)
@@ -160,17 +102,17 @@ def test_a_removal_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
                 await asyncio.sleep(0.02)
             await asyncio.sleep(delay)
 
-        assert (await commands.run(_command(one, name), stop_when=has_begun)).status == -signal.SIGKILL
+        assert (await commands.run(commands.remove_node(one, name), stop_when=has_begun)).status == -signal.SIGKILL
 
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=5, server=server) as one:
-            await _place(one, "node5", ("basic", "NOTES"), ("alice", "EVENTS"))
+            await variants.place(one, "node5", ("basic", "NOTES"), ("alice", "EVENTS"))
             async with clients.busy(one):
                 for phase in _PHASES:
                     await kill_in(one, "node5", phase, 0.0 if "config.set" in phase else 1.0)
-                assert (await commands.run(_command(one, "node5"))).status == 0
+                assert (await commands.run(commands.remove_node(one, "node5"))).status == 0
                 await kill_in(one, "node4", _PHASES[3], 0.0)
-                assert (await commands.run(_command(one, "node4"))).status == 0
+                assert (await commands.run(commands.remove_node(one, "node4"))).status == 0
             await _assert_three_nodes(one)
 
     server = server_of(version)
@@ -182,10 +124,10 @@ def test_a_dead_node_costs_only_what_was_confirmed(tmp_path: Path, version: str)
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=4, server=server) as one:
             await commands.run(commands.fix(one))
-            await _place(one, "node4", ("basic", "NOTES"))
+            await variants.place(one, "node4", ("basic", "NOTES"))
             held = await reading.replicas(one.lab)
             await one.lab.stop_node("node4")
-            refused = await commands.run(_command(one, "node4"))
+            refused = await commands.run(commands.remove_node(one, "node4"))
             assert (refused.status, "the messages of stream NOTES" in refused.output) == (1, True)
             for name, record in one.records.items():
                 record.may_be_lost = list(held[name]) == ["node4"]
@@ -193,9 +135,9 @@ def test_a_dead_node_costs_only_what_was_confirmed(tmp_path: Path, version: str)
                 for consumer, each in record.consumers.items():
                     each.may_restart = record.may_be_lost or f"{name[1]} > {consumer}" in refused.output
             async with clients.busy(one):
-                done = await commands.run(_command(one, "node4", "--yes-destructive", "node4"))
+                done = await commands.run(commands.remove_node(one, "node4", "--yes-destructive", "node4"))
             assert (done.status, "backup restore" in done.output) == (0, True)
-            _expect_replicated_consumers(one)
+            variants.expect_replicated_consumers(one)
             assert await audit.after_change(one) == []
 
     server = server_of(version)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from tests.support.servers import BETWEEN, MIDDLE, NEWEST, OLDEST
-from tests.untidy import audit, data
+from tests.untidy import audit, data, reading
 from tests.untidy.site import Site
 
 _OTHERS = [
@@ -34,3 +36,25 @@ async def single_replicas(site: Site) -> set[data.Name]:
 def unnamed(names: set[data.Name], output: str) -> list[str]:
     """Return the streams that a command did not mention."""
     return sorted(stream for _, stream in names if stream not in output)
+
+
+async def place(one: Site, server: str, *names: data.Name) -> None:
+    """Move streams with one replica to a server. Each has its name as a tag."""
+    keys = {each.name: each.key for each in one.lab.keys.users}
+    async with one.lab.system_client() as system:
+
+        async def misplaced() -> list[str]:
+            held = await reading.replicas(one.lab)
+            left = [name for name in names if list(held[name]) != [server]]
+            for account, stream in (name for name in left if len(held[name]) == 1):
+                subject = f"$JS.API.ACCOUNT.STREAM.MOVE.{keys[account]}.{stream}"
+                await system.request(subject, json.dumps({"tags": [server]}).encode(), timeout=30)
+            return [stream for _, stream in left]
+
+        assert await reading.eventually(misplaced, audit.WITHIN, server) == []
+
+
+def expect_replicated_consumers(one: Site) -> None:
+    """Change the record as ``remove-node`` changes the consumers with one replica."""
+    for name in ("single", "volatile"):
+        one.records["alice", "ORDERS"].consumers[name].config |= {"num_replicas": 0, "name": name}
