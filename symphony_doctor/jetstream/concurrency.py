@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
+from functools import lru_cache
 from typing import Final, TypeVar
 
 T = TypeVar("T")
@@ -11,6 +13,30 @@ U = TypeVar("U")
 
 AT_ONCE: Final = 64
 """Streams that are changed concurrently. Elections take most of the time; 128 are only a tenth faster."""
+
+_TURN: Final = 0.5
+"""Seconds after which a turn ends, so that a lost response does not hold up all other streams."""
+
+
+@lru_cache(maxsize=1)
+def _turns(_loop: asyncio.AbstractEventLoop) -> asyncio.Lock:
+    return asyncio.Lock()
+
+
+@asynccontextmanager
+async def first_election() -> AsyncIterator[None]:
+    """Take turns, among all accounts, with requests that give a single replica its first peers.
+
+    Before 2.15 the replica asks for votes after as little as 50 ms (raft.go, CampaignImmediately). A peer that is still
+    creating other groups misses that, and the stream takes no writes until the next election, 4 to 9 s later.
+    """
+    await (lock := _turns(asyncio.get_running_loop())).acquire()
+    turn = asyncio.create_task(asyncio.sleep(_TURN))
+    turn.add_done_callback(lambda _: lock.release())
+    try:
+        yield
+    finally:
+        turn.cancel()
 
 
 async def for_each(work: Callable[[T], Awaitable[U]], items: Iterable[T], at_once: int = AT_ONCE) -> list[U]:

@@ -19,6 +19,7 @@ from msgspec.structs import asdict
 
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.concurrency import first_election
 from symphony_doctor.jetstream.errors import Code, ignoring
 from symphony_doctor.jetstream.responses import StreamInfo
 from symphony_doctor.model.action import RepairFailed, RepairRefused
@@ -63,8 +64,9 @@ async def move(account: JetStream, system: JetStream, key: str, stream: str, ser
         if replicas == 1:
             await scaling.check_sources_idle(account, info)
         await hold(account, stream, peer_id(server))
-        with ignoring(Code.NO_RESPONSE):
-            await system.change(f"{MOVE}.{key}.{stream}", object, {"server": server})
+        async with first_election():
+            with ignoring(Code.NO_RESPONSE):
+                await system.change(f"{MOVE}.{key}.{stream}", object, {"server": server})
 
     async def has_begun() -> bool:
         now = await account.stream(stream)

@@ -20,12 +20,13 @@ STREAM.UPDATE resets omitted settings, so the whole configuration is read before
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Final
 
 from msgspec.structs import asdict
 
 from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.concurrency import first_election
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain, ignoring
 from symphony_doctor.jetstream.leadership import move_leader, step_down
 from symphony_doctor.jetstream.responses import ConsumerInfo, StreamInfo
@@ -122,13 +123,17 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
     is_marked = any((mark_of(info.config), lowest, mark.is_held, has_origins, pins, between))
     # set the mark before the pins, because a later run finds them by it
     for number in filter(None, (lowest or (1 if pins else None), *between, replicas)):
-        wanted = {**without_mark(info.config), "num_replicas": number}
+        elects = info.members == 1 < number and not is_staged(info.version)
         try:
             for each in pins if number > 1 else ():
                 await account.update_consumer(stream, pinned(each.config))
-            # a replica without files reports that it cannot store the update, which takes effect and removes it
-            with ignoring(*((Code.STREAM_ERROR,) if number < info.members else ())):
-                await account.update_stream(with_mark(wanted, mark) if is_marked else wanted)
+            async with first_election() if elects else nullcontext():
+                # a client may have changed the stream while it waited for its turn
+                info = await account.stream(stream) if elects else info
+                wanted = {**without_mark(info.config), "num_replicas": number}
+                # a replica without files reports that it cannot store the update, which takes effect and removes it
+                with ignoring(*((Code.STREAM_ERROR,) if number < info.members else ())):
+                    await account.update_stream(with_mark(wanted, mark) if is_marked else wanted)
         except RequestFailed as error:
             # an account with tiers may have no tier for an intermediate number
             if number in between and error.code == Code.NO_TIER:
