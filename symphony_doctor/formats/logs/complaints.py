@@ -48,9 +48,9 @@ HARMLESS: Final = (
 """Lines that are never reported, each with the reason."""
 
 _ROUTINE: Final = lazy_pattern(
-    # elections, and replicas that catch up
+    # elections, and replicas that are added or catch up
     r"^RAFT \[|Catchup for |[Ff]alling behind|Healthcheck failed|Resetting stream|[Ss]napshot|catchup|, retrying"
-    r"| is not current"
+    r"| is not current|detected (?:stream|consumer) remapping"
     # requests to a server that is away
     r"|Did not receive |out of order remote|create (?:mirror|source) consumer|Peer selection: "
     # JWTs that are on their way

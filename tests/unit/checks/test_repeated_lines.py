@@ -95,6 +95,12 @@ def test_a_burst_is_a_warning_while_it_lasts() -> None:
     assert silent("LG005", logged(*[(1, STORE_FAILS)] * 4))
 
 
+def test_the_lines_of_a_scaling_count_only_if_they_last() -> None:
+    line = f"[WRN] JetStream cluster detected stream remapping for '{USER} > s{{}}'" + ' from "S-R1F-a" to "S-R3F-b"'
+    assert silent("LG005", logged(*repeating(line, 30, every=1)))
+    assert found("LG005", logged(*repeating(line, 300, every=1)))
+
+
 def test_lg005_near_miss_repaired_a_minute_ago() -> None:
     """Lines that have stopped are information for 15 minutes; those of a catch-up are not reported."""
     finding = only("LG005", logged(*repeating(STORE_FAILS, 600, 60)))
