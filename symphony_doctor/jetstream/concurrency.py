@@ -12,7 +12,7 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 AT_ONCE: Final = 64
-"""Streams that are changed concurrently. Elections take most of the time; 128 are only a tenth faster."""
+"""Streams that are changed concurrently. Their copies share the disks and the network."""
 
 _TURN: Final = 0.5
 """Seconds after which a turn ends, so that a lost response does not hold up all other streams."""

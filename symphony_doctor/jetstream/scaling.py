@@ -247,11 +247,13 @@ async def settle(
     if is_fresh and info.is_settled(replicas):
         return info
     seconds = seconds or time_to_copy(info.state.bytes, info.state.messages)
-    async for _ in poll(seconds):
+    async for attempt in poll(seconds):
         with ignoring(*TEMPORARY):
             info = await account.stream(info.name, patience=0)
             if info.is_settled(replicas) and info.replicas == replicas:
                 return info
+            # a change of peers takes a second at best, and each request slows the servers down
+            attempt.every = 0.5 if info.cluster.desired else 0.25
     status = (info.cluster.desired or {}).get("status") or {}
     raise RepairFailed(
         f"not all replicas of stream {info.name} are current after {seconds:.0f} s"

@@ -41,7 +41,8 @@ def selects_all(filters: Sequence[str], subjects: Sequence[str] | None) -> bool:
 
 def texts(config: StreamConfig, pattern: str) -> tuple[str, ...]:
     """Return the texts among the settings whose whole path matches a regular expression."""
-    return tuple(_text(value) for path, value in config.shown.items() if re.fullmatch(pattern, path))
+    shown = config.shown
+    return tuple(_text(shown[path]) for path in filter(re.compile(pattern).fullmatch, shown))
 
 
 def own_subjects(config: StreamConfig) -> tuple[str, ...]:

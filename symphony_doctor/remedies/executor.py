@@ -62,6 +62,7 @@ _ATTEMPTS = 2
 
 _FAILS = "the same repair failed for others"
 _MOST_SUBJECTS = 8
+_SMALL_BYTES = 1_000_000
 
 
 class Undone(Struct, frozen=True):
@@ -128,6 +129,13 @@ def batches(steps: Iterable[PlannedStep], scaling: Collection[str] = ()) -> list
                 open_[key] = batch
         batch.append(planned)
     return found
+
+
+def scaled_at_once(batch: Iterable[PlannedStep], cluster: Cluster) -> int:
+    """Return how many streams to scale concurrently. Small ones mostly wait for timers, so more of them fit."""
+    streams = (cluster.stream(each.step["account"], each.step["stream"]) for each in batch)
+    large = sum(not each or not each.state or each.state.stored_bytes > _SMALL_BYTES for each in streams)
+    return AT_ONCE if large > AT_ONCE else 2 * AT_ONCE
 
 
 def _kind(planned: PlannedStep) -> tuple[str, str, str | None]:
@@ -259,7 +267,7 @@ class Executor(Struct, frozen=True):
                 client, guard = await self._open(stack, [each.step for each in batch], cluster)
             except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
                 return [self._refused(each, str(error)) for each in batch]
-            turns = asyncio.Semaphore(1 if client is None else AT_ONCE)
+            turns = asyncio.Semaphore(1 if client is None else scaled_at_once(batch, cluster) if guard else AT_ONCE)
 
             async def one(planned: PlannedStep) -> _Made | Outcome:
                 async with turns:

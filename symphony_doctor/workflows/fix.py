@@ -173,7 +173,10 @@ class Repair:
             goes_on = await self.once(report, {each.code for each in frame.checks} - {each.code for each in chosen})
             if frame.cluster is cluster:
                 break
-            await frame.wait_for(self.has_settled, SETTLE, chosen)
+            # the executor has run all checks after the last step that it calls fixed
+            is_fresh = {it.verdict for it in self.outcomes} == {Verdict.FIXED} and len(chosen) == len(frame.checks)
+            if self.restarts or self._has_restarted or not (is_fresh and frame.report.is_healthy):
+                await frame.wait_for(self.has_settled, SETTLE, chosen)
             report = frame.report
             if not goes_on or not any(it.severity > Severity.INFO or it.id in self._attempted for it in report.roots):
                 break
