@@ -28,6 +28,7 @@ from benchmarks import (
     probing,
     publishing,
     releases,
+    removing,
     scaling,
     timeline,
     transports,
@@ -54,6 +55,7 @@ def whole() -> None:
     watching.main(watching.SECONDS, watching.ACCOUNTS, watching.STREAMS)
     asyncio.run(publishing.main(publishing.ROUNDS, publishing.ACCOUNTS, publishing.STREAMS))
     asyncio.run(joining.main(joining.ACCOUNTS, joining.STREAMS))
+    asyncio.run(removing.main(removing.VERSION, removing.NODES))
     asyncio.run(scaling.main(scaling.ROUNDS, scaling.STREAMS))
     verifying.main(verifying.ROUNDS, verifying.MEGABYTES)
     asyncio.run(probing.main(probing.ROUNDS))
@@ -64,7 +66,7 @@ def whole() -> None:
 
 
 def small() -> None:
-    """Run each once on next to nothing, except those that start containers."""
+    """Run each once on next to nothing, except `removing`, which has no small size, and those with containers."""
     limits.main(is_judged=False)
     diagnosis.main(1)
     client_paths.main(1)
