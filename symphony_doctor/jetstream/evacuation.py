@@ -61,10 +61,10 @@ async def move(account: JetStream, system: JetStream, key: str, stream: str, ser
     if peer_id(server) in peers_of(info) and not is_under_way:
         if reason := obstacle(info.config, asdict(info.state), info.version):
             raise RepairRefused(f"stream {stream} cannot be moved safely: {reason}")
-        if replicas == 1:
-            await scaling.check_sources_idle(account, info)
-        await hold(account, stream, peer_id(server))
         async with first_election():
+            if replicas == 1:
+                await scaling.check_sources_idle(account, info)
+            await hold(account, stream, peer_id(server))
             with ignoring(Code.NO_RESPONSE):
                 await system.change(f"{MOVE}.{key}.{stream}", object, {"server": server})
 

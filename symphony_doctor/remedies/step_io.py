@@ -64,6 +64,9 @@ class StepIO(ActionRequests):
         super().__init__(client, change.frame.request.seconds, self._must_have_begun)
         self.has_begun = False
         self._change, self._access, self._record, self._join, self._compose = change, access, record, join, compose
+        own = (Path(each) for each in access.resolvers if not split_location(each)[0])
+        folders = (*access.directories.values(), record.journal.directory, *own)
+        self._folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
         self._planned = Gate(change.frame.cluster, is_preview=True)
         self._together, self._stopped = together, set[str]()
 
@@ -192,12 +195,10 @@ class StepIO(ActionRequests):
         raise RepairRefused(f"{location} is not in the directory of a node that was given")
 
     def _own(self, path: str) -> Path:
-        own = (Path(each) for each in self._access.resolvers if not split_location(each)[0])
-        folders = map(os.path.realpath, (*self._access.directories.values(), self._record.journal.directory, *own))
         real = Path(os.path.realpath(path))
         # a symbolic link in a node's directory counts as that node's file, even if it points outside
         given = Path(os.path.realpath(Path(path).parent))
-        if not any(given.is_relative_to(folder) or real.is_relative_to(folder) for folder in folders):
+        if not any(given.is_relative_to(folder) or real.is_relative_to(folder) for folder in self._folders):
             raise RepairRefused(f"{path} is not in the directory of a node on this machine")
         return Path(path)
 
