@@ -32,6 +32,7 @@ from benchmarks import (
     scaling,
     timeline,
     transports,
+    users,
     verifying,
     watching,
 )
@@ -62,6 +63,7 @@ def whole() -> None:
     asyncio.run(backups.main(backups.ROUNDS, backups.ACCOUNTS, backups.STREAMS, backups.MEGABYTES))
     timeline.main(timeline.ROUNDS, timeline.MEGABYTES)
     first_run.main(first_run.ROUNDS)
+    users.main(users.ROUNDS, users.USERS)
     transports.main()
 
 

@@ -62,8 +62,9 @@ def print_ratio(
 
 _MEASURE = """
 import resource, subprocess, sys
-status = subprocess.run(sys.argv[2:], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).returncode
-assert str(status) in sys.argv[1], status
+done = subprocess.run(sys.argv[2:], stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+if str(done.returncode) not in sys.argv[1]:
+    sys.exit(f"{done.stdout[-4000:].decode(errors='replace')}exit status {done.returncode}")
 used = resource.getrusage(resource.RUSAGE_CHILDREN)
 print(used.ru_utime + used.ru_stime, used.ru_maxrss)
 """
@@ -78,7 +79,7 @@ def usage(command: Sequence[str], statuses: str = "0") -> tuple[float, float]:
     """Return the CPU seconds of a command, and its memory as ``memory`` does. ``statuses`` are its expected exits."""
     # a process begins with what the one that starts it has: this one may hold a whole tree
     measured = subprocess.run(
-        [sys.executable, "-I", "-S", "-c", _MEASURE, statuses, *command], check=True, capture_output=True, text=True
+        [sys.executable, "-I", "-S", "-c", _MEASURE, statuses, *command], check=True, stdout=subprocess.PIPE, text=True
     )
     seconds, kilobytes = map(float, measured.stdout.split())
     return seconds, kilobytes / 1024

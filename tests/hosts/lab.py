@@ -223,7 +223,9 @@ class HostLab(Lab):
 
 
 @contextlib.contextmanager
-def lab_of_hosts(folder: Path, size: int = 3, *, tls: bool = False, monitoring: bool = False) -> Iterator[HostLab]:
+def lab_of_hosts(
+    folder: Path, size: int = 3, *, tls: bool = False, monitoring: bool = False, bridged: bool = False
+) -> Iterator[HostLab]:
     """Boot hosts and start a filled cluster on them. Skips the test where that is not possible."""
     if why := why_impossible():
         pytest.skip(why)
@@ -231,7 +233,7 @@ def lab_of_hosts(folder: Path, size: int = 3, *, tls: bool = False, monitoring: 
     for package in ("symphony_doctor", "checks"):
         compileall.compile_dir(ROOT / package, quiet=2)
     sshd.key(folder / "key")
-    with hosts(size) as network, contextlib.ExitStack() as stack:
+    with hosts(size, bridged=bridged) as network, contextlib.ExitStack() as stack:
         kind: Any = type("HostLab", (HostLab,), {"network": network, "stack": stack, "has_monitoring": monitoring})
         addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()]
         lab = asyncio.run(kind.create(folder / "lab", addresses=addresses, tls=tls))

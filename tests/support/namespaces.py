@@ -42,7 +42,7 @@ class Hosts:
 
     prefix: str
     names: tuple[str, ...]
-    switch: subprocess.Popen[bytes]
+    switch: subprocess.Popen[bytes] | None
     _changed: set[tuple[str, str]] = field(default_factory=set)
 
     def namespace(self, name: str) -> str:
@@ -63,6 +63,7 @@ class Hosts:
 
     def way(self, source: str, target: str, **rules: Any) -> None:
         """Say what holds for all that is sent from one host to another from now on: see ``switch.Way``."""
+        assert self.switch is not None
         assert self.switch.stdin is not None
         assert self.switch.stdout is not None
         self._changed.add((source, target))
@@ -105,8 +106,11 @@ class Hosts:
 
 
 @contextlib.contextmanager
-def hosts(nodes: int) -> Iterator[Hosts]:
-    """Make hosts, and stand on the operator's until the block ends. Skips the test where that is not allowed."""
+def hosts(nodes: int, *, bridged: bool = False) -> Iterator[Hosts]:
+    """Make hosts, and stand on the operator's until the block ends. Skips the test where that is not allowed.
+
+    With ``bridged``, the kernel forwards the frames. That is faster than the switch, but cannot make faults.
+    """
     if os.geteuid() != 0:
         pytest.skip("network namespaces need root")
     if not shutil.which(_PROGRAM):
@@ -122,13 +126,18 @@ def hosts(nodes: int) -> Iterator[Hosts]:
             stack.callback(_ip, "netns", "del", namespace)
         for number, name in enumerate(names, 1):
             _wire(hub, f"{prefix}{name}", name, f"10.97.0.{number}")
-        switch = subprocess.Popen(
-            [sys.executable, Path(__file__).with_name("switch.py"), *names],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            preexec_fn=lambda: enter(hub),  # noqa: PLW1509 - two system calls
-        )
-        stack.callback(_end, switch)
+        switch = None
+        if bridged:
+            for line in ("add name all0 up type bridge", *(f"set dev {name} master all0" for name in names)):
+                subprocess.run([_PROGRAM, "-n", hub, "link", *line.split()], check=True)
+        else:
+            switch = subprocess.Popen(
+                [sys.executable, Path(__file__).with_name("switch.py"), *names],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                preexec_fn=lambda: enter(hub),  # noqa: PLW1509 - two system calls
+            )
+            stack.callback(_end, switch)
         stack.enter_context(standing_in(f"{prefix}{OPERATOR}"))
         yield Hosts(prefix, names, switch)
 
