@@ -1,6 +1,9 @@
 """How long a client cannot write during ``join``, compared with a plain restart of the same instance.
 
 Run: python -m benchmarks.joining [ACCOUNTS] [STREAMS_OF_AN_ACCOUNT]
+
+A client writes to a system bucket every 50 ms, and connects again after each error. The instance is restarted, and then
+joined with two new nodes. A pause is the longest time between two acknowledged writes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Damage message blocks at random, and count what `verify` finds. See docs/development/damage.md."""
+"""Damage message blocks at random, and count what `verify` finds. The package describes the method."""
 
 # ruff: noqa: T201 - it reports to a person
 

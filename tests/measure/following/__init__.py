@@ -1,1 +1,32 @@
-"""An operator on hosts who types only what the screen offers. See docs/development/healing.md."""
+"""An operator on hosts who types only what the screen offers.
+
+The operator of this run is root on node1, and has SSH to the other hosts. symphony.config has the seeds of the operator
+and of the Symphony account. The nodes have no system seed, credentials file or monitoring port. Each trial takes these
+steps:
+
+1. It starts a cluster on hosts with systemd, and makes one fault of the table in docs/access.md.
+2. From then on, a client of each node writes new keys to the buckets of one user, up to three in a second.
+3. It types `symphony-doctor run`. Then it types the first `run`, `fix`, `credentials` or `restart` on the screen that
+   it has not typed yet, even from the steps by hand. It adds `--yes`, `--yes-destructive`, and `--timeout 15s` for SSH.
+   It gives up after six commands.
+4. After each change, it diagnoses with system credentials and the files of all nodes. The servers must also report all
+   replicas as current.
+5. It looks up each key from before the fault, and each one that was acknowledged since. In a healed cluster, the
+   replicas of each stream must have the same counts and sequences. Buckets that the fault itself damages count only
+   with their new keys.
+
+It prints a row for each fault, and keeps the screens in `build/screens`. The exit status is 1 if a trial has failed.
+
+- healed: Full access finds no problem after a change.
+- instructed: The fault needs a person, and the last screen has the expected instruction.
+- decided: The fault needs a person, who has accepted a choice that the screen offered. It is gone.
+- went away: Full access finds no problem, although the doctor changed nothing. This does not count as healed.
+- dead end: The fault is still there, and the screen offers nothing new.
+
+A trial fails at a dead end, if a key is lost, or if a command is refused or offers itself again. It also fails with
+more than three commands, unless the fault needs a person. `tests/measure/following/test_following.py` has each trial as
+a test.
+
+The servers are plain nats-server. The run does what Symphony is assumed to do at its start, such as creating missing
+system buckets.
+"""
