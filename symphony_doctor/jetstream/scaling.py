@@ -125,18 +125,20 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
     for number in filter(None, (lowest or (1 if pins else None), *between, replicas)):
         elects = info.members == 1 < number and not is_staged(info.version)
         try:
-            for each in pins if number > 1 else ():
-                await account.update_consumer(stream, pinned(each.config))
             async with first_election() if elects else nullcontext():
-                # a client may have changed the stream while it waited for its turn
-                info = await account.stream(stream) if elects else info
+                if elects:  # a client may have changed the stream, or added a consumer, before this turn
+                    info = await account.stream(stream)
+                    pins = await _consumers_to_pin(account, info, mark)
+                    is_marked |= bool(pins)
+                for each in pins if number > 1 else ():
+                    await account.update_consumer(stream, pinned(each.config))
                 wanted = {**without_mark(info.config), "num_replicas": number}
                 # a replica without files reports that it cannot store the update, which takes effect and removes it
                 with ignoring(*((Code.STREAM_ERROR,) if number < info.members else ())):
                     await account.update_stream(with_mark(wanted, mark) if is_marked else wanted)
-        except RequestFailed as error:
+        except (RequestFailed, RepairRefused) as error:
             # an account with tiers may have no tier for an intermediate number
-            if number in between and error.code == Code.NO_TIER:
+            if number in between and isinstance(error, RequestFailed) and error.code == Code.NO_TIER:
                 continue
             # an update that may still take effect needs its mark
             if not isinstance(error, RequestUncertain):
@@ -147,9 +149,8 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int 
         info = await _restart_sources(account, info) if was_single else info
         if number in between:
             await settle_consumers(account, info)
-    for config in lowered:
-        if (lowest or 1) < config.get("num_replicas", 0) <= replicas:
-            await account.update_consumer(stream, config)
+    for config in (each for each in lowered if (lowest or 1) < each.get("num_replicas", 0) <= replicas):
+        await account.update_consumer(stream, config)
     if is_marked:
         await _release(account, stream, follows=has_origins)
 

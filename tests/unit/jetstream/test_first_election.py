@@ -70,3 +70,17 @@ def test_requests_that_hang_or_are_cancelled_do_not_keep_their_turn():
         await asyncio.wait(tasks)
 
     virtual_time.run(scenario())
+
+
+def test_a_consumer_that_is_created_before_the_turn_keeps_its_position():
+    async def scenario():
+        account = Account("2.12.8", [])
+        async with first_election():
+            scaling = asyncio.create_task(scale(JetStream(account), NAME, 3))
+            await asyncio.sleep(0.1)
+            account.stream.consumers["new"] = [{"durable_name": "new", "num_replicas": 0}, 1]
+        await scaling
+        config, position = account.stream.consumers["new"]
+        assert (config["num_replicas"], position) == (0, 1)
+
+    virtual_time.run(scenario())
