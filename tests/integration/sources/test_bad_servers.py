@@ -68,10 +68,10 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     asyncio.run(made.stop())
 
 
-def run(lab: Lab, *more: str | Path) -> Done:
+def run(lab: Lab, *more: str | Path, timeouts: int = 3) -> Done:
     nodes = [argument for node in lab.nodes for argument in ("--node", str(node.directory))]
     done = doctor("run", *nodes, "--format", "json", "--timeout", f"{TIMEOUT}", *more, counts_waits=True)
-    assert done.waited < 3 * TIMEOUT
+    assert done.waited < timeouts * TIMEOUT
     assert done.report["summary"]["crashed"] == 0
     return done
 
@@ -102,7 +102,8 @@ def test_a_server_that_only_greets(case: str, lab: Lab) -> None:
     behave, words = GREETS[case]
     port = lab.node("node2").client_port
     with listening(behave, port):
-        done = run(lab, "--creds", lab.system_credentials)
+        # each of two samples waits for the login, and with TLS first for the certificate
+        done = run(lab, "--creds", lab.system_credentials, timeouts=5 if case == "wants-tls" else 3)
     assert done.status in {1, 3}
     missing = next(node["missing"] for node in done.report["cluster"]["nodes"] if node["name"] == "node2")
     assert any(f"127.0.0.1:{port}" in line and words in line for line in missing), missing
