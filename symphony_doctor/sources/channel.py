@@ -7,9 +7,11 @@ import contextlib
 import socket
 import ssl
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
+from wsproto import utilities  # not later: the import would use up the short timeouts of other connections
+from wsproto.frame_protocol import FrameProtocol, Opcode, ParseFailed
 
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.client_path import Endpoint, Protocol, Stage
@@ -20,9 +22,6 @@ from symphony_doctor.sources.http_client import Response
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.info import MOST, PATIENCE, Info
 from symphony_doctor.sources.nats.tls import presented_chain
-
-if TYPE_CHECKING:
-    from wsproto.frame_protocol import FrameProtocol
 
 _SWITCHING: Final = 101
 _NORMAL_CLOSURE: Final = 1000
@@ -253,8 +252,6 @@ class Channel:
         return self.response
 
     async def _upgrade(self) -> None:
-        from wsproto import frame_protocol, utilities  # noqa: PLC0415 - only for a WebSocket port that is open
-
         key = utilities.generate_nonce()
         response = await self._request(
             {
@@ -270,7 +267,7 @@ class Channel:
             raise _UnexpectedError(f"HTTP {response.status}")
         if response.headers.get("sec-websocket-accept") != utilities.generate_accept_token(key).decode():
             raise _UnexpectedError("HTTP 101 without a valid Sec-WebSocket-Accept header")
-        self._frames = frame_protocol.FrameProtocol(client=True, extensions=[])
+        self._frames = FrameProtocol(client=True, extensions=[])
         self._frames.receive_bytes(bytes(self._buffer))
         self._buffer.clear()
 
@@ -286,8 +283,6 @@ class Channel:
     async def _receive(self) -> bytes:
         if self._frames is None:
             return await self._reader.read(MOST)
-        from wsproto.frame_protocol import Opcode, ParseFailed  # noqa: PLC0415 - as in _upgrade
-
         while True:
             try:
                 for frame in self._frames.received_frames():
