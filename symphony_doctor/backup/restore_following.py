@@ -103,7 +103,9 @@ class Following:
             reached = self._reached.setdefault((key, at), known[at] or stored * is_last)
             is_within = 0 < reached <= last and not (self._is_wanted(origin) and self._plan.recreated.get(origin.key))
             notices = is_new and (is_dated or not stored)
-            if loaded and not notices and not (is_within and stored <= last):
+            # before NATS 2.12, a source that has met the rejected stream goes back to its end (trySetupSourceConsumer)
+            may_repeat = self._plan.version < (2, 12) and not self._is_wanted(origin) and stored <= reached
+            if loaded and not notices and (may_repeat or not (is_within and stored <= last)):
                 sources[at] = renamed(sources[at], loaded.at)
             elif loaded or not notices:
                 continue

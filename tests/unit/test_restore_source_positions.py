@@ -1,0 +1,48 @@
+"""The position of a source whose origin is loaded again, without a server."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from symphony_doctor.backup import restore_following
+from symphony_doctor.backup.restore_origins import OriginIndex
+from tests.support.made_backups import saved_stream
+
+
+@pytest.mark.parametrize(
+    ("version", "is_put_back", "stored", "starts"),
+    [
+        pytest.param((2, 10, 26), True, 3, [4], id="2.10"),
+        pytest.param((2, 11, 1), True, 3, [4], id="2.11"),
+        pytest.param((2, 12, 8), True, 3, [], id="2.12"),
+        pytest.param((2, 10, 26), True, 5, [], id="has-continued"),
+        pytest.param((2, 10, 26), False, 3, [], id="restored"),
+    ],
+)
+def test_a_source_gets_a_start_if_a_rejected_stream_can_have_moved_it_back(
+    monkeypatch: pytest.MonkeyPatch, version: tuple[int, ...], stored: int, starts: list[int], *, is_put_back: bool
+) -> None:
+    wanted, former = saved_stream("LOG", 5), saved_stream("LOG", 5)
+    config = {"name": "SUM", "retention": "limits", "sources": [{"name": "LOG"}]}
+    follower = MagicMock(account=wanted.account, key=(wanted.account, "SUM"), config=config)
+    plan = MagicMock(version=version, streams=[MagicMock(saved=wanted)], followers=[follower], recreated={})
+    plan.index = OriginIndex({})
+    client, clients = AsyncMock(), MagicMock(enter_async_context=AsyncMock())
+    client.stream.return_value = MagicMock(config=config, sources=(), version="")
+    clients.connect.return_value.__aenter__.return_value = client
+    monkeypatch.setattr(restore_following, "last_copied", AsyncMock(side_effect=[[(3, False)], [(stored, False)]]))
+    monkeypatch.setattr(restore_following, "release", AsyncMock())
+
+    async def scenario() -> None:
+        following = restore_following.Following(MagicMock(), plan, clients, MagicMock(), MagicMock())
+        await following.prepare()
+        await following.move_sources(wanted)
+        await following.move_sources(former if is_put_back else wanted, MagicMock(last=5))
+
+    asyncio.run(scenario())
+    sources = [each.args[0]["sources"][0] for each in client.update_stream.call_args_list]
+    assert [each["opt_start_seq"] for each in sources] == starts
+    assert all(each["subject_transforms"] for each in sources)
