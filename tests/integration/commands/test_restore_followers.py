@@ -247,6 +247,9 @@ def test_a_mirror_that_stalls_at_a_guarded_write_is_not_called_restored(site: Si
     done = run(site.command(origin, KEYS))
     status, values = (1, saved[:-1]) if "can stall" in done.output else (0, saved)
     assert (done.status, site.values(view, values)) == (status, values)
+    # the tests share the cluster, and a later one would find the stalled mirrors
+    for account in ("alice", "bob"):
+        site.delete(view.replace("bob", account))
 
 
 def test_followers_of_a_stream_that_is_put_back_go_on(site: Site) -> None:
