@@ -82,7 +82,12 @@ async def messages(client: Client, stream: str) -> list[Message]:
 
 async def messages_on(client: Client, stream: str, server: str) -> list[Message]:
     """Make a server the leader, since only leaders respond, and return the messages of its replica."""
-    deadline = time.monotonic() + 90
+    pause = 0.0
+    if client.connected_server_version.minor == 10:
+        # A new leader takes up to 0.6 s to find its position in its sources, and must not be replaced meanwhile. A
+        # former leader checks its sources once more within 10 s: if it has just been elected again, it copies all anew.
+        pause = 11 if (await info(client, stream))["config"].get("sources") else 1.5
+    deadline = time.monotonic() + max(90, 20 * pause)
     while time.monotonic() < deadline:
         leader = await _leader(client, stream)
         if leader == server:
@@ -90,9 +95,7 @@ async def messages_on(client: Client, stream: str, server: str) -> list[Message]
             if await _leader(client, stream) == server:
                 return found
         elif leader:
-            if client.connected_server_version.minor == 10:
-                # a new leader takes up to 0.6 s to find its position in its sources, and must not be replaced meanwhile
-                await asyncio.sleep(1.5)
+            await asyncio.sleep(pause)
             await _step_down(client, stream, server)
         await asyncio.sleep(0.3)
     raise LabError(f"{server} does not become the leader")

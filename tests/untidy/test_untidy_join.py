@@ -78,6 +78,8 @@ def _expect_losses(one: Site, names: set[str], *, is_undo: bool) -> None:
 
 async def _assert_cluster(one: Site, done: Done, nodes: tuple[str, ...] = NODES) -> None:
     assert sorted(each.name for each in one.lab.nodes if each.pid is not None) == sorted(nodes)
+    # on 2.10, a new replica can keep an acknowledged message; the last audit still reads every replica for losses
+    one.records["alice", "EVENTS"].may_keep_more = one.minor_version == 10
     assert await audit.after_change(one) == []
     left = await variants.single_replicas(one)
     # new nodes have no tags
