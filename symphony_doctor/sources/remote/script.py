@@ -46,11 +46,10 @@ from symphony_doctor.formats.logs import journal
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
 from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.packed import packing_of
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
 """Size limit of one file, in bytes. A larger file is not transferred."""
-
-_GZIP: Final = b"\x1f\x8b"
 
 GREETING: Final = b"symphony-doctor 1"
 
@@ -410,8 +409,8 @@ def _log(reader: io.BytesIO) -> LogEnd:
     content = reader.read(sent)
     if len(content) != sent:
         raise AnswerError("the log is incomplete")
-    # the script pads a log that shrank meanwhile with zeros; in a gzip file, trailing zeros can be data
-    text = content if content.startswith(_GZIP) else content.rstrip(b"\0")
+    # the script pads a log that shrank meanwhile with zeros; in a packed file, trailing zeros can be data
+    text = content if packing_of(content) else content.rstrip(b"\0")
     return LogEnd(_status(status), inode, size, float(written_at), text)
 
 
