@@ -41,7 +41,7 @@ def installed_providers() -> tuple[Provider, ...]:
         distribution = point.dist
         origin = f"{distribution.name} {distribution.version}" if distribution else point.value
         found.append((point.value != GROUP, point.name, point.value, origin))
-    return tuple(Provider(value, origin) for _, _, value, origin in sorted(found))
+    return tuple(Provider(value, origin if other else BUILT_IN_ORIGIN) for other, _, value, origin in sorted(found))
 
 
 def _others_have_checks(places: Iterable[str]) -> bool:

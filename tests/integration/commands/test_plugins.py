@@ -55,13 +55,14 @@ class Run:
         report: dict[str, Any] = json.loads(done.stdout)
         return done.returncode, report
 
-    def unharmed(self, report: dict[str, Any]) -> bool:
-        """Tell whether every built-in check came out as it does alone, with the same findings."""
+    def assert_unharmed(self, report: dict[str, Any]) -> None:
+        """Assert that every built-in check came out as it does alone, with the same findings."""
         alone = outcomes(self.plain)
         others = set(outcomes(report)) - set(alone)
         findings = [each for each in report["findings"] if each["code"] not in others]
         kept = {code: outcome for code, outcome in outcomes(report).items() if code in alone}
-        return kept == alone and findings == self.plain["findings"]
+        assert kept == alone
+        assert findings == self.plain["findings"]
 
 
 @pytest.fixture(scope="module")
@@ -108,7 +109,7 @@ def test_the_template_in_a_directory_passes_on_a_real_cluster(live: Run, tmp_pat
     status, report = live("--checks-dir", tmp_path)
 
     assert outcomes(report)["ACME001"] == ("passed", "")
-    assert live.unharmed(report)
+    live.assert_unharmed(report)
     assert status == live.status
 
 
@@ -122,7 +123,7 @@ def test_the_template_in_a_directory_finds_what_it_is_for(live: Run, tmp_path: P
         ["node2"],
         ["node3"],
     ]
-    assert live.unharmed(report)
+    live.assert_unharmed(report)
 
 
 def test_the_template_in_a_directory_is_skipped_where_it_has_no_evidence(offline: Run, tmp_path: Path) -> None:
@@ -131,7 +132,7 @@ def test_the_template_in_a_directory_is_skipped_where_it_has_no_evidence(offline
     status, report = offline("--checks-dir", tmp_path)
 
     assert outcomes(report)["ACME001"][0] == "skipped"
-    assert offline.unharmed(report)
+    offline.assert_unharmed(report)
     assert status == offline.status
 
 
@@ -139,7 +140,7 @@ def test_the_template_as_an_installed_package_runs(live: Run, installed: Path) -
     status, report = live(path=installed)
 
     assert outcomes(report)["ACME001"] == ("passed", "")
-    assert live.unharmed(report)
+    live.assert_unharmed(report)
     assert status == live.status
 
 
@@ -207,7 +208,7 @@ def test_a_plugin_that_cannot_be_loaded_is_reported_and_harms_nothing(offline: R
     (problem,) = report["problems"]
     assert str(tmp_path) in problem
     assert reason in problem
-    assert offline.unharmed(report)
+    offline.assert_unharmed(report)
     assert set(outcomes(report)) == set(outcomes(offline.plain))
 
 
@@ -221,7 +222,7 @@ def test_a_check_that_crashes_is_reported_and_harms_nothing(offline: Run, tmp_pa
     assert outcomes(report)["XY001"][0] == "crashed"
     assert reason in outcomes(report)["XY001"][1]
     assert report["summary"]["crashed"] == 1
-    assert offline.unharmed(report)
+    offline.assert_unharmed(report)
 
 
 def test_a_crashed_check_keeps_what_it_had_found(offline: Run, tmp_path: Path) -> None:
@@ -231,7 +232,7 @@ def test_a_crashed_check_keeps_what_it_had_found(offline: Run, tmp_path: Path) -
 
     assert [each["code"] for each in report["findings"] if each["code"] == "XY001"] == ["XY001"]
     assert (status, outcomes(report)["XY001"][0]) == (4, "crashed")
-    assert offline.unharmed(report)
+    offline.assert_unharmed(report)
 
 
 def test_a_broken_plugin_is_on_the_screen_too(lab: Lab, tmp_path: Path) -> None:
@@ -250,7 +251,7 @@ def test_checks_that_print_do_not_spoil_the_document(offline: Run, tmp_path: Pat
     status, report = offline("--checks-dir", module(text, tmp_path))
 
     assert outcomes(report)["XY001"] == ("passed", "")
-    assert offline.unharmed(report)
+    offline.assert_unharmed(report)
     assert status == offline.status
 
 
@@ -268,7 +269,7 @@ def test_an_installed_package_that_is_broken_is_reported_and_harms_nothing(offli
     assert problem == (
         f"checks of acme-rules 1.0: {gone} cannot be imported: ModuleNotFoundError: No module named '{gone}'"
     )
-    assert offline.unharmed(report)
+    offline.assert_unharmed(report)
 
 
 def test_a_module_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Path) -> None:
@@ -277,7 +278,7 @@ def test_a_module_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Pa
     _, report = offline("--checks-dir", tmp_path)
 
     assert report["problems"] == [f"checks of {tmp_path}: hung.py cannot be imported: timed out after 10 s of CPU time"]
-    assert offline.unharmed(report)
+    offline.assert_unharmed(report)
 
 
 def test_a_check_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Path) -> None:
@@ -293,7 +294,7 @@ def test_a_check_that_never_returns_meets_a_deadline(offline: Run, tmp_path: Pat
 
     assert status == 4
     assert outcomes(report)["XY001"] == ("crashed", "timed out after 20 s of CPU time")
-    assert offline.unharmed(report)
+    offline.assert_unharmed(report)
 
 
 def test_a_code_of_a_plugin_that_is_not_there_is_said_with_what_could_not_be_loaded(lab: Lab, tmp_path: Path) -> None:

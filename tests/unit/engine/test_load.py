@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor import api
 from symphony_doctor.engine.load import Loaded, LoadFailure, load
-from symphony_doctor.engine.providers import GROUP, Provider, directory_provider, installed_providers
+from symphony_doctor.engine.providers import BUILT_IN_ORIGIN, GROUP, Provider, directory_provider, installed_providers
 
 CHECK_SOURCE = '''
 from symphony_doctor.api import Kind, Severity, check
@@ -277,3 +277,14 @@ def test_an_entry_point_of_someone_else_called_builtin_is_not_first(site: Path) 
 
     assert found[0].module == GROUP
     assert Provider("aaa_rules", "aaa-rules 1.0") in found[1:]
+
+
+def test_the_built_in_checks_keep_their_origin_with_outdated_metadata(site: Path) -> None:
+    """An editable installation keeps its first version. Only checks of this origin get a command of `fix`."""
+    for name, module in (("symphony_doctor", GROUP), ("aaa_rules", "aaa_rules")):
+        info = site / f"{name}-0.0.1.dist-info"
+        info.mkdir()
+        (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: 0.0.1\n")
+        (info / "entry_points.txt").write_text(f"[{GROUP}]\nchecks = {module}\n")
+
+    assert installed_providers()[0] == Provider(GROUP, BUILT_IN_ORIGIN)
