@@ -13,6 +13,7 @@ from symphony_doctor.model.log import Log
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge, log
 
+from .judging import causes
 from .log_events import KINDS, event, logged
 
 
@@ -220,3 +221,9 @@ def test_lg004_near_miss_attempt_in_flight() -> None:
 def test_the_digest_is_frozen() -> None:
     assert isinstance(hash(log("node1", event("LG001"))), int)
     assert isinstance(log("node1"), Log)
+
+
+@pytest.mark.parametrize(("refused", "cause"), [("node2", "RT007"), ("node3", "")])
+def test_refused_routes_explain_a_missing_quorum_only_on_their_node(refused: str, cause: str) -> None:
+    cluster = changed(logged("LG001", event("LG001")), refused, route_tls=Seen(value=True, where="VARZ"))
+    assert causes(cluster, "LG001", "RT007") == {"quorum in the log": cause}
