@@ -170,8 +170,14 @@ def test_js006_fault_large_packets_are_lost(site: Site) -> None:
 
     asyncio.run(publish())
     deadline = time.monotonic() + 120
-    while roots(done := site.run("both")) != [("JS006", ["node3"])]:
+    # within a minute the servers also drop the blocked routes as slow consumers, and those warnings stay
+    dropped = {"RT010", "SV005"}
+    done = site.run("both")
+    while [each for each in roots(done) if each[0] not in dropped] != [("JS006", ["node3"])]:
         assert time.monotonic() < deadline, roots(done)
+        done = site.run("both")
+    assert all("node3" in each["nodes"] for each in done.findings("RT010"))
+    assert all("to other servers" in each["detail"] for each in done.findings("SV005"))
     assert "large packets are lost" in done.findings("JS006")[0]["remedies"][0]["title"]
 
 
