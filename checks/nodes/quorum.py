@@ -277,6 +277,10 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     size = cluster.size
     if size % 2:
         return
+    if not any(isinstance(it, Seen) for node in cluster.nodes for it in (node.nats_config, node.server)):
+        # only configured routes name a node that is down or cut off
+        yield Gap(None, Missing.of(Reason.UNKNOWN, detail="the number of nodes"))
+        return
     tolerates = size - cluster.majority
     yield node_finding(
         title=f"The cluster has {size} nodes: an even number adds no fault tolerance",

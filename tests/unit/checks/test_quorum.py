@@ -260,3 +260,11 @@ def test_js007_near_miss_there_is_redundancy_left() -> None:
     """Five nodes and one removed peer: the quorum is 4 of 6, and one more node may fail."""
     (finding,) = judge("JS007", with_removed(healthy(5), "node6")).findings
     assert finding.severity is None
+
+
+def test_qu003_near_miss_only_greetings_were_read() -> None:
+    """Two servers that greet can be two of three."""
+    cluster, late = healthy(2), Missing(State.TIMED_OUT, "not read in time")
+    for node in cluster.nodes:
+        cluster = changed(cluster, node.name, nats_config=late, server=late)
+    assert skipped("QU003", cluster) == "the number of nodes is unknown"
