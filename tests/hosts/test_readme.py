@@ -8,6 +8,7 @@ import re
 import pytest
 
 from tests.support.documented import ROOT
+from tests.support.how_to import Documented
 
 from .lab import lab_of_hosts
 
@@ -22,7 +23,7 @@ def assert_excerpt(excerpt, screen):
         rest = rest.partition(part)[2]
 
 
-def test_the_first_run_leads_to_the_repair(tmp_path, documented):
+def test_the_first_run_leads_to_the_repair(tmp_path, documented: Documented):
     finding, repair = re.findall(r"```text\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     command = documented.take("fix")
     assert command in finding

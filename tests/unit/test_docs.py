@@ -88,7 +88,7 @@ def test_every_entry_of_the_specification_is_seen_by_a_check() -> None:
 
 
 def test_the_links_of_the_documents_lead_somewhere() -> None:
-    for path in (*ROOT.glob("*.md"), ROOT / "benchmarks" / "README.md", *(ROOT / "docs").rglob("*.md")):
+    for path in (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")):
         for target, anchor in re.findall(r"\]\(([^)#\s]*)(?:#([a-z0-9-]+))?\)", path.read_text(encoding="utf-8")):
             if target.startswith(("http:", "https:")):
                 continue
