@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 
 from msgspec import Struct
 
@@ -72,7 +72,6 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> SymphonyConfig:
     )
 
 
-@lru_cache(maxsize=1)  # it is needed for each relative path of a node
 def storage_location(raw: bytes) -> str:
     """Return ``storage.location`` of the file; nothing if it has none, or is not valid."""
     try:
