@@ -2,8 +2,8 @@
 
 Run: python -m benchmarks._magnified LAB ACCOUNTS. Prints their addresses once they listen, and runs until it is killed.
 
-Each answers for JetStream and for the resolver itself: with what its server answers, in which the accounts ``bench...``
-are repeated under other names, keys and Raft groups. All other requests go on to the server, and its answers come back.
+Each answers for JetStream, subscriptions and the resolver with what its server answers, in which the accounts
+``bench...`` are repeated under other names, keys and Raft groups. All other requests go on to the server.
 """
 
 from __future__ import annotations
@@ -56,6 +56,7 @@ class Server:
         self._greeting = greeting
         self._accounts = accounts
         self._responses: dict[str, tuple[dict[str, Any], list[bytes]]] = {}
+        self._originals: dict[str, str] = {}
 
     async def prepare(self) -> None:
         """Make the answers that take long, so that no client waits for that."""
@@ -97,6 +98,12 @@ class Server:
 
         if subject.endswith(".JSZ"):
             reply(await self._page(subject, json.loads(body)))
+        elif subject.endswith(".SUBSZ"):
+            options = json.loads(body)
+            options["account"] = self._originals.get(options.get("account"), options.get("account"))
+            await self._forward(subject, json.dumps(options).encode(), reply)
+        elif subject.endswith(".ROUTEZ"):
+            await self._forward(subject, body, lambda data: reply(self._with_subscriptions(data)))
         elif subject.endswith(".CLAIMS.PACK"):
             for key, token in self._accounts.tokens.items():
                 reply(f"{key}|{token}".encode())
@@ -118,6 +125,20 @@ class Server:
     def _with_accounts(self, data: bytes) -> bytes:
         answer = json.loads(data)
         return json.dumps({**answer, "data": [*answer["data"], *self._accounts.names]}).encode()
+
+    def _with_subscriptions(self, data: bytes) -> bytes:
+        """Let the routes carry the subscriptions of the repeated accounts too. Their number is an estimate."""
+        answer = json.loads(data)
+        for route in answer["data"]["routes"]:
+            route["subscriptions"] *= 1 + len(self._originals) // len(set(self._originals.values()))
+            if own := route.get("subscriptions_list_detail"):
+                own += [
+                    {**each, "account": key, "sid": each["sid"].replace(original, key)}
+                    for key, original in self._originals.items()
+                    for each in own
+                    if original in each["sid"]
+                ]
+        return json.dumps(answer).encode()
 
     async def _page(self, subject: str, options: dict[str, Any]) -> bytes:
         """Return one page of JSZ; the first request with some options makes all pages."""
@@ -145,6 +166,7 @@ class Server:
         ]
         copies = zip(self._accounts.names.items(), itertools.cycle(patterns), strict=False)
         for number, ((key, name), (own_key, own_name, text)) in enumerate(copies):
+            self._originals[key] = own_key
             # the names of Raft groups have eight letters and digits
             groups = {each: f"{number % 10**6:06}{at:02}" for at, each in enumerate(sorted(set(_GROUP.findall(text))))}
             renamed = _GROUP.sub(lambda found, groups=groups: groups[found[0]], text)  # type: ignore[misc]
