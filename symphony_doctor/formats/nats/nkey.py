@@ -117,20 +117,10 @@ def _public(text: str) -> Nkey:
 
 def is_public(text: str, kind: Kind | None = None) -> bool:
     """Whether the text is a public key, of this kind if one is given."""
-    return len(text) == _PUBLIC_LENGTH and _is_key(text, kind)
-
-
-def is_seed(text: str, kind: Kind | None = None) -> bool:
-    """Whether the text is a seed, of this kind if one is given."""
-    return len(text) == _SEED_LENGTH and _is_key(text, kind)
-
-
-def _is_key(text: str, kind: Kind | None) -> bool:
     try:
-        key = decode(text)
+        return len(text) == _PUBLIC_LENGTH and kind in (decode(text).kind, None)
     except NkeyError:
         return False
-    return kind is None or key.kind is kind
 
 
 def seeds_of(text: str, kind: Kind) -> list[str]:

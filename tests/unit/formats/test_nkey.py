@@ -25,7 +25,6 @@ def test_seed_round_trip(kind: Kind, raw: bytes) -> None:
     public = nkey.public_of_seed(seed)
     assert public.startswith(kind.letter)
     assert nkey.is_public(public, kind)
-    assert nkey.is_seed(seed, kind)
 
 
 @given(st.sampled_from(ED25519), raws, st.binary(max_size=64))
@@ -61,10 +60,8 @@ def test_kinds_are_told_apart(kind: Kind) -> None:
     public = nkey.public_of_seed(seed)
     for other in Kind:
         assert nkey.is_public(public, other) == (other is kind)
-        assert nkey.is_seed(seed, other) == (other is kind)
     assert not nkey.is_public(seed)
-    assert not nkey.is_seed(public)
-    assert not nkey.is_seed(seed.lower())
+    assert not nkey.is_public(public.lower())
 
 
 def test_repr_of_a_decoded_seed_keeps_it() -> None:
