@@ -95,6 +95,9 @@ def server_state_of(
         return interrupted[0]
     if (stopped := _without_process(node)) is not None and not hung:
         return stopped
+    # a port that completed a TLS handshake has a process behind it
+    if slow := [missing for missing in silent if missing.reason is Reason.TIMED_OUT]:
+        return slow[0]
     unresolved = [missing for missing in silent if missing.reason is Reason.UNRESOLVED]
     if not answering_any or (unresolved and len(unresolved) == len(silent) and nobody_asked):
         return _by_closed_ports(node, silent, route_probes)

@@ -209,15 +209,18 @@ async def _inside(
 ) -> PortGreeting[T] | None:
     """Do the TLS handshake and read the INFO line. Return ``None`` if the handshake fails."""
     try:
-        async with asyncio.timeout(deadline.remaining):
+        async with asyncio.timeout(at_first := deadline.remaining):
             certificate = tls.parse_certificate(await stream.handshake(), where)
     except OSError:
         return None
     try:
         # a server that requires a client certificate closes the connection now, without INFO
-        async with asyncio.timeout(deadline.remaining / 2):
+        async with asyncio.timeout((left := deadline.remaining) / 2):
             line = await stream.readline(MOST)
     except TimeoutError:
+        # a busy server can need as long for its INFO as for the handshake
+        if left / 2 < PATIENCE + at_first - left:
+            return PortGreeting(Missing.of(Reason.TIMED_OUT, where, "after the TLS handshake"), certificate)
         missing = Missing.of(Reason.WRONG_KIND, where, "not a NATS port: it uses TLS but sends no valid INFO line")
         return PortGreeting(missing, certificate)
     except OSError:

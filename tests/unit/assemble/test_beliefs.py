@@ -202,6 +202,14 @@ class TestRunning:
                 every.append(RouteProbe(f"{host}:{port}", Missing.of(Reason.REFUSED, f"{host}:{port}")))
         assert {node.is_down for node in assembled(every).nodes} == {down}
 
+    @pytest.mark.parametrize(("reason", "down"), [(Reason.TIMED_OUT, False), (Reason.WRONG_KIND, True)])
+    def test_not_down_when_the_time_ran_out_after_a_tls_handshake(self, *, reason: Reason, down: bool) -> None:
+        one = nodes()[0]
+        alone = replace(answers(one), routes=Seen((), "ROUTEZ"))
+        probe = RouteProbe("node2:6222", Missing.of(reason, "node2:6222", "after the TLS handshake"))
+        found = assembled([configured(one, [("node2", 6222)]), alone, probe]).node("node2")
+        assert (found.is_up, found.is_down) == (False, down)
+
     def test_not_asked_offline(self) -> None:
         cluster = assembled([files(node) for node in nodes()], OFFLINE)
         assert {node.running for node in cluster.nodes} == {Missing.of(Reason.OFFLINE)}

@@ -117,10 +117,16 @@ def test_a_route_port_in_plain() -> None:
 
 
 def test_a_port_that_speaks_tls_but_not_nats(authority: trustme.CA) -> None:
-    found = asked(say(b""), greet_route(1.5), context(authority))
+    found = asked(say(b""), greet_route(5), context(authority))
     assert isinstance(found, info.PortGreeting)
     assert "uses TLS but sends no valid INFO line" in why(found.greeting)
     assert isinstance(found.certificate, Seen)
+
+
+def test_a_short_silence_after_the_handshake_does_not_show_what_a_port_is(authority: trustme.CA) -> None:
+    found = asked(say(b""), greet_route(1.5), context(authority))
+    assert found.greeting.state is State.TIMED_OUT
+    assert "after the TLS handshake" in why(found.greeting)
 
 
 def test_a_port_that_says_nothing_at_all() -> None:
