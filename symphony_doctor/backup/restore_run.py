@@ -213,12 +213,12 @@ class Restore(Struct, dict=True):
             return ""
         with suppress(JournalError):
             self._begin([key])
-        # a node can have failed meanwhile
-        fewest = max(1, consumer_replicas(former[1]))
-        for replicas in (saved_replicas(former[1]), fewest):
+        # an election can spoil an upload, a node can have failed, and an account can lack a tier for fewer replicas
+        wanted, fewest = saved_replicas(former[1]), max(1, consumer_replicas(former[1]))
+        for replicas in (wanted, wanted, fewest, fewest):
             with suppress(*FAILURES):
                 return await self._load_former(await connected(), *former, replicas)
-        return await self._load_former(await connected(), *former, fewest)
+        return await self._load_former(await connected(), *former, wanted)
 
     async def _load_former(self, client: JetStream, backup: Backup, copy: SavedStream, replicas: int) -> str:
         loader = Loader(client.for_new_streams(), backup, self.plan.version, sourced=self._following.sourced)

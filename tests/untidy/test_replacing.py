@@ -251,6 +251,32 @@ def test_a_disk_that_fills_costs_no_stream(tmp_path, small_disk, version):
     _on_lab(tmp_path, scenario, version)
 
 
+def test_a_spoiled_upload_of_the_former_stream_is_repeated_with_its_replicas(tmp_path):
+    async def scenario(lab):
+        await limit(lab, "alice", tier=3)
+        await _put(lab, "alice", 10)
+        assert (await commands.run(_command(lab, "save"))).status == 0
+        promise_more(lab.root / "backups", {"alice"})
+        await _put(lab, "alice", *[100 * _KB] * 50)
+        before, spoiled = await content(lab, "alice"), []
+
+        async def end_early(chunk):
+            # only the former stream has large chunks
+            if len(chunk.data) > 10 * _KB and not spoiled:
+                spoiled.append(chunk.subject)
+                await client.publish(chunk.subject, b"", reply=client.new_inbox())
+
+        async with lab.client("alice") as client:
+            await client.subscribe(f"$JS.SNAPSHOT.RESTORE.{STREAM}.*", cb=end_early)
+            done = await commands.run(_command(lab, "restore", "alice"))
+        assert (done.status, len(spoiled)) == (1, 1)
+        assert "The former stream is back" in " ".join(done.output.split())
+        await _restart(lab)
+        assert await content(lab, "alice") == before
+
+    _on_lab(tmp_path, scenario, MIDDLE)
+
+
 @pytest.mark.parametrize("version", [NEWEST, MIDDLE])
 def test_a_backup_names_the_streams_that_their_account_would_not_take_back(tmp_path, version):
     limits = {
