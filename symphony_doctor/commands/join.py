@@ -102,7 +102,11 @@ def command(
     wanted = _login_options(target, inventory, primary)
     login = log_in(wanted, os.environ, named=True)
     access = Request(
-        seconds=target.seconds, environment=dict(os.environ), tls=login.tls, uses_seeds=not target.no_seeds
+        seconds=target.seconds,
+        extends_timeout=target.timeout is None,
+        environment=dict(os.environ),
+        tls=login.tls,
+        uses_seeds=not target.no_seeds,
     )
     given = login.credentials if wanted.is_any else ()
     frame = open_frame(access, replace(options, credentials=(*options.credentials, *given)), needs_terminal=True)
