@@ -109,7 +109,7 @@ async def _undo_group(
         async with frame.change("", nodes=[*folders, *shells.values()]) as change:
             return await executor_of(change, access, actions).undo(entries)
     frame = frame.at(with_absolute_paths(request_of()))
-    frame.checks = load_checks((), frame.request.judging).checks
+    frame.checks = load_checks(()).checks
     await frame.observe()
     async with frame.change("", nodes=()) as change:
         if last.action == key_writing.ACTION:

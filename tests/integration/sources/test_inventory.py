@@ -110,6 +110,27 @@ def test_thresholds_judge(lab: Lab, tmp_path: Path) -> None:
     assert "CF005" not in run(tmp_path, *nodes, "--offline", "--no-inventory").codes
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        "why --stream ORDERS",
+        "remove-node node3 --dry-run",
+        "restart --dry-run --service {node}-{action}",
+        "bundle collect",
+    ],
+)
+def test_a_command_without_checks_dir_ignores_the_settings_of_such_checks(
+    lab: Lab, tmp_path: Path, command: str
+) -> None:
+    name, *arguments = command.split()
+    write(tmp_path, lab)
+    before = run(tmp_path, *arguments, command=name)
+    write(tmp_path, lab, "[thresholds.ACME001]\nmost = 1\n")
+    after = run(tmp_path, *arguments, command=name)
+    assert after.status == before.status != 2, after.err
+    assert "ACME001" not in after.err
+
+
 def test_a_report_restarts_each_node_by_its_own_service(lab: Lab, tmp_path: Path) -> None:
     """The last node runs in Docker Compose, the others are unknown."""
     service = 'service = "docker compose --project-directory {directory} {action} sym"\n'
