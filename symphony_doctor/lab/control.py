@@ -102,12 +102,6 @@ async def streams(client: Client, *, expect: int, window: float = 2.0) -> Replie
     }
 
 
-async def claims(client: Client, *, expect: int, window: float = 2.0) -> dict[str, frozenset[str]]:
-    """Tell the accounts that each server's resolver holds."""
-    answers = await ask_servers(client, "$SYS.REQ.CLAIMS.LIST", expect=expect, window=window)
-    return {server: frozenset(keys or ()) for server, keys in answers.items()}
-
-
 async def push_account(client: Client, jwt: str, *, expect: int) -> None:
     """Give an account JWT to every resolver, and make sure that each took it."""
     answers = await ask_servers(client, "$SYS.REQ.CLAIMS.UPDATE", jwt.encode(), expect=expect)

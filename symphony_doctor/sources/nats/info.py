@@ -43,7 +43,6 @@ class Info(msgspec.Struct, frozen=True):
     server_name: str = ""
     version: str = ""
     cluster: str = ""
-    domain: str = ""
     jetstream: bool = False
     auth_required: bool = False
     tls_required: bool = False

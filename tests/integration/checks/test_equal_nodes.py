@@ -46,7 +46,8 @@ def test_ac012_fault_a_node_misses_the_deletion(start: Callable[..., Lab]) -> No
 
     async def complaint() -> str | None:
         async with lab.system_client("node3") as system:
-            return None if len(await control.claims(system, expect=3)) == 3 else "node3 has no routes"
+            lists = await control.ask_servers(system, "$SYS.REQ.CLAIMS.LIST", expect=3)
+            return None if len(lists) == 3 else "node3 has no routes"
 
     asyncio.run(control.until(complaint, within=60))
 

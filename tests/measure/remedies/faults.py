@@ -321,8 +321,8 @@ async def delete_account(lab: Lab, account: str) -> None:
         await control.ask_servers(system, "$SYS.REQ.CLAIMS.DELETE", request.encode(), expect=running)
 
         async def complaint() -> str | None:
-            held = await control.claims(system, expect=running)
-            if any(owner.key in each for each in held.values()):
+            held = await control.ask_servers(system, "$SYS.REQ.CLAIMS.LIST", expect=running)
+            if any(owner.key in (each or ()) for each in held.values()):
                 return "a resolver has it"
             served = await control.streams(system, expect=running)
             return "a server has its streams" if any(owner.key in each for each in served.values()) else None
