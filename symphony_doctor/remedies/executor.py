@@ -336,6 +336,8 @@ class Executor(Struct, frozen=True):
             if guard is not None:
                 await guard.record(step["stream"], int(step["replicas"]))
             words = await self.actions[step.action].apply(step, action_io)
+            if guard is not None and step.action == "stream.refill":
+                guard.copied_from(step["stream"], step["leader"])
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             words = str(error)
             # a refusal precedes the change, or comes from a file operation that changed nothing

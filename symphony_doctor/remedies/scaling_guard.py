@@ -56,6 +56,10 @@ class ScalingGuard:
                     raise RepairRefused(f"{each.text}. Only the leader's copy is sure to stay")
         self._before[stream], self._replicas[stream] = before, replicas
 
+    def copied_from(self, stream: str, server: str) -> None:
+        """Note that one server's copy has replaced all others, so the ledger may repeat that."""
+        self._before[stream] = replace(self._before[stream], leader=server, members=(server,))
+
     async def audit(
         self, streams: Iterable[str], *, failed: Collection[str] = (), rolls_back: bool = False
     ) -> dict[str, Audit]:
@@ -86,7 +90,7 @@ class ScalingGuard:
 
     def _audit_of(self, differences: Sequence[Difference]) -> Audit:
         if differences:
-            texts = tuple(each.text for each in differences)
+            texts = tuple(dict.fromkeys(each.text for each in differences))
             return Audit("; ".join(texts[:_MOST_SHOWN]), texts)
         if self.ledger.servers is None:
             return Audit("only its leader was compared: the others need system-account credentials")

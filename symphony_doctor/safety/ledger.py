@@ -212,7 +212,7 @@ def compare(
                 found += _origins(before, second)
                 found += _consumers(before, earlier, later, allows_deletion=allows_deletion)
             if later.has_followers:
-                found += _followers(second, earlier.copies[name], later.copies[name])
+                found += _followers(before, second, earlier.copies[name], later.copies[name])
     return found
 
 
@@ -272,7 +272,7 @@ def _origins(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
 
 
 def _followers(
-    led: StreamCopy, earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
+    recorded: StreamCopy, led: StreamCopy, earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
 ) -> Iterator[Difference]:
     name = led.name
     for server in led.members:
@@ -285,12 +285,13 @@ def _followers(
         # a leader that is behind cannot confirm that later messages have replaced the removed ones
         is_unconfirmed = comparison.lag(leader, copy) and copy.removed > leader.removed
         short = [server] if is_unconfirmed or comparison.relation(copy, leader) is not Relation.SAME else []
+        # on 2.10, a new replica skips all older messages if a new one reaches it first (jetstream_cluster.go,
+        # applyStreamEntries). It then has fewer gaps than the former single copy, but nothing of its own
+        has_skipped = recorded.members == (led.leader,) and leader.first <= recorded.last < copy.first
+        has_skipped &= leader.removed < copy.removed and not comparison.lag(leader, copy)
         # a follower that is behind still has messages that the leader has rightly removed
-        if (
-            comparison.relation(leader, copy) is not Relation.SAME
-            and not comparison.lag(copy, leader)
-            and copy != leader
-        ):
+        is_explained = has_skipped or comparison.lag(copy, leader)
+        if comparison.relation(leader, copy) is not Relation.SAME and not is_explained and copy != leader:
             short.append(led.leader)
         text = f"stream {name} has {_contents(copy)} on {server}, but {_contents(leader)} on its leader {led.leader}"
         yield from (Difference(Kind.MESSAGES, name, text, each, leader_lacks=each == led.leader) for each in short)

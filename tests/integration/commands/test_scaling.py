@@ -23,6 +23,7 @@ from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.remedies import executor, plan
+from symphony_doctor.remedies.scaling_guard import ScalingGuard
 from symphony_doctor.safety.ledger import Kind, Record
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -266,6 +267,44 @@ def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(s
             assert Kind.MESSAGES in {each.kind for each in found}
             await ledger.verify(record, {"EVENTS": 3})
             await until_whole(system, key, "EVENTS", acknowledged["EVENTS"][-1], 5)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("had", [1, 3], ids=["scaled", "copied again"])
+def test_replicas_that_skipped_all_older_messages_are_copied_again(start: Callable[..., Lab], had: int) -> None:
+    """On 2.10, a message can reach a new replica before the snapshot does. The stream has gaps, as a bucket has."""
+    lab = start(server=server_of(OLDEST))
+
+    async def flood(client: Client, stop: asyncio.Event) -> None:
+        while not stop.is_set():
+            for _ in range(5):
+                await client.publish("DATA.new", b"x")
+            await client.flush()
+
+    async def run() -> None:
+        async with lab.client("alice") as client, lab.system_client() as system:
+            account, key = JetStream(client), await key_of(client)
+            await create(client, "DATA", num_replicas=had)
+            for number in range(20):
+                await buckets.put(client, f"DATA.{number}", b"x")
+            await buckets.request(client, "STREAM.MSG.DELETE.DATA", {"seq": 7})
+            guard = ScalingGuard(Ledger(account, Servers(JetStream(system), 3), seconds=5.0), key, ())
+            await guard.record("DATA", 3)
+            holder = (await account.stream("DATA")).cluster.leader
+            writer = asyncio.create_task(flood(client, stop := asyncio.Event()))
+            for _ in range(20):
+                await scale(account, "DATA", 3, only_on=holder)
+                if has_skipped := any(each["first_seq"] > 20 for each in await states(system, key, "DATA")):
+                    break
+            stop.set()
+            await writer
+            if not has_skipped:
+                pytest.skip("the snapshot always arrived first")
+            if had > 1:
+                guard.copied_from("DATA", holder)
+            assert (await guard.audit(["DATA"]))["DATA"].differences == ()
+            await until_whole(system, key, "DATA", 21, 1)
 
     asyncio.run(run())
 

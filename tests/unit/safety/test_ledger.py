@@ -77,6 +77,21 @@ def test_a_follower_with_a_gap_is_found_under_load_and_can_be_replaced() -> None
     assert original_holder(replace(BEFORE, members=NODES), [difference]) == ""
 
 
+@pytest.mark.parametrize(
+    ("leader", "follower", "holder"),
+    [
+        ({"messages": 110}, {"first": 105, "messages": 46}, "node1"),
+        ({"messages": 110}, {"first": 90, "messages": 61}, ""),
+        ({"messages": 20}, {"first": 105, "messages": 46}, ""),
+        ({"messages": 90, "last": 130}, {"first": 105, "messages": 46}, ""),
+    ],
+    ids=["skipped", "has old messages", "has more", "is ahead"],
+)
+def test_a_new_replica_that_skipped_the_messages_of_a_stream_with_gaps(leader, follower, holder) -> None:
+    every = differences(reading(scaled(**{"last": 150} | leader), node2=scaled(last=150, **follower)))
+    assert (bool(every), original_holder(BEFORE, every)) == (True, holder)
+
+
 def test_a_leader_with_a_gap_replaces_no_other_copy() -> None:
     every = differences(reading(scaled(), node1=scaled(messages=90)))
     assert {(each.server, each.leader_lacks) for each in every} == {("node1", True)}
