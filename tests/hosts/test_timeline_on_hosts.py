@@ -17,7 +17,9 @@ def test_a_night_with_an_outage(tmp_path: Path) -> None:
     with lab_of_hosts(tmp_path) as lab, lab.following():
         lab["node2"].sh("systemctl kill --signal=KILL symphony; sleep 0.2; systemctl stop symphony")
         time.sleep(2)
-        assert lab["node1"].doctor("timeline").out.endswith("\nStill absent: node2.\n")
+        # a dead node can be known only by the host of its route
+        last = lab["node1"].doctor("timeline").out.splitlines()[-1]
+        assert last in {"Still absent: node2.", "Still absent: node2.example.com."}
         lab["node3"].sh("systemctl stop symphony")
         time.sleep(25)
         for name in ("node2", "node3"):
