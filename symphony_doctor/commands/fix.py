@@ -105,4 +105,5 @@ def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None
     from symphony_doctor.workflows.frames import open_frame
 
     frame = open_frame(Request(environment=os.environ), replace(options, restart=True))
-    run_interruptible(undo(frame, step, lambda: request_of(target)))
+    context = click.get_current_context()  # another thread needs it to mask the secrets that it reads
+    run_interruptible(undo(frame, step, lambda: context.invoke(request_of, target)))

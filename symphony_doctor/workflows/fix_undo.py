@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from itertools import groupby
 
@@ -58,12 +59,8 @@ async def undo(frame: Frame, wanted: str | None, request_of: Callable[[], Reques
                 dialogue.tell(f"{each.step}: {each.words}" if len(steps) > 1 else each.words)
         left += [each.words for each in results if each.has_failed]
         # streams do not depend on each other, but files and nodes can
-        if (
-            groups
-            and group[0].last.access is None
-            and group[0].last.action != key_writing.ACTION
-            and results[0].has_failed
-        ):
+        blocks_others = group[0].last.access is None and group[0].last.action != key_writing.ACTION
+        if groups and blocks_others and results[0].has_failed:
             names = ", ".join(each.last.step for rest in groups for each in rest)
             left.append(
                 f"Earlier steps were skipped: {names}. To undo one of them, run `symphony-doctor fix undo STEP`"
@@ -108,7 +105,8 @@ async def _undo_group(
         access = RepairAccess({}, {str(folder): folder for folder in folders}, remote=shells)
         async with frame.change("", nodes=[*folders, *shells.values()]) as change:
             return await executor_of(change, access, actions).undo(entries)
-    frame = frame.at(with_absolute_paths(request_of()))
+    # the search for other hosts runs its own event loop
+    frame = frame.at(with_absolute_paths(await asyncio.to_thread(request_of)))
     frame.checks = load_checks(()).checks
     await frame.observe()
     async with frame.change("", nodes=()) as change:
