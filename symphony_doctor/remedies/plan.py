@@ -121,6 +121,7 @@ def proposals(found: ReportedFinding) -> list[Remedy]:
     every = [*procedures, *actions[:1], *(each for each in actions[1:] if each.risk is Risk.SAFE)]
     # never fall back from a repair or a restart to a remedy that the operator must choose
     restarts = remedies[:1] != every[:1] and any(step.operation for step in remedies[0].procedure)
+    restarts &= not found.finding.decision  # then the restart is a choice too
     return [each for at, each in enumerate(every) if not (each.is_choice and (at or restarts))]
 
 
