@@ -50,7 +50,7 @@ SYMPTOMS = {
     "route-tls-one-side": {"RT006", "LG004"},
     "system-account-differs": {"ID007", "RT006", "LG004"},
     "too-few-files": {"SV006"},
-    "wizard-per-node": {"ID007", "LG004"},
+    "wizard-per-node": {"ID007", "LG001", "LG004"},
     "wizard-showing": {"QU002"},
 }
 """What is true, and reported as a root cause where the evidence of the fault itself is out of reach."""

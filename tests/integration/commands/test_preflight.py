@@ -71,7 +71,7 @@ def test_the_limit_that_is_named_is_enough(start: Callable[..., Lab], version: s
 
     asyncio.run(fill())
     refused = remedy()
-    assert [each.split()[:2] for each in refused["commands"]] == [["symphony-doctor", "fix"]]
+    assert refused["commands"] == [], "`fix` would refuse"
     needed = int(re.findall(r"\(([\d,]+) bytes\)", refused["title"])[0].replace(",", ""))
     asyncio.run(limit(needed))
     assert remedy()["commands"][-1].startswith("nats stream edit DATA --replicas 3")
