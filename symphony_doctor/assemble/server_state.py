@@ -91,13 +91,11 @@ def server_state_of(
     interrupted = [
         each for each in (node.server, *silent) if isinstance(each, Missing) and each.state is State.INTERRUPTED
     ]
-    if interrupted:
-        return interrupted[0]
+    # a port that timed out after its TLS handshake has a process behind it
+    if undecided := interrupted or [missing for missing in silent if missing.reason is Reason.TIMED_OUT]:
+        return undecided[0]
     if (stopped := _without_process(node)) is not None and not hung:
         return stopped
-    # a port that completed a TLS handshake has a process behind it
-    if slow := [missing for missing in silent if missing.reason is Reason.TIMED_OUT]:
-        return slow[0]
     unresolved = [missing for missing in silent if missing.reason is Reason.UNRESOLVED]
     if not answering_any or (unresolved and len(unresolved) == len(silent) and nobody_asked):
         return _by_closed_ports(node, silent, route_probes)

@@ -212,9 +212,10 @@ async def _inside(
             certificate = tls.parse_certificate(await stream.handshake(), where)
     except OSError:
         return None
+    left = deadline.remaining
     try:
         # a server that requires a client certificate closes the connection now, without INFO
-        async with asyncio.timeout((left := deadline.remaining) / 2):
+        async with asyncio.timeout(left / 2):
             line = await stream.readline(MOST)
     except TimeoutError:
         # a busy server can need as long for its INFO as for the handshake
