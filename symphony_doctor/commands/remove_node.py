@@ -61,7 +61,8 @@ def command(target: Target, name: str, options: RepairOptions, is_json: bool) ->
     request = request_of(target)
     if not request.network or request.bundles:
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
-    frame = open_frame(request, options, load_checks(()).checks, is_json=is_json, needs_terminal=True)
+    checks = load_checks(None, request.judging).checks
+    frame = open_frame(request, options, checks, is_json=is_json, needs_terminal=True)
     result = run_interruptible(NodeRemoval(name, frame, Consent(pauses=options.allow_pause)).run())
     frame.dialogue.tell(result_text(result))
     if is_json:

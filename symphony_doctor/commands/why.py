@@ -99,7 +99,7 @@ def command(
     user, request = creds_file(as_user, "--as") if as_user else None, request_of(target)
     if not request.network and (listen or user):
         raise UsageError("--listen and --as need the running cluster, and cannot be used with --bundle or --offline")
-    loaded = load_checks(())
+    loaded = load_checks(None, request.judging)
     result = run_interruptible(find_cause(request, loaded.checks, known, complaint, user, listen, not_loaded(loaded)))
     result, masked = known.clean_value(
         replace(result, complaint=replace(result.complaint, error=known.redact(result.complaint.error)))

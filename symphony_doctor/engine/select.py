@@ -55,16 +55,16 @@ def _hint(near: str | None) -> str:
     return f"did you mean {near}?" if near else "see `symphony-doctor checks list`"
 
 
-def check_judging(judging: Judging, checks: Iterable[Check]) -> None:
+def check_judging(judging: Judging, checks: Iterable[Check], *, allows_unknown: bool = False) -> None:
     """Raise ``UnknownCode`` for a code that no check has, ``UsageError`` for a threshold that its check has not."""
     by_code = {check.code: check for check in checks}
     thresholds = [(each.code, each.where) for each in judging.thresholds]
     for code, where in (*thresholds, *((each.code, each.where) for each in judging.mutes)):
-        if code not in by_code:
+        if code not in by_code and not allows_unknown:
             word = _near(code, by_code.values())
             near = next((check.code for check in by_code.values() if word in {check.code, check.name}), None)
             raise UnknownCode(f"{where}: no check has the code {code!r}; {_hint(near)}")
-    for each in judging.thresholds:
+    for each in (it for it in judging.thresholds if it.code in by_code):
         names = [parameter.name for parameter in by_code[each.code].parameters]
         if each.name not in names:
             has = f"its thresholds are {', '.join(names)}" if names else "it has no thresholds"

@@ -70,7 +70,7 @@ if TYPE_CHECKING:
 
 def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> tuple[Report, BundleFile, BundleFile]:
     """Return the report on a cluster by all checks, and that report as `run` writes it: as JSON and as text."""
-    loaded = load_checks(())
+    loaded = load_checks(None, judging)
     # mutes are for who sees them every day: support is told of everything
     published = replace(judging, mutes=())
     report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=published)

@@ -13,11 +13,11 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 
 
-def load_checks(directories: tuple[Path, ...], judging: Judging = DEFAULT_JUDGING) -> Loaded:
-    """Load the installed checks and those in ``directories``. Raises ``UnknownCode`` if ``judging`` names another."""
-    loaded = load(providers(directories))
+def load_checks(directories: tuple[Path, ...] | None, judging: Judging = DEFAULT_JUDGING) -> Loaded:
+    """Load the checks, and validate ``judging``. A command without --checks-dir passes None to allow unknown codes."""
+    loaded = load(providers(directories or ()))
     try:
-        check_judging(judging, loaded.catalogue)
+        check_judging(judging, loaded.catalogue, allows_unknown=directories is None)
     except UnknownCode as error:
         raise _with_lost(error, loaded) from None
     return loaded

@@ -107,7 +107,7 @@ async def _undo_group(
             return await executor_of(change, access, actions).undo(entries)
     # the search for other hosts runs its own event loop
     frame = frame.at(with_absolute_paths(await asyncio.to_thread(request_of)))
-    frame.checks = load_checks(()).checks
+    frame.checks = load_checks(None, frame.request.judging).checks
     await frame.observe()
     async with frame.change("", nodes=()) as change:
         if last.action == key_writing.ACTION:

@@ -129,6 +129,8 @@ def test_a_command_without_checks_dir_ignores_the_settings_of_such_checks(
     after = run(tmp_path, *arguments, command=name)
     assert after.status == before.status != 2, after.err
     assert "ACME001" not in after.err
+    write(tmp_path, lab, "[thresholds.JS003]\nx = 1\n")
+    assert "JS003 has no threshold 'x'" in run(tmp_path, *arguments, command=name).err
 
 
 def test_a_report_restarts_each_node_by_its_own_service(lab: Lab, tmp_path: Path) -> None:
