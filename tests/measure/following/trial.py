@@ -38,7 +38,7 @@ INSTRUCTIONS = {
     "bucket-nearly-full": r"KV_ext_small .*JS009 .*Raise the limit",
     "reserved-memory": r"max_mem.*JS009 .*streams that use the most space",
     "stalled-mirror": r"JS008 .*Create KV_ext_absent or restore it",
-    "slow-consumers": r"node2 .*SV005 .*alice .*Restart the client",
+    "slow-consumers": r"node2 .*alice .*SV005 .*Restart the client",
     "dead-host": r"node2 is down.*Fix: Start Symphony on node2",
 }
 """The faults that need a person, each with what the last screen must say."""
