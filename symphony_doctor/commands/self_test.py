@@ -32,7 +32,7 @@ def command(target: Target) -> int:
 
     request = request_of(target)
     known = new_secrets()
-    loaded = load_checks((), request.judging)
+    loaded = load_checks(None, request.judging)
     diagnosis = diagnose_with_snapshot(request, loaded.checks, known, problems=not_loaded(loaded), confirms=True)
     report, cluster = run_interruptible(diagnosis)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80

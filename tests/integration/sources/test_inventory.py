@@ -117,6 +117,7 @@ def test_thresholds_judge(lab: Lab, tmp_path: Path) -> None:
         "remove-node node3 --dry-run",
         "restart --dry-run --service {node}-{action}",
         "bundle collect",
+        "self-test",
     ],
 )
 def test_a_command_without_checks_dir_ignores_the_settings_of_such_checks(
