@@ -26,6 +26,7 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.host.proxy_processes import served_here
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
+from symphony_doctor.sources.nats.connection import wait_for_turn
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.nats.info import greet
@@ -119,10 +120,8 @@ class Logins:
                     break
             else:
                 return await self._log_in(ProbeClient(node.name, node=node.name), channel, seconds)
-        unknown = ProbeStep(
-            failure=Missing.of(Reason.NO_CONNECTION, detail="its client address is unknown; use --server")
-        )
-        step = next(iter(failures), unknown)
+        unknown = Missing.of(Reason.NO_CONNECTION, detail="its client address is unknown; use --server")
+        step = failures[0] if failures else ProbeStep(failure=unknown)
         if node.is_down:
             down = Missing.of(Reason.SERVER_DOWN, detail=node.running.get().how)
             step = ProbeStep(failure=step.failure if failures and node.client_url else down, is_fault=True)
@@ -186,6 +185,7 @@ class Logins:
         return channel, time.perf_counter() - began
 
     async def _log_in(self, result: ProbeClient, channel: Channel, seconds: float) -> tuple[ProbeClient, Client | None]:
+        await wait_for_turn(self._user)
         began = time.perf_counter()
         try:
             await channel.log_in(self._user, Deadline.after(self._seconds), headers=True, no_responders=True)

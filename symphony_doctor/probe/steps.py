@@ -48,12 +48,6 @@ class Prober:
         return tuple(self._results)
 
     async def _log_in(self) -> None:
-        """Log in one after the other.
-
-        Logins at the same moment can exceed an account's limit on connections together. Each server then closes the
-        newest connections of the account, and these can be a tenant's.
-        """
-
         async def log_in(at: int) -> None:
             self._results[at], client = await self._logins[at]()
             if client is not None:

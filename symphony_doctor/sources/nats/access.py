@@ -75,7 +75,8 @@ class ServerQuery(Struct, frozen=True):
         ordinary: list[Credentials] = []
         failed: list[Observation] = []
         systems = {each.system_account for each in self.files}
-        left = sorted(users.given, key=lambda each: each.account not in systems)
+        given = (replace(each, is_system=each.account in systems) for each in users.given)
+        left = sorted(given, key=lambda each: not each.is_system)
         left += [users.system] if users.system is not None else []
         while left:
             user = left.pop(0)

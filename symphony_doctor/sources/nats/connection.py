@@ -54,6 +54,9 @@ _SLOWER = 4
 _PING_SHARE = 0.2
 """Share of the remaining time to wait for a PONG, before a reused connection is replaced."""
 
+_BETWEEN_LOGINS = 0.05
+_next_login: dict[str | None, float] = {}
+
 
 class _Bounded(TcpTransport):
     """A transport that aborts after ``MOST`` received bytes, because nats-py buffers without a limit."""
@@ -101,8 +104,7 @@ class _Client(Client):
 
     @_transport.setter
     def _transport(self, new: Transport | None) -> None:
-        # nats-py creates a transport per attempt or per client, depending on its version; replace each with a bounded
-        # one
+        # nats-py creates a transport per attempt or per client, depending on its version
         if new is not None:
             self._bounded.append(_Bounded())
 
@@ -137,12 +139,19 @@ class RefusedError(Exception):
         self.missing = missing
 
 
+async def wait_for_turn(user: Credentials) -> None:
+    """Space the logins of a tenant's account, so that the servers can exchange their numbers of connections.
+
+    Simultaneous logins can exceed the account's limit. Each server then closes its newest clients, also the tenant's.
+    """
+    while user.creds_file and not user.is_system and (left := _next_login.get(user.account, 0) - time.monotonic()) > 0:  # noqa: ASYNC110
+        await asyncio.sleep(left)
+    _next_login[user.account] = time.monotonic() + _BETWEEN_LOGINS
+
+
 @asynccontextmanager
 async def connect(
-    address: str,
-    credentials: Credentials,
-    greeting: Greeting,
-    deadline: Deadline,
+    address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline
 ) -> AsyncIterator[Connection]:
     """Connect to one server and ask which account the user belongs to.
 
@@ -154,10 +163,9 @@ async def connect(
     finally:
         # a clean close waits for a flush that a hung server never answers
         try:
-            async with asyncio.timeout(0.5):
-                await client.close()
-        except (TimeoutError, OSError, nats.errors.Error):
-            pass
+            with suppress(TimeoutError, OSError, nats.errors.Error):
+                async with asyncio.timeout(0.5):
+                    await client.close()
         finally:
             # also if the close was cancelled, by an interrupt or by the end of the task group
             client.abort()
@@ -173,14 +181,13 @@ async def _open(
         options["tls"] = credentials.tls.context(address)
         options["tls_handshake_first"] = greeting.tls_first
     options |= sign_in(credentials)
-    for name in ("user", "password", "token"):
-        if (value := getattr(credentials, name)) is not None:
-            options[name] = value
+    options |= {"user": credentials.user, "password": credentials.password, "token": credentials.token}
     try:
         if credentials.nkey_file is not None:
             # nats-py reads only a bare seed, but a file may have BEGIN and END lines around it
             options["nkeys_seed_str"] = nkey_seed(credentials.nkey_file)
         async with asyncio.timeout(deadline.remaining):
+            await wait_for_turn(credentials)
             await client.connect(
                 **options,
                 name=OWN_NAME,
@@ -212,7 +219,7 @@ async def _introduce(client: _Client, address: str, credentials: Credentials, gr
         reply = asking.result()
         envelope = msgspec.json.decode(reply.data, type=Envelope[UserInfo])
     except nats.errors.NoRespondersError:
-        raise RefusedError(_not_system(address, credentials, "an account")) from None
+        raise RefusedError(Missing.of(Reason.NOT_SYSTEM_ACCOUNT, address, "an account", credentials.label)) from None
     except NOT_JSON:
         raise RefusedError(
             Missing.of(Reason.UNEXPECTED_RESPONSE, address, "an unexpected response to USER.INFO")
@@ -224,10 +231,6 @@ async def _introduce(client: _Client, address: str, credentials: Credentials, gr
     # identify the server by its INFO: another server of the cluster may respond to USER.INFO (seen on 2.10)
     permitted = replace(credentials, permissions=user.permissions or credentials.permissions)
     return Connection(client, address, greeting, user.account, permitted)
-
-
-def _not_system(address: str, credentials: Credentials, account: str) -> Missing:
-    return Missing.of(Reason.NOT_SYSTEM_ACCOUNT, address, account, credentials.label)
 
 
 def _refusal(error: BaseException, address: str, credentials: Credentials) -> Missing:
@@ -353,7 +356,8 @@ class Connection:
             return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, text)
 
     def _not_system(self) -> Missing:
-        return _not_system(self.address, self._credentials, f"account {self.account}" if self.account else "an account")
+        account = f"account {self.account}" if self.account else "an account"
+        return Missing.of(Reason.NOT_SYSTEM_ACCOUNT, self.address, account, self._credentials.label)
 
     def _filter(self, server_id: str) -> dict[str, bool | int | str]:
         """Return the options by which only one of all servers responds to a request."""

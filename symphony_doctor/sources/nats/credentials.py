@@ -109,7 +109,7 @@ class Credentials(Struct, frozen=True):
     """How to authenticate. ``creds_file`` is read by the client when it connects, and not kept.
 
     ``claims`` are the public claims of the user JWT. ``inbox_prefix`` is the prefix of the reply subjects; a user may
-    be restricted to it.
+    be restricted to it. ``is_system`` is set if a nats.config shows that the user is of the system account.
     """
 
     creds_file: Path | None = None
@@ -125,6 +125,7 @@ class Credentials(Struct, frozen=True):
     """a user that the doctor has made from a seed"""
     permissions: Permissions = field(default_factory=Permissions)
     """the permissions in the user JWT, if it has any"""
+    is_system: bool = False
 
     @property
     def account(self) -> str | None:
