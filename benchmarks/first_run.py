@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 from benchmarks._paired import milliseconds, print_ratio, quartiles, ratios
@@ -28,9 +29,11 @@ def timed(lab: HostLab, rounds: int, status: int) -> dict[str, list[float]]:
     for _ in range(rounds):
         for name, options in (("Symphony seed", ""), ("system seed", ""), ("system seed, --ssh", "--ssh")):
             lab.set_system_seed(is_there=name != "Symphony seed")
-            done = lab["node1"].doctor(f"run {options}")
+            began = time.perf_counter()
+            # not through ``doctor``, which extends the timeout of --ssh
+            done = lab["node1"].sh(f"symphony-doctor run {options}", check=False)
             assert done.status == status, done
-            seconds.setdefault(name, []).append(done.seconds)
+            seconds.setdefault(name, []).append(time.perf_counter() - began)
     return seconds
 
 
