@@ -149,16 +149,18 @@ class Server:
                 subject, json.dumps({**options, "limit": _ALL_ACCOUNTS}).encode(), timeout=60
             )
             answer = json.loads(reply.data)
-            self._responses[key] = answer, list(self._repeat(answer["data"].pop("account_details")))
+            # unsorted, the doctor takes this for 2.10 and sends requests that ``prepare`` has not made
+            repeated = sorted(self._repeat(answer["data"].pop("account_details")))
+            self._responses[key] = answer, [text for _, text in repeated]
         answer, every = self._responses[key]
         answer["data"]["total"] = len(every)
         head = json.dumps(answer).encode().removesuffix(b"}}")
         return b'%s, "account_details": [%s]}}' % (head, b",".join(every[offset : offset + limit]))
 
-    def _repeat(self, details: Iterable[dict[str, Any]]) -> Iterable[bytes]:
+    def _repeat(self, details: Iterable[dict[str, Any]]) -> Iterable[tuple[str, bytes]]:
         # by key, so that all servers repeat the same account under the same name
         own = sorted(details, key=lambda each: str(each["id"]))
-        yield from (json.dumps(each, separators=(",", ":")).encode() for each in own)
+        yield from ((each["id"], json.dumps(each, separators=(",", ":")).encode()) for each in own)
         patterns = [
             (each["id"], each["name"], json.dumps(each, separators=(",", ":")))
             for each in own
@@ -170,7 +172,7 @@ class Server:
             # the names of Raft groups have eight letters and digits
             groups = {each: f"{number % 10**6:06}{at:02}" for at, each in enumerate(sorted(set(_GROUP.findall(text))))}
             renamed = _GROUP.sub(lambda found, groups=groups: groups[found[0]], text)  # type: ignore[misc]
-            yield renamed.replace(own_key, key).replace(own_name, name).encode()
+            yield key, renamed.replace(own_key, key).replace(own_name, name).encode()
 
 
 async def _start(url: str, credentials: str, accounts: Accounts) -> str:
