@@ -17,9 +17,11 @@ from symphony_doctor.api import (
     MoveAside,
     Node,
     NodePath,
+    Prediction,
     Remedy,
     Risk,
     Run,
+    Seen,
     SettingChange,
     StreamKey,
     on_each,
@@ -65,12 +67,20 @@ def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False)
     )
 
 
-def use_former_store(cluster: Cluster, paths: Mapping[str, str]) -> Remedy:
-    """Let the servers start with the directories that hold the streams, and keep what was written since."""
-    names = tuple(sorted(paths))
-    if _has_two_histories(cluster, names):
+def use_former_store(cluster: Cluster, unused: Mapping[str, tuple[str, tuple[StreamKey, ...]]]) -> Remedy:
+    """Bring back the streams of former stores where that is safe, and keep what was written since."""
+    names, prediction = tuple(sorted(unused)), Prediction(cluster)
+    peers = {key: each.peers for key, each in (prediction.assignments or {}).items()}
+    # beside newer stores, a server keeps its messages only in streams that are assigned to it alone
+    would_lose = any(peers.get(key) != (prediction.peer(name),) for name in names for key in unused[name][1])
+    if would_lose and len(names) < cluster.size:
+        # a server that is catching up does not list its streams yet
+        if any(isinstance(node.health, Seen) and not node.health.value.ok for node in cluster.nodes):
+            return Remedy("Keep these directories. Run symphony-doctor again when all nodes are healthy", (WAIT,))
         return _keep_both(cluster, names, "directories")
-    edits = (_set_store_dir("2. ", name, parent(paths[name]), whole_store(cluster, name)) for name in names)
+    if _has_two_histories(cluster, names):
+        return put_back_single_copies(cluster, unused)
+    edits = (_set_store_dir("2. ", name, parent(unused[name][0]), whole_store(cluster, name)) for name in names)
     return Remedy(
         f"Set store_dir to its former value on {listing(names)} while {them(names)} "
         f"{verb(len(names), 'is', 'are')} stopped. Data written since then stays in the other directory",

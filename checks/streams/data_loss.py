@@ -64,7 +64,7 @@ from ..remedies.replacing import can_replace_others, copy_storage, has_every_rep
 from ..remedies.replicas import bring_back
 from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import keep_name, keep_system_account, rejoin, restore_named_storage
-from ..remedies.stores import move_store, put_back_single_copies, restore_storage, use_former_store
+from ..remedies.stores import move_store, restore_storage, use_former_store
 
 _MOST_ACCOUNTS = 5
 """Accounts whose directories are searched for."""
@@ -503,13 +503,13 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: an intentional copy of streams that were deleted since.
 
-    By hand: stop all nodes, set store_dir back to the former directory on all of them, and start them.
+    By hand: only if every node has a former store, stop all nodes, set store_dir back on all, and start them.
 
     Verify: `nats server report jetstream` shows all streams.
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     prediction = Prediction(cluster)
-    unused = {name: found for name, found in prediction.unused.items() if name not in prediction.store_changes}
+    unused = {at: (it.path, keys) for at, (it, keys) in prediction.unused.items() if at not in prediction.store_changes}
     # only nats.config or the server shows which store is in use
     for name in {*unread(cluster, Kind.NATS_CONFIG)} & {*unread(cluster, Kind.JETSTREAM)} & unused.keys():
         yield from gaps_in(name, node_of(cluster, name).nats_config)
@@ -518,7 +518,7 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     names = tuple(sorted(unused))
     streams = tuple(sorted({key for _, keys in unused.values() for key in keys}))
-    places = tuple(dict.fromkeys(store.path for store, _ in unused.values()))
+    places = tuple(dict.fromkeys(path for path, _ in unused.values()))
     yield node_finding(
         title=f"{plural(len(streams), 'stream')} on {listing(names)} {verb(len(streams), 'is', 'are')} in a store "
         "that no server uses",
@@ -526,21 +526,11 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
         f"started with another store_dir. Do not delete {verb(len(places), 'this directory', 'these directories')}.",
         subject=Subject("cluster", "store_dir"),
         nodes=names,
-        evidence=_of_nodes(((name, unused[name][0].path, unused[name][1]) for name in names), "used by a server"),
+        evidence=_of_nodes(((name, *unused[name]) for name in names), "used by a server"),
         remedies=read_first(cluster, Kind.STORE, "which nodes have changed their store")
         or read_first(cluster, Kind.NATS_CONFIG, "which store is in use")
-        or (
-            put_back_single_copies(cluster, {name: (store.path, keys) for name, (store, keys) in unused.items()})
-            if cluster.majority <= len(names) < cluster.size and all(_is_single(cluster, key) for key in streams)
-            else use_former_store(cluster, {name: store.path for name, (store, _) in unused.items()})
-        ),
+        or use_former_store(cluster, unused),
     )
-
-
-def _is_single(cluster: Cluster, key: StreamKey) -> bool:
-    """Return whether the meta group has a stream with one replica."""
-    stream = cluster.stream(key.account, key.name)
-    return stream is not None and stream.config.num_replicas == 1
 
 
 @check(

@@ -128,6 +128,27 @@ def test_dl004_fault_store_dir_is_edited_and_js013_fault_the_servers_start(start
     assert finding(report, "JS013")["nodes"] == [*NODES]
 
 
+def test_js013_fault_one_node_must_not_start_from_the_last_copy_of_a_stream(start: Callable[..., Lab]) -> None:
+    """A start from the former store brings back an assigned stream, and destroys one that was deleted since."""
+    lab = start()
+    holder = asyncio.run(make_single(lab, "KV_single"))
+    stop(lab, holder)
+    common.edit_nats_config(lab, holder, "storage", "bigdisk")
+    asyncio.run(common.start_all(lab, (holder,)))
+    asyncio.run(lab.wait_healthy())
+    (remedy,) = finding(Doctor(lab).run("both")[1], "JS013")["remedies"]
+    assert remedy["title"].startswith(f"Set store_dir to its former value on {holder}")
+
+    async def delete() -> None:
+        async with lab.client("symphony") as client:
+            await client.jetstream().delete_stream("KV_single")
+
+    asyncio.run(delete())
+    (remedy,) = finding(Doctor(lab).run("both")[1], "JS013")["remedies"]
+    assert remedy["title"].startswith("Keep these directories")
+    assert remedy["commands"] == []
+
+
 def test_dl005_fault_stores_of_different_moments(start: Callable[..., Lab], tmp_path: Path) -> None:
     """Two nodes get the copy of an earlier moment, and the third one has the newest messages alone."""
     lab = start()

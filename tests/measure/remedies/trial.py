@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import shutil
 import sys
 import tempfile
@@ -32,6 +33,9 @@ from .scenarios import Scenario
 
 _ROUNDS = 3
 """Reports whose remedies change something, followed one after the other: a repaired cause can uncover another one."""
+
+_ONE_STEP = re.compile(r"Make .*Do not restart|Do not restart \S+ yet.* Then: Make |Keep these directories")
+"""Remedies that only prepare the repair, which a later report has."""
 
 _LAST_RESORTS = ("Last resort", "If you have a backup")
 _GONE_WITHIN = 60.0
@@ -167,8 +171,7 @@ def _follow_all(there: Hosts, editor: Editor, report: dict[str, Any], scenario: 
             done = follow(there, finding, remedy, editor)
             if "Add new nodes" in remedy["title"] and not done.problem:
                 _add_nodes(there, editor)
-            is_one_step = remedy["title"].startswith("Make ") and "Do not restart" in remedy["title"]
-            if (not done.acts or is_one_step) and not done.problem:
+            if (not done.acts or _ONE_STEP.match(remedy["title"])) and not done.problem:
                 # it says what to look at, or a person must do more: the next report has the next step
                 done.healed = None
             fresh.append(done)

@@ -590,24 +590,43 @@ def test_js013_fault_on_most_nodes_but_not_all(tree: Tree) -> None:
     assert "node3 uses newer stores" in remedy.title
 
 
-def test_js013_fault_single_copies_on_most_nodes() -> None:
+@pytest.mark.parametrize("peers", [("node1",), ("node2",), NODES, ()])
+def test_js013_fault_one_node_goes_back_only_for_its_own_streams(tree: Tree, peers: tuple[str, ...]) -> None:
+    """Its server deletes a stream that is assigned elsewhere or not at all, and other replicas outvote it."""
+    lose_meta_group(tree, *NODES)
+    known = [assignment(USER, "ORDERS", *NODES), *([assignment(USER, "OLD", *peers)] if peers else [])]
+    for name in NODES:
+        write_meta_group(store(tree, name), tree.identity.system.key, NODES, known)
+    write_stream(tree.directory("node1") / "former" / "jetstream", USER, "OLD", replicas=1, last=10)
+    (remedy,) = only("JS013", tree.cluster()).remedies
+    assert bool(remedy.commands) == (peers == ("node1",))
+
+
+def test_js013_fault_single_copies_on_most_nodes(tree: Tree) -> None:
     """No other node has a copy that could differ: they are taken from the former store."""
-    key = next(StreamKey(each.account, each.name) for each in healthy().streams if each.config.mirror is None)
-
-    def empty(_: str, state: StreamState) -> StreamState:
-        if state.config.name != key.name:
-            return state
-        return replace(state, config=replace(state.config, num_replicas=1), messages=0, last_sequence=0)
-
-    cluster = with_streams(healthy(), empty)
-    former = UnusedStore("/old/jetstream", (Position(key.account, key.name, 50, NOW),))
-    for name in ("node1", "node2"):
-        used = node_of(cluster, name).store.get()
-        cluster = changed(cluster, name, store=Seen(replace(used, unused=(former,)), used.path))
-    (remedy,) = only("JS013", cluster).remedies
+    lose_meta_group(tree, *NODES)
+    known = [assignment(USER, "ORDERS", *NODES), *(assignment(USER, f"OF-{name}", name) for name in NODES[:2])]
+    for name in NODES:
+        write_meta_group(store(tree, name), tree.identity.system.key, NODES, known)
+    for name in NODES[:2]:
+        write_stream(tree.directory(name) / "former" / "jetstream", USER, f"OF-{name}", replicas=1, last=10)
+    (remedy,) = only("JS013", tree.cluster()).remedies
     copies = [each for each in remedy.commands if isinstance(each, Command) and "cp" in each.arguments]
     assert [each.node for each in copies] == ["node1", "node2"]
-    assert all(f"/old/jetstream/{key.account}/streams/{key.name}" in each.arguments for each in copies)
+    for each in copies:
+        assert f"{tree.directory(each.node)}/former/jetstream/{USER}/streams/OF-{each.node}" in each.arguments
+
+
+def test_js013_fault_a_server_that_catches_up_is_waited_for() -> None:
+    """It does not list its streams yet, so it is unknown whether the meta group still has this one."""
+    used = node_of(healthy(), "node1").store.get()
+    former = UnusedStore("/old/jetstream", (Position(USER, "OLD", 50, NOW),))
+    cluster = changed(healthy(), "node1", store=Seen(replace(used, unused=(former,)), used.path))
+    assert only("JS013", cluster).remedies[0].commands == ()
+    recovers = Seen(Health(ok=False, problems=("JetStream is not current with the meta leader",)), "HEALTHZ")
+    (remedy,) = only("JS013", changed(cluster, "node1", health=recovers)).remedies
+    (line,) = (each for each in remedy.lines if not each.startswith("#"))
+    assert " --wait " in line
 
 
 def test_js013_near_miss_a_copy_of_what_is_there(tree: Tree) -> None:
