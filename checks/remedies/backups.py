@@ -205,6 +205,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     commands += step("2. Start all nodes", *on_each(everyone, PREPARED_START))
     commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
     present = {name: held_streams(node_of(cluster, name)) for name in names}
+    stored = stored_replicas(node_of(cluster, name) for name in names)
     held: dict[str, list[StreamKey]] = {}
     for key in streams[:MOST_STREAMS]:
         name = next(name for name in names if key in present[name])
@@ -213,7 +214,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
             # Symphony creates its own buckets when it starts
             "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
             f"Use credentials of account {owner(cluster, key.account)}",
-            *_created(node_of(cluster, name), saved[name], key, config_of(cluster, key)),
+            *_created(node_of(cluster, name), saved[name], key, stored.get(key) or config_of(cluster, key)),
             node=name,
         )
     commands += step("5. Stop all nodes", *on_each(everyone, STOP))
@@ -225,14 +226,12 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
         commands += step("6. Put the data back on all nodes", *back, node=name)
     commands += step("7. Start all nodes", *on_each(everyone, PREPARED_START))
     commands += step("8. Wait until the cluster is healthy", WAIT)
-    wanted = stored_replicas(node_of(cluster, name) for name in names)
-    for key in streams[:MOST_STREAMS]:
-        if key in wanted:
-            commands += step(
-                f"9. Add the replicas, with credentials of account {owner(cluster, key.account)}",
-                scale(key.account, key.name, wanted[key], config_of(cluster, key)),
-                account=key.account,
-            )
+    for key in filter(stored.get, streams[:MOST_STREAMS]):
+        commands += step(
+            f"9. Add the replicas, with credentials of account {owner(cluster, key.account)}",
+            scale(key.account, key.name, stored[key].num_replicas, stored[key]),
+            account=key.account,
+        )
     if len(streams) > MOST_STREAMS:
         commands += step(f"Do the same with the other {len(streams) - MOST_STREAMS} streams")
     return Remedy(

@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Iterable,
     Nats,
     Node,
+    StreamConfig,
     StreamKey,
     held_streams,
     on_each,
@@ -74,10 +75,10 @@ def while_stopped(
     )
 
 
-def stored_replicas(nodes: Iterable[Node]) -> dict[StreamKey, int]:
-    """Return the streams with several replicas on the disks of some nodes, each with their number."""
+def stored_replicas(nodes: Iterable[Node]) -> dict[StreamKey, StreamConfig]:
+    """Return the streams with several replicas on the disks of some nodes, each with its configuration."""
     return {
-        StreamKey(each.account, each.name): each.config.num_replicas
+        StreamKey(each.account, each.name): each.config
         for node in nodes
         for each in items_of(node.stream_directories)
         if each.config is not None and each.config.num_replicas > 1

@@ -206,6 +206,15 @@ def test_dl001_fault_a_replicated_stream_beside_a_known_meta_group(tree: Tree) -
     assert sum("| sudo tar" in line or "| ssh" in line for line in lines) == len(NODES)
 
 
+def test_dl001_fault_a_bucket_that_no_server_knows_is_scaled_without_a_question(tree: Tree) -> None:
+    """Only meta.inf shows that `nats kv edit` keeps its settings."""
+    write_stream(store(tree, "node1"), USER, "KV_jobs", last=3)
+    config = store(tree, "node1") / USER / "streams" / "KV_jobs" / "meta.inf"
+    config.write_text(config.read_text().replace("KV_jobs.>", "$KV.jobs.>"))
+    lines = only("DL001", replace(tree.cluster(), streams=())).remedies[0].lines
+    assert any(line.startswith("nats kv edit jobs --replicas 3") for line in lines)
+
+
 def test_dl001_absent_in_a_running_cluster() -> None:
     """Every stream is assigned."""
     assert silent("DL001", healthy())
