@@ -6,10 +6,11 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 
+from symphony_doctor.backup.live_messages import list_subjects, requests_at_once
 from symphony_doctor.backup.restore_plan import account_names
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedStream
 from symphony_doctor.formats.nats.buckets import Bucket, ObjectInfo
@@ -21,7 +22,6 @@ from symphony_doctor.jetstream.responses import Message
 from symphony_doctor.sources.backups import Backup
 
 MISSING: Final = ("deleted", "damaged")
-_IN_FLIGHT: Final = 16 * 1024 * 1024
 
 
 class Key(Struct, gc=False):
@@ -53,7 +53,7 @@ class LiveBucket(Struct, frozen=True):
     @property
     def at_once(self) -> int:
         """Return how many values can be under way."""
-        return 1 if self.is_serial else max(1, min(64, _IN_FLIGHT // self.client.max_payload))
+        return 1 if self.is_serial else requests_at_once(self.client)
 
     async def last(self, subject: str) -> Message:
         """Return the newest message of a key. If it has none, the sequence is 0."""
@@ -65,12 +65,7 @@ class LiveBucket(Struct, frozen=True):
 
     async def subjects(self, pattern: str) -> dict[str, int]:
         """Return the number of messages on each subject."""
-        found, offset, api = dict[str, int](), 0, f"$JS.API.STREAM.INFO.{self.bucket.stream}"
-        while True:
-            page = await self.client.read(api, dict[str, Any], {"subjects_filter": pattern, "offset": offset})
-            found |= (more := page["state"].get("subjects") or {})
-            if not more or (offset := offset + len(more)) >= page["total"]:
-                return found
+        return (await list_subjects(self.client, self.bucket.stream, pattern)).counts
 
     async def lacks_chunks(self, data: bytes) -> bool:
         """Tell whether a message describes an object whose content is not all there."""

@@ -1,7 +1,4 @@
-"""Streams read and written message by message, where a server before NATS 2.15 cannot back up or restore memory.
-
-Reading needs no consumer, so it takes nothing from a work queue, and pauses no client.
-"""
+"""Streams in memory on a server before NATS 2.15, which cannot back them up or restore them itself."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ import json
 import re
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -22,16 +19,8 @@ from symphony_doctor.backup.live_stream import LiveStream
 from symphony_doctor.formats.nats.stream_archive import Archive, Entry
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_trial
-from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain, failing_as
-from symphony_doctor.polling import now, poll
-
-_REQUESTS: Final = 64
-_IN_FLIGHT: Final = 4 * 1024 * 1024
-"""Bytes of the messages that are requested at once."""
-
-_CATCH_UP: Final = 10.0
-"""Seconds to follow writers that are faster than the reading."""
+from symphony_doctor.polling import poll
 
 _STAGING: Final = "_symphony_doctor.replay"
 _FILLER: Final = "_symphony_doctor.filler"
@@ -46,43 +35,6 @@ _SHORTEST_WINDOW: Final = 100_000_000
 class _Acknowledgement(Struct):
     seq: int
     duplicate: bool = False
-
-
-async def read_messages(client: JetStream, stream: str, first: int, last: int) -> AsyncIterator[list[Entry]]:
-    """Yield batches of the messages from ``first`` to the end of the stream, which is ``last`` or later.
-
-    A key that a client overwrites during the reading has its only message after ``last``. Raises ``RequestFailed``.
-    """
-    at, window, until = max(1, first), 1, None
-    while until is None or now() < until:
-        batch = []
-        for answer in await for_each(partial(_next_message, client, stream), range(at, at + window)):
-            # responses come in any order, so a message can have arrived at this sequence before a later response
-            if answer is None:
-                break
-            if answer.sequence >= at:
-                batch.append(answer)
-                at = answer.sequence + 1
-        if not batch and window == 1:
-            return
-        yield batch
-        largest = max((len(each.data) for each in batch), default=0)
-        window = max(1, min(_REQUESTS, 2 * len(batch), _IN_FLIGHT // (largest + 1)))
-        if until is None and at > last:
-            until = now() + _CATCH_UP
-
-
-async def _next_message(client: JetStream, stream: str, sequence: int) -> Entry | None:
-    found = await client.message(stream, sequence, or_next=True)
-    if found is None:
-        return None
-    return Entry(found.subject.encode(), _nanoseconds(found.time), found.seq, found.hdrs, found.data)
-
-
-def _nanoseconds(text: str) -> int:
-    """Convert a time in UTC as Go prints it."""
-    seconds, _, fraction = text.removesuffix("Z").partition(".")
-    return int(datetime.fromisoformat(f"{seconds}Z").timestamp()) * 10**9 + int(fraction.ljust(9, "0"))
 
 
 def state_entries(stream: LiveStream) -> Iterator[Entry]:

@@ -12,12 +12,13 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.restore_history import MIRROR, Recorder
 from symphony_doctor.backup.restore_origins import AnyStream, Key, in_waves
-from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, RestorePlan, StreamStep
+from symphony_doctor.backup.restore_plan import RestorePlan, StreamStep
 from symphony_doctor.backup.restore_result import Result
 from symphony_doctor.backup.restore_sources import fill, last_copied, may_lag, positions, release, renamed, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded
 from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.responses import Config

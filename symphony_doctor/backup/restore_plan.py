@@ -19,6 +19,7 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import issued_at
+from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES
 from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.accounts import Account
@@ -30,9 +31,6 @@ from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.room import Room
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.node.tokens import token_of
-
-NEW_ARCHIVES: Final = (2, 15)
-"""The first server version that reads stream.arc.s2, and that notices a recreated source."""
 
 RECREATED: Final = "symphony.buckets"
 """The word that confirms all buckets that Symphony has created on new nodes. No stream has a dot in its name."""
@@ -111,6 +109,8 @@ class RestorePlan(Struct, frozen=True):
     """the ``streams`` that are there because their origin is restored"""
     recreated: Mapping[Key, int] = {}
     """the last sequence of each existing stream that shares only its name with the saved one"""
+    gaps: Mapping[Key, str] = {}
+    """what saved streams lack, although the cluster had it"""
 
     @property
     def changes(self) -> bool:
@@ -148,6 +148,7 @@ class Situation(Struct, frozen=True):
     obstacle: Callable[[str, Cluster], str]
     lacks: Mapping[Key, bool | None] = {}
     index: OriginIndex = OriginIndex()
+    gaps: Mapping[Key, str] = {}
 
 
 def backup_id(manifest: Manifest) -> str:
@@ -248,7 +249,8 @@ def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
     used = {(each.account, name) for each in situation.streams.values() if each.messages for name in (each.name, "")}
     asked = (each for each in manifest.missing if each.account in keys or not selection.accounts)
     omitted = tuple(each for each in asked if not selection.streams and (each.account, each.stream) not in used)
-    return RestorePlan(backup_id(manifest), names, tuple(accounts), tuple(steps.values()), (), (), version, omitted)
+    plan = RestorePlan(backup_id(manifest), names, tuple(accounts), tuple(steps.values()), (), (), version, omitted)
+    return replace(plan, gaps=situation.gaps)
 
 
 def _seconds_between(earlier: str, later: str) -> float | None:

@@ -99,6 +99,8 @@ async def save_replaced(client: JetStream, origin: Manifest, saved: SavedStream,
                 "Use --journal DIR on another disk"
             )
         copy = await save_stream(client, saved.account, saved.name, folder, "stream")
+        if copy.gap:
+            raise RequestFailed(f"cannot save the existing stream: {copy.gap}")
         copy = replace(copy, config=reopened(copy.config))
         if copy.meta is not None:
             head = json.loads((folder / copy.meta.path).read_bytes())

@@ -17,3 +17,5 @@ class Result(Struct):
     """the folders with the streams that were replaced"""
     notes: list[str] = []
     has_expired: bool = False
+    gaps: dict[Key, str] = {}
+    """what restored streams lack, because the backup does"""

@@ -231,7 +231,7 @@ class Restore(Struct, dict=True):
             notes.append(str(error))
         await read_full(client, None, has_changed=True)
         # a damaged stream counts more messages than it has
-        loaded = await loader.load(replace(copy, messages=0, fingerprint=""), replicas, clear)
+        loaded = await loader.load(replace(copy, messages=0, fingerprint="", check="blocks"), replicas, clear)
         ledger = Ledger(client, None if self.system.is_closed else Servers(self.system, self._servers))
         notes += [
             each.text for each in await ledger.compare(Record(copy.account, (loaded.expected,)), {}) if each.stream
@@ -342,6 +342,8 @@ class Restore(Struct, dict=True):
         self.result.failed.pop(label, None)
         self.result.restored[saved.key] = loaded.messages
         self.result.has_expired |= loaded.has_expired
+        if gap := loaded.gap or self.plan.gaps.get(saved.key):
+            self.result.gaps[saved.key] = gap
         self.progress.end(saved.key, upload_size(saved))
         self.result.notes += [f"Stream {label}: {each}." for each in notes]
 

@@ -11,12 +11,13 @@ from msgspec import Struct
 
 from symphony_doctor.backup.memory_streams import replay
 from symphony_doctor.backup.restore_consumers import restore_consumers
-from symphony_doctor.backup.restore_plan import NEW_ARCHIVES, backup_id
+from symphony_doctor.backup.restore_plan import backup_id
 from symphony_doctor.backup.restore_room import consumer_replicas
+from symphony_doctor.backup.saved_gaps import gap_after_loading
 from symphony_doctor.backup.shortfall import require_messages
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats.s2 import S2Error
-from symphony_doctor.formats.nats.stream_archive import TAR, Archive
+from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES, TAR, Archive
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import for_restore, reopened
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, Code, RequestFailed, ignoring
@@ -65,6 +66,8 @@ class Loaded(Struct, frozen=True):
     at: str
     notes: tuple[str, ...]
     has_expired: bool = False
+    gap: str = ""
+    """what it lacks, by the counts of the cluster that was saved"""
 
 
 class Loader(Struct, frozen=True):
@@ -100,7 +103,8 @@ class Loader(Struct, frozen=True):
         stored = {**info.config, "num_replicas": replicas}
         messages, start = counts.messages, counts.first_seq
         expected = StreamCopy(saved.name, stored, "", messages, start, counts.last_seq, "", (), {}, tuple(consumers))
-        return Loaded(saved, config, expected, count, last, info.ts or info.created, (*gone, *notes), bool(gone))
+        gap = "" if gone else gap_after_loading(self.backup, saved, state)
+        return Loaded(saved, config, expected, count, last, info.ts or info.created, (*gone, *notes), bool(gone), gap)
 
     def _first_replicas(self, saved: SavedStream, replicas: int) -> int:
         """Return the replicas with which an archive is uploaded.

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from symphony_doctor.backup.restore_plan import RECREATED, Action, RestorePlan, StreamStep
 from symphony_doctor.backup.restore_result import Result
+from symphony_doctor.backup.saved_gaps import gap_warning
 from symphony_doctor.backup.shortfall import has_expired
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.model.command import confirmation, shell_line
@@ -56,6 +57,7 @@ def plan_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> Itera
         yield f"Saved messages expire at once (max_age or TTL) in {first_few(late, _FEW)}."
     yield from (f"When {name} was saved: {each.warning}." for name, each in saved.items() if each.warning)
     yield from plan.notes
+    yield from (gap_warning(plan.label(key), gap) for key, gap in plan.gaps.items())
     if not backup.manifest.is_whole:
         yield "The backup is incomplete. `symphony-doctor backup inspect` lists what it lacks."
     refused = [(f"account {plan.names[each.key]}", each.reason) for each in plan.accounts if each.action in _LEFT_OUT]
@@ -138,12 +140,16 @@ def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Seque
         yield f"To go back to the former {plan.label(key)}, run:"
         yield f"  {retyped(typed, backup, Path(result.copies[key][0]), '--stream', key[1])}"
     yield from result.notes
+    yield from (gap_warning(plan.label(key), gap) for key, gap in result.gaps.items())
     if result.failed:
         yield "Failed:"
         yield from _grouped(result.failed.items())
     done = f"Restored {plural(len(result.restored), 'stream')} with {sum(result.restored.values()):,} messages"
     done += f", and {plural(len(result.accounts), 'account')}." if result.accounts else "."
     verdict = " Expired messages are not restored." if result.has_expired else " Every replica matches the backup."
+    if result.gaps:
+        yield "Another backup can have the missing keys: use `backup restore --missing --at TIME`."
+        verdict = f" The backup lacks data of {plural(len(result.gaps), 'stream')}."
     yield done + (verdict if result.restored else "")
     if result.failed:
         yield f"The restore is incomplete: {len(result.failed)} failed. Remove the cause, and run it again."
@@ -177,6 +183,7 @@ def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[s
                 "action": each.action.value,
                 "reason": each.reason,
                 "may_lack_data": each.may_lack,
+                "gap": done.gaps.get(each.saved.key) or plan.gaps.get(each.saved.key),
                 "confirm_with": each.word or None,
                 "replicas": each.replicas or None,
                 "messages": done.restored.get(each.saved.key, each.saved.messages),

@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from symphony_doctor.backup.save_plan import NO_ACCESS, SavePlan
+from symphony_doctor.backup.saved_gaps import Gaps, gap_warning
 from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.sizes import size_words
@@ -167,15 +168,26 @@ def _row(name: str, messages: str, last: str, consumers: str, size: str) -> str:
     return f"{name:<34} {messages:>11} {last:>11} {consumers:>9} {size:>10}"
 
 
-def verified_lines(backup: Backup, damaged: Mapping[str, str]) -> Iterator[str]:
+def reasons_document(reasons: Mapping[tuple[str, str], str]) -> list[dict[str, str]]:
+    """Return streams with a reason each, for ``--json``."""
+    return [{"account": account, "name": name, "reason": why} for (account, name), why in sorted(reasons.items())]
+
+
+def verified_lines(backup: Backup, damaged: Mapping[str, str], gaps: Gaps) -> Iterator[str]:
     """Yield the result of the verification of the digests."""
     manifest = backup.manifest
     yield f"{backup.folder}: {_totals(backup)}"
     yield from _gaps(manifest)
+    names = names_of(manifest)
+    listed = {(part.account, part.stream) for part in manifest.missing}
+    for account, stream in sorted(gaps.keys() - listed):
+        yield from _wrapped(one_line(gap_warning(f"{names[account] or account}/{stream}", gaps[account, stream])))
     yield from (f"  {path}: {why}" for path, why in damaged.items())
     count = plural(sum(1 for _ in manifest.files()), "file")
     if damaged:
         yield f"The backup is DAMAGED: {len(damaged)} of {count} differ from the manifest."
+    elif gaps and manifest.is_whole:
+        yield f"The digests of {count} match, but the backup lacks data. Save a new one."
     else:
         yield f"The digests of {count} match{'' if manifest.is_whole else ', but the backup is INCOMPLETE'}."
 

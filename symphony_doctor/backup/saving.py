@@ -231,6 +231,8 @@ class StreamSaver:
         saved = saved or await save_stream(client, account, name, self._folder.path, relative, live, advance)
         self._folder.note(saved)
         self.saved[account, name] = saved
+        if saved.gap:
+            raise RequestFailed(saved.gap)
         if live.unanswered:
             raise RequestFailed(
                 f"its messages are saved, but consumers do not respond: {first_few(live.unanswered, 3)}"

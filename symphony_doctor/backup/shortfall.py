@@ -43,7 +43,7 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
     if state.messages < due or (is_late and saved.bytes <= _SMALL):
         with suppress(OSError, ValueError), backup.open(saved.archive) as file:
             due, expired = await asyncio.to_thread(_due, saved, Archive(file, saved.first_seq), state, now)
-    is_exact = saved.fingerprint and state.last_seq == saved.last_seq and saved.config.get("retention") == "limits"
+    is_exact = saved.has_exact_counts and state.last_seq == saved.last_seq and saved.config.get("retention") == "limits"
     if state.last_seq < saved.last_seq or state.messages < due or (is_exact and state.messages > saved.messages):
         found = f"the server has loaded {state.messages:,} messages up to sequence {state.last_seq:,}"
         raise RequestFailed(f"{found}; expected {due:,} up to {saved.last_seq:,}")
@@ -76,5 +76,7 @@ def _due(saved: SavedStream, archive: Archive, state: State, now: datetime) -> t
             kept = Counter() if (rollup := each.header(b"Nats-Rollup").lower()) == b"all" else kept
             kept[each.name] = 1 if rollup else kept[each.name] + 1
     most = max(0, config.get("max_msgs_per_subject", 0)) or saved.messages
-    found = saved.messages - expired - finished if saved.fingerprint else sum(min(most, it) for it in kept.values())
+    found = (
+        saved.messages - expired - finished if saved.has_exact_counts else sum(min(most, it) for it in kept.values())
+    )
     return max(0, min(found, saved.messages)), expired

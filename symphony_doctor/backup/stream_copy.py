@@ -7,26 +7,28 @@ import hashlib
 import json
 import os
 import shutil
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
-from typing import Any, BinaryIO, Final, Literal
+from typing import BinaryIO, Final
 
 from msgspec.structs import asdict, replace
 
+from symphony_doctor.backup.catch_up import RECREATED
+from symphony_doctor.backup.draft import Advance, Draft, can_do_without_snapshot, complete, makes_tar
+from symphony_doctor.backup.live_messages import read_in_order
 from symphony_doctor.backup.live_stream import LiveStream, read_stream
-from symphony_doctor.backup.memory_streams import read_messages, state_entries
+from symphony_doctor.backup.memory_streams import state_entries
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats import stream_archive
+from symphony_doctor.formats.nats.archive_writing import empty_tar
 from symphony_doctor.formats.nats.s2 import S2Error
-from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, chunks_of
+from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, TAR, chunks_of
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import Code, RequestFailed, failing_as, ignoring
 from symphony_doctor.jetstream.responses import ConsumerInfo, Sequences, StreamInfo
 from symphony_doctor.jetstream.snapshots import Head, snapshot
-
-Advance = Callable[[int], None]
 
 _BATCH: Final = 2 * 1024 * 1024
 """Bytes that a thread hashes and writes while the next ones arrive."""
@@ -95,7 +97,9 @@ async def save_stream(
     shutil.rmtree(root / relative, ignore_errors=True)
     try:
         with failing_as(f"cannot back up stream {name}"):
-            # from 2.15 on, one consumer that does not respond fails the snapshot (stream_backup.go)
+            if makes_tar(before.info):
+                return await _save(client, account, before, root, relative, advance)
+            # one consumer that does not respond fails the snapshot (stream_backup.go)
             with ignoring(Code.SNAPSHOT_ABORTED):
                 return await _save(client, account, before, root, relative, advance)
             return await _save(client, account, before, root, relative, advance, no_consumers=True)
@@ -107,40 +111,40 @@ async def save_stream(
 async def _save(
     client: JetStream, account: str, before: LiveStream, root: Path, relative: str, advance: Advance, **options: bool
 ) -> SavedStream:
-    name, had = before.info.name, before.info.state.last_seq
-    method: Literal["snapshot", "messages"] = "snapshot"
-    with create(part := root / relative / "stream.part") as file:
-        try:
-            head, kind, digest = await _receive(client, before, file, advance, **options)
-            last = head.state["last_seq"]
-        except RequestFailed as error:
-            if error.code != Code.SNAPSHOT_FAILED or before.info.config.get("storage") != "memory":
-                raise
-            method, kind, digest = "messages", ENTRIES, ""
-            head = _head_of(before.info)
-            file.write(S2_HEAD + chunks_of(MAGIC + b"".join(each.encode() for each in state_entries(before))))
-            last = max(had, await _append(client, name, file, head.state["first_seq"], had, advance))
-        after = await read_stream(client, name)
-        has = after.info.state.last_seq
-        if min(last, has) < had:
-            raise RequestFailed("it was recreated, or its new leader is behind")
-        if method == "snapshot" and kind == ENTRIES and has > last and _overwrites(after.info.config):
-            _remove_end(file)
-            last, digest = max(last, await _append(client, name, file, last + 1, has, advance)), ""
-        size = file.seek(0, os.SEEK_END)
-        if not digest:
-            file.flush()
-            digest = await asyncio.to_thread(_digest_of, part)
-    part.rename(part.with_name(kind))
-    meta = write_file(root, f"{relative}/{META}", json.dumps(asdict(head), indent=2).encode())
+    draft = await _draft(client, before, root / relative / "stream.part", advance, **options)
+    after = await read_stream(client, before.info.name)
+    if min(draft.head.state["last_seq"], after.info.state.last_seq) < before.info.state.last_seq:
+        raise RequestFailed(RECREATED)
+    await complete(client, draft, before.info, after.info, advance)
+    digest = draft.digest or await asyncio.to_thread(_digest_of, draft.path)
+    size = draft.path.rename(draft.path.with_name(draft.kind)).stat().st_size
+    meta = write_file(root, f"{relative}/{META}", json.dumps(asdict(draft.head), indent=2).encode())
     return replace(
-        entry_of(account, before, head),
-        last_seq=last,
-        method=method,
+        entry_of(account, before, draft.head),
+        method=draft.method,
         meta=meta,
-        archive=SavedFile(f"{relative}/{kind}", size, digest),
+        archive=SavedFile(f"{relative}/{draft.kind}", size, digest),
         fingerprint=before.fingerprint if before.fingerprint == after.fingerprint else "",
+        check="messages" if draft.has_exact_counts else "blocks",
+        gap=draft.gap,
     )
+
+
+async def _draft(client: JetStream, stream: LiveStream, path: Path, advance: Advance, **options: bool) -> Draft:
+    """Write the server's snapshot to a file, or else what can replace it."""
+    info = stream.info
+    with create(path) as file:
+        try:
+            return Draft(path, *await _receive(client, stream, file, advance, **options))
+        except RequestFailed as error:
+            file.truncate(file.seek(0))
+            if error.code == Code.SNAPSHOT_FAILED and info.config.get("storage") == "memory":
+                await _write_messages(client, stream, file, advance)
+                return Draft(path, _head_of(info), ENTRIES, method="messages")
+            if error.code == Code.SNAPSHOT_ABORTED and await can_do_without_snapshot(client, info):
+                file.write(empty_tar(info.config, info.created))
+                return Draft(path, _head_of(info), TAR, is_empty=True)
+            raise
 
 
 async def _receive(
@@ -173,7 +177,7 @@ async def _receive(
     file.seek(0)
     kind = stream_archive.name_of(file.read(64))
     if flaw := stream_archive.flaw_of(file, kind):
-        raise RequestFailed(f"the server's snapshot is not complete: {flaw}")
+        raise RequestFailed(f"the server's snapshot is not complete: {flaw}", Code.SNAPSHOT_ABORTED)
     return head, kind, digest.hexdigest()
 
 
@@ -204,32 +208,10 @@ def _digest_of(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _overwrites(config: Mapping[str, Any]) -> bool:
-    """Tell whether a new message can replace an old one of its subject.
-
-    A snapshot of NATS 2.15 ends at the sequence of its start, and skips what is deleted while it runs. So it lacks both
-    values of a key that is overwritten meanwhile.
-    """
-    return config.get("max_msgs_per_subject", -1) > 0 or bool(config.get("allow_rollup_hdrs"))
-
-
-def _remove_end(file: BinaryIO) -> None:
-    """Remove the entry that ends an archive, so that messages can be appended."""
-    try:
-        start, tail = stream_archive.tail_of(file, len(END))
-    except S2Error as error:
-        raise RequestFailed(f"the server's snapshot is not valid: {error}") from None
-    if not tail.endswith(END):
-        raise RequestFailed("the server's snapshot is not complete")
-    file.truncate(file.seek(start))
-    file.write(chunks_of(tail.removesuffix(END)))
-
-
-async def _append(client: JetStream, name: str, file: BinaryIO, first: int, last: int, advance: Advance) -> int:
-    """Append the messages from ``first`` to ``last`` or later, and the end. Return the last sequence among them."""
-    written = 0
-    async for batch in read_messages(client, name, first, last):
-        advance(file.write(chunks_of(b"".join(each.encode() for each in batch))))
-        written = batch[-1].sequence if batch else written
+async def _write_messages(client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance) -> None:
+    """Write a stream.arc.s2 message by message."""
+    state = stream.info.state
+    file.write(S2_HEAD + chunks_of(MAGIC + b"".join(entry.encode() for entry in state_entries(stream))))
+    async for batch in read_in_order(client, stream.info.name, state.first_seq, state.last_seq):
+        advance(file.write(chunks_of(b"".join(message.encode() for message in batch))))
     file.write(chunks_of(END))
-    return written

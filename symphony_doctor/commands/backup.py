@@ -182,22 +182,26 @@ def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_j
 def verify(directory: Path | None, at: datetime | None, *, restore_test: bool, is_json: bool) -> int:
     """Compare the files of a backup with their digests. The exit status is 1 if it is damaged or incomplete."""
     from symphony_doctor.backup.digests import damaged_files
-    from symphony_doctor.backup.save_text import summary, verified_lines
+    from symphony_doctor.backup.save_text import reasons_document, summary, verified_lines
+    from symphony_doctor.backup.saved_gaps import find_gaps
     from symphony_doctor.sources.backups import open_backup
 
     directory = directory or _of_inventory()
     backup = open_backup(directory, at)
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
-    lines, failed = [*verified_lines(backup, damaged)], False
+    gaps = {} if damaged else find_gaps(backup, backup.manifest.streams)
+    trial = None
     if restore_test and not damaged:
         from symphony_doctor.workflows import backup_trial as restore_trial
 
-        trial = run_interruptible(restore_trial.restore_test(backup))
-        document["restore_test"], failed = trial.document(), bool(trial.failed)
-        lines += trial.lines(backup)
+        trial = run_interruptible(restore_trial.restore_test(backup, gaps))
+        document["restore_test"] = trial.document()
+        gaps = trial.gaps
+    document["gaps"] = reasons_document(gaps)
+    lines = [*verified_lines(backup, damaged, gaps), *(trial.lines(backup) if trial else ())]
     _print(document if is_json else lines)
-    return 0 if backup.manifest.is_whole and not damaged and not failed else 1
+    return 0 if backup.manifest.is_whole and not damaged and not (trial and trial.failed) else 1
 
 
 def _print(output: dict[str, Any] | Iterable[str]) -> None:

@@ -72,7 +72,7 @@ class SavedConsumer(Struct, frozen=True):
 
 
 class SavedStream(Struct, frozen=True):
-    """A stream at the start of its snapshot. If clients were writing, the archive can also have later messages.
+    """A saved stream. Without exact counts, they are from the start of its snapshot, and the archive can differ.
 
     ``method`` is ``snapshot`` for an archive of the server, and ``messages`` for one that the doctor wrote in the
     format of NATS 2.15, because the server cannot back up memory. ``definition`` is a mirror in memory, without files.
@@ -94,12 +94,21 @@ class SavedStream(Struct, frozen=True):
     archive: SavedFile | None = None
     """stream.tar.s2, or stream.arc.s2, which needs NATS 2.15"""
     fingerprint: str = ""
-    """identifies the stream's state; empty if it changed during the snapshot, so that the counts are not exact"""
+    """identifies the stream's state; empty if it changed during the snapshot"""
     is_linked: bool = False
     """its files are hard links to those of an earlier backup"""
     positions: tuple[_Count, ...] = ()
     """the origin's sequence that each source had reached; 0 if unknown"""
     warning: str = ""
+    check: Literal["none", "blocks", "messages"] = "none"
+    """what was compared with the live stream: that no block was skipped, or also the counts. None up to 0.3.0"""
+    gap: str = ""
+    """what that comparison found missing"""
+
+    @property
+    def has_exact_counts(self) -> bool:
+        """Tell whether the archive has all the ``messages``, as the cluster has confirmed."""
+        return bool(self.fingerprint) or self.check == "messages"
 
     @property
     def key(self) -> tuple[str, str]:

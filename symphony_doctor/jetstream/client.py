@@ -262,9 +262,14 @@ class JetStream(Connection, frozen=True):
         with ignoring(Code.NO_STREAM):
             await self.change(f"$JS.API.STREAM.DELETE.{name}", object, outcome=outcome)
 
-    async def message(self, stream: str, which: int | str, *, or_next: bool = False) -> Message | None:
-        """Return a message by its sequence, or the last one of a subject; ``None`` if it does not exist."""
-        body = {"seq" if isinstance(which, int) else "last_by_subj": which} | ({"next_by_subj": ">"} if or_next else {})
+    async def message(self, stream: str, which: int | str, *, next_of: str = "") -> Message | None:
+        """Return a message by its sequence, or the last one of a subject; ``None`` if it does not exist.
+
+        With the subject ``next_of``, return its first message from that sequence on.
+        """
+        body = {"seq" if isinstance(which, int) else "last_by_subj": which}
+        if next_of:
+            body["next_by_subj"] = next_of
         with ignoring(Code.NO_MESSAGE):
             return (await self.read(f"$JS.API.STREAM.MSG.GET.{stream}", _Stored, body)).message
         return None

@@ -103,6 +103,7 @@ class State(Struct, frozen=True):
     first_ts: str | None = None
     last_ts: str | None = None
     consumer_count: int = 0
+    num_subjects: int = 0
 
 
 class StreamInfo(Replicated, frozen=True):

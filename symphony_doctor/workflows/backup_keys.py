@@ -17,6 +17,7 @@ from symphony_doctor.backup.restore_origins import OriginIndex
 from symphony_doctor.backup.restore_plan import Selection, account_names, require_same_installation
 from symphony_doctor.backup.restore_run import LOGIN_LASTS
 from symphony_doctor.backup.restore_text import retyped
+from symphony_doctor.backup.saved_gaps import find_gaps, gap_warning
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.journal import BEGAN, DONE, FAILED, UNDONE, Entry, StepRecord, last_of_each
 from symphony_doctor.changes.temporary_keys import AccountClients
@@ -55,6 +56,7 @@ class KeyCommand(Struct, frozen=True):
         files = [file for each in buckets for file in each.saved.files]
         await asyncio.gather(asyncio.to_thread(require_intact, self.backup, files), frame.observe())
         require_same_installation(self.backup.manifest, frame.cluster)
+        gaps = find_gaps(self.backup, (bucket.saved for bucket in buckets))
         async with self.stack as stack:
             is_changing = await self._get_access([each.saved.account for each in buckets])
             clients = await stack.enter_async_context(frame.keys.clients(frame.cluster, LOGIN_LASTS))
@@ -62,6 +64,9 @@ class KeyCommand(Struct, frozen=True):
                 await self._compare(clients, each)
             self._name_other_backups(buckets)
             dialogue.show(key_text.plan_lines(self.backup, buckets, is_diff=self.is_diff))
+            dialogue.show(
+                gap_warning(found.label, gaps[found.saved.key]) for found in buckets if found.saved.key in gaps
+            )
             if not (self.is_diff or frame.options.dry_run) and any(each.pending for each in buckets):
                 plan = await self._restore(clients, buckets, is_changing) if dialogue.agrees() else ""
         is_complete = not any(each.error or any(key.error for key in each.keys) for each in buckets)

@@ -34,6 +34,7 @@ from symphony_doctor.backup.restore_plan import (
 )
 from symphony_doctor.backup.restore_run import LOGIN_LASTS, Restore, upload_size
 from symphony_doctor.backup.restore_text import document, plan_lines, result_lines, retyped
+from symphony_doctor.backup.saved_gaps import find_gaps
 from symphony_doctor.changes.access import endpoints_of
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.frame import Declined, Frame, Outdated
@@ -219,7 +220,8 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
     dialogue, is_dry, result = frame.dialogue, frame.options.dry_run, None
     situation, recorder = await _situation(backup, jwts, frame), Recorder(frame.journal, backup_id(backup.manifest))
     compared = await _compare_keys(backup, whole_plan(situation, selection), frame)
-    situation = replace(situation, lacks={**situation.lacks, **compared})
+    gaps = find_gaps(backup, select(backup.manifest, selection)[1])
+    situation = replace(situation, lacks={**situation.lacks, **compared}, gaps=gaps)
     plan, selection, is_one = _show_and_ask(backup, situation, selection, frame)
     async with _system(frame) as system:
         readers = await client_notes(system, situation, plan, [*frame.request.options, *ssh_option(frame)])
@@ -231,7 +233,7 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
     if is_one and not dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
         raise Declined("nothing was changed. To restore only the other streams, add --yes")
     is_plain = plan.is_complete and not plan.others and all(each.action is not Action.REPLACE for each in plan.accounts)
-    frame.is_confirmed = is_one or (frame.is_confirmed and is_plain)
+    frame.is_confirmed = is_one or (frame.is_confirmed and is_plain and not gaps)
     if not plan.changes:
         # the streams can be those of a restore that still runs
         async with nullcontext() if is_dry else frame.locks.held((), frame.shells.values()):
@@ -242,7 +244,7 @@ async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, f
     elif not is_dry:
         try:
             async with frame.change(nodes=()):
-                situation = replace(await _situation(backup, jwts, frame), lacks=situation.lacks)
+                situation = replace(await _situation(backup, jwts, frame), lacks=situation.lacks, gaps=gaps)
                 plan = _confirmed_part(plan, whole_plan(situation, selection), dialogue)
                 sizes = [upload_size(each.saved) for each in plan.streams if each.action.changes]
                 progress = Progress(len(sizes), sum(sizes), tell=dialogue.warn)

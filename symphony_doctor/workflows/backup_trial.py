@@ -20,6 +20,8 @@ from symphony_doctor.backup.restore_origins import Key
 from symphony_doctor.backup.restore_plan import account_names, needs_new_server
 from symphony_doctor.backup.restore_room import consumer_replicas, saved_replicas
 from symphony_doctor.backup.restore_stream import Loaded, Loader
+from symphony_doctor.backup.save_text import reasons_document
+from symphony_doctor.backup.saved_gaps import Gaps
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, SavedStream
 from symphony_doctor.formats.printable import one_line
@@ -60,6 +62,7 @@ class Trial(Struct, frozen=True):
     failed: dict[Key, str]
     notes: list[str]
     not_tested: list[str]
+    gaps: Gaps
 
     def lines(self, backup: Backup) -> Iterator[str]:
         """Yield the result as text. The verdict comes last."""
@@ -68,6 +71,9 @@ class Trial(Struct, frozen=True):
         yield from (one_line(f"{names[account]}/{name}: {why}") for (account, name), why in sorted(self.failed.items()))
         if self.failed:
             yield f"The restore test on NATS {self.server_version} failed for {plural(len(self.failed), 'stream')}."
+        elif self.gaps:
+            lacking = plural(len(self.gaps), "stream")
+            yield f"The restore test on NATS {self.server_version} loaded the backup, but it lacks data of {lacking}."
         else:
             yield (
                 f"The restore test on NATS {self.server_version} passed: {plural(self.streams, 'stream')}, "
@@ -76,11 +82,10 @@ class Trial(Struct, frozen=True):
 
     def document(self) -> dict[str, object]:
         """Return the result for ``--json``."""
-        failed = [{"account": key[0], "name": key[1], "reason": why} for key, why in sorted(self.failed.items())]
-        return {**asdict(self), "failed": failed}
+        return {**asdict(self), "failed": reasons_document(self.failed), "gaps": reasons_document(self.gaps)}
 
 
-async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _: None) -> Trial:
+async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int], None] = lambda _: None) -> Trial:
     """Restore each archive, compare it with the manifest, and delete it. ``advance`` gets the bytes that are sent.
 
     Raises ``InputError`` if the test cannot run here.
@@ -112,7 +117,8 @@ async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _
             await for_each(work, (key for key, each in streams.items() if each.bytes > _SMALL), at_once=1)
     names, versions = account_names(manifest), {each.version for each in manifest.nodes} - {text, ""}
     notes = sorted(f"{names[it.saved.account]}/{it.saved.name}: {note}." for it in passed for note in it.notes)
-    gaps = {
+    gaps = known_gaps | {loaded.saved.key: loaded.gap for loaded in passed if loaded.gap}
+    untested = {
         "replicas, placement, and the room for all streams together": True,
         f"the cluster's version of NATS, {', '.join(sorted(versions))}": versions,
         "the servers' limits, which this backup lacks": not manifest.limits,
@@ -120,7 +126,7 @@ async def restore_test(backup: Backup, advance: Callable[[int], None] = lambda _
         "the limits of accounts without a saved JWT": any("limits" not in each for each in accounts.values()),
     }
     counts = len(passed), sum(each.messages for each in passed), sum(len(each.saved.consumers) for each in passed)
-    return Trial(text, *counts, failed, notes, [each for each in gaps if gaps[each]])
+    return Trial(text, *counts, failed, notes, [each for each in untested if untested[each]], gaps)
 
 
 def _account(limits: dict[str, Any], saved: SavedStream) -> dict[str, object]:

@@ -40,7 +40,7 @@ async def content(lab, account):
         info, messages, at = await client.find_stream(STREAM), [], 1
         if info is None:
             return None
-        while found := await client.message(STREAM, at, or_next=True):
+        while found := await client.message(STREAM, at, next_of=">"):
             messages.append((found.seq, found.subject, found.hdrs, found.data))
             at = found.seq + 1
         metadata = {key: value for key, value in (info.config.get("metadata") or {}).items() if key[0] != "_"}

@@ -36,6 +36,8 @@ class IndexedBlock(Struct, frozen=True):
     first: int
     last: int
     deleted: dict[int, bytes]
+    size: int
+    """bytes of the records that are not deleted"""
 
     def is_deleted(self, sequence: int) -> bool:
         """Tell whether a sequence in the range has no message."""
@@ -101,17 +103,17 @@ class _Reader:
         )
 
     def _block(self) -> IndexedBlock:
-        number, _, first, _, last, _, deleted = (self._number() for _ in range(7))
+        number, size, first, _, last, _, deleted = (self._number() for _ in range(7))
         # versions 2 and 3 each add a counter
         for _ in range(min(self._version - 1, 2)):
             self._number()
         if not deleted:
-            return IndexedBlock(number, first, last, {})
+            return IndexedBlock(number, first, last, {}, size)
         head = self._take(_SET_HEAD)
         if not head.startswith(_SET):
             raise ValueError("unknown encoding of a set")
         nodes = self._take(int.from_bytes(head[2:6], "little") * _NODE.size)
-        return IndexedBlock(number, first, last, dict(_NODE.iter_unpack(nodes)))
+        return IndexedBlock(number, first, last, dict(_NODE.iter_unpack(nodes)), size)
 
     def _take(self, size: int) -> bytes:
         self._at += size

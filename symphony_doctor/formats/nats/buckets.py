@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ from msgspec import Struct
 
 _MARKER: Final = re.compile(rb"\r\n(KV-Operation: *(DEL|PURGE)\r|Nats-Marker-Reason:)")
 _DIRECTIVE: Final = re.compile(rb"Nats-(?!TTL:)")
+_OBJECT_SUBJECT: Final = re.compile(rb"(\$O\.[^.]+\.)([CM])\.")
 MARK: Final = b"Restored-By: "
 
 
@@ -25,6 +26,38 @@ class ObjectInfo(Struct, frozen=True):
     digest: str | None = ""
     deleted: bool | None = False
     options: dict[str, Any] | None = None
+
+
+class Chunks(Struct, frozen=True):
+    """The content of an object: a number of messages on one subject."""
+
+    subject: bytes
+    number: int
+
+
+def has_keys(config: Mapping[str, Any]) -> bool:
+    """Tell whether a new message of a stream can replace an old one of its subject, as in a bucket."""
+    return config.get("max_msgs_per_subject", -1) > 0 or bool(config.get("allow_rollup_hdrs"))
+
+
+def is_chunk_subject(subject: bytes) -> bool:
+    """Tell whether a subject is for the content of an object."""
+    match = _OBJECT_SUBJECT.match(subject)
+    return match is not None and match[2] == b"C"
+
+
+def chunks_of_object(subject: bytes, data: bytes) -> Chunks | None:
+    """Return the content that a message refers to; ``None`` unless it describes an object. It can be in a mirror."""
+    match = _OBJECT_SUBJECT.match(subject)
+    if match is None or match[2] != b"M" or (info := _object_info(data)) is None:
+        return None
+    return Chunks(match[1] + b"C." + info.nuid.encode(), 0 if info.deleted else max(0, info.chunks or 0))
+
+
+def _object_info(data: bytes) -> ObjectInfo | None:
+    with suppress(msgspec.DecodeError, ValueError, RecursionError):
+        return msgspec.json.decode(data, type=ObjectInfo)
+    return None
 
 
 class Bucket(Struct, frozen=True):
@@ -59,9 +92,7 @@ class Bucket(Struct, frozen=True):
 
     def info(self, data: bytes) -> ObjectInfo | None:
         """Return the object that a message describes, if any."""
-        with suppress(msgspec.DecodeError, ValueError, RecursionError):
-            return msgspec.json.decode(data, type=ObjectInfo) if self.has_objects else None
-        return None
+        return _object_info(data) if self.has_objects else None
 
     def digest(self, headers: bytes, data: bytes) -> bytes:
         """Return a digest for comparing values; empty for a delete marker."""

@@ -24,8 +24,8 @@ Checksums: TypeAlias = Callable[[bytes, Sequence[bytes]], list[bytes]]
 Scan: TypeAlias = Callable[[bytes, bytes], tuple[bytes, bytes, bytes] | None]
 
 CHECKSUM: Final = 8
-_HEAD: Final = struct.Struct("<IQqH")
-EMPTY: Final = _HEAD.size + CHECKSUM
+RECORD_HEAD: Final = struct.Struct("<IQqH")
+EMPTY: Final = RECORD_HEAD.size + CHECKSUM
 _LENGTH: Final = struct.Struct("<I")
 HAS_HEADERS: Final = 1 << 31
 TOMBSTONE: Final = 1 << 62
@@ -47,6 +47,11 @@ _COMPRESSED: Final = b"cmp\x01"
 _S2_STREAM: Final = b"\xff\x06\x00\x00S2sTwO"
 
 
+def checksum_key(stream: str, number: int) -> bytes:
+    """Return the key of the checksums in a block."""
+    return hashlib.sha256(f"{stream}-{number}".encode(errors="surrogateescape")).digest()
+
+
 def plain_checksums(key: bytes, messages: Sequence[bytes]) -> list[bytes]:
     """Hash one message after the other, in Python."""
     return [highway_hash.checksum(key, each) for each in messages]
@@ -66,7 +71,7 @@ class MessageBlock:
         self.number = number
         self.sequences, self.offsets, self.deleted = array("Q"), array("L"), array("Q")
         self.damage: list[BlockDamage] = []
-        self._key = hashlib.sha256(f"{stream}-{number}".encode(errors="surrogateescape")).digest()
+        self._key = checksum_key(stream, number)
         self._checksums = checksums
         self.data = content
         try:
@@ -89,13 +94,17 @@ class MessageBlock:
     def record(self, at: int) -> bytes:
         """Return a message without its checksum, which depends on the block: it is the same on every replica."""
         start = self.offsets[at]
-        return self.data[start : start + _LENGTH.unpack_from(self.data, start)[0] % HAS_HEADERS - CHECKSUM]
+        return self.data[start : start + self.length(at) - CHECKSUM]
+
+    def length(self, at: int) -> int:
+        """Return the bytes of a message's record."""
+        return int(_LENGTH.unpack_from(self.data, self.offsets[at])[0] % HAS_HEADERS)
 
     def content(self, at: int) -> tuple[int, int, bytes, bytes]:
         """Return the time in nanoseconds, the sequence, the headers and the payload of a message."""
         record = self.record(at)
-        length, sequence, time, subject = _HEAD.unpack_from(record)
-        start = end = _HEAD.size + subject
+        length, sequence, time, subject = RECORD_HEAD.unpack_from(record)
+        start = end = RECORD_HEAD.size + subject
         if length >= HAS_HEADERS:
             start += _LENGTH.size
             end = start + _LENGTH.unpack_from(record, end)[0]
@@ -103,7 +112,7 @@ class MessageBlock:
 
     def time(self, at: int) -> float:
         """Return the time of a message in Unix seconds."""
-        return float(_HEAD.unpack_from(self.data, self.offsets[at])[2] / 1e9)
+        return float(RECORD_HEAD.unpack_from(self.data, self.offsets[at])[2] / 1e9)
 
     def subject(self, at: int) -> bytes:
         """Return the subject of a message."""
@@ -111,7 +120,7 @@ class MessageBlock:
 
     def subject_at(self, offset: int) -> bytes:
         """Return the subject of the record at an offset; empty if the block ends before the subject does."""
-        start = offset + _HEAD.size
+        start = offset + RECORD_HEAD.size
         size = int.from_bytes(self.data[start - 2 : start], "little")
         return self.data[start : start + size] if start + size <= len(self.data) else b""
 
@@ -130,7 +139,7 @@ class MessageBlock:
 
     def _walk(self, at: int, most: int) -> tuple[list[int], list[int], int]:
         """Follow the lengths of at most ``most`` records. Return their offsets, their sequences and their end."""
-        data, size, head = self.data, len(self.data), _HEAD.unpack_from
+        data, size, head = self.data, len(self.data), RECORD_HEAD.unpack_from
         offsets, sequences = [], []
         for _ in range(most):
             if at + EMPTY > size:
@@ -153,7 +162,7 @@ class MessageBlock:
         data, bad = self.data, set()
         covered, stored = [], []
         for at, after in zip(offsets, (*offsets[1:], end), strict=True):
-            start, stop = at + _HEAD.size, after - CHECKSUM
+            start, stop = at + RECORD_HEAD.size, after - CHECKSUM
             stored.append(data[stop:after])
             if data[at + 3] < HAS_HEADERS >> 24:
                 covered.append(data[at + 4 : at + 20] + data[start:stop])

@@ -13,19 +13,22 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from functools import cached_property, lru_cache
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, NamedTuple
 
 from msgspec import Struct
 
 from symphony_doctor.formats.nats import block_index
 from symphony_doctor.formats.nats.config.option_kinds import duration
-from symphony_doctor.formats.nats.message_block import CHECKSUM, MessageBlock
+from symphony_doctor.formats.nats.message_block import CHECKSUM, EMPTY, MessageBlock
 from symphony_doctor.formats.nats.s2 import S2Error, checksum, decode_stream, uvarint, varint
 
 META: Final = "backup.json"
 TAR: Final = "stream.tar.s2"
 ENTRIES: Final = "stream.arc.s2"
 """The names that ``nats backup`` uses."""
+
+NEW_ARCHIVES: Final = (2, 15)
+"""The first server version that reads stream.arc.s2, and that notices a recreated source."""
 
 MAGIC: Final = b"NATSARC1"
 S2_HEAD: Final = b"\xff\x06\x00\x00S2sTwO"
@@ -38,6 +41,10 @@ _PLAIN: Final = 1
 _HEADER: Final = 4
 _RECORD: Final = 512
 _TAR_END: Final = 2 * _RECORD
+_TAR_TYPE: Final = slice(156, 157)
+_TAR_EXTENSION: Final = b"x"
+"""The type of a header that belongs to the next file."""
+
 _TAR_ERROR: Final = b"errors.txt\0"
 _TAR_HEAD: Final = re.compile(rb"(?s)(?=(?:msgs|obs)/(\d+\.blk|index\.db|[^/\0]+/o\.dat)\0|).{124}([0-7]{11})")
 _ENTRY_HEAD: Final = re.compile(rb"([\x80-\xff]{0,9}[\x00-\x7f])" * len(END))
@@ -46,6 +53,29 @@ _LARGEST_PART: Final = 256 * 1024 * 1024
 
 Wanted = Callable[[bytes], object]
 """Selects messages by their subject."""
+
+
+class Span(NamedTuple):
+    """The offsets of a part of an archive's uncompressed content."""
+
+    start: int
+    end: int
+
+
+class Member(Struct, frozen=True):
+    """A file in a tar file. ``whole`` includes its headers and its padding.
+
+    ``name`` is empty, except for blocks, the index, and the states of consumers.
+    """
+
+    name: bytes
+    content: Span
+    whole: Span
+
+    @property
+    def is_message_store(self) -> bool:
+        """Tell whether it is a block or the index."""
+        return self.name.endswith((b".blk", b"index.db"))
 
 
 class Entry(Struct, frozen=True):
@@ -73,6 +103,13 @@ class Entry(Struct, frozen=True):
         """Tell whether it is too old for a stream with this configuration."""
         age, ttl = now.timestamp() - self.time / 1e9, (config.get("allow_msg_ttl") and self.ttl) or 0
         return ttl != math.inf and (0 < ttl <= age or 0 < config.get("max_age", 0) <= age * 1e9)
+
+    def stored_size(self, storage: str) -> int:
+        """Return the bytes that count against the limits of a stream (``fileStoreMsgSize``, ``memStoreMsgSize``)."""
+        size = len(self.name) + len(self.headers) + len(self.data)
+        if storage == "memory":
+            return size + 16
+        return size + EMPTY + (4 if self.headers else 0)
 
     def encode(self) -> bytes:
         """Return the entry as it is in an archive."""
@@ -150,6 +187,7 @@ class Archive:
             kind, body = file.read(2 * _HEADER)[0], file.read(5) + END
             length = 0 if kind > _PLAIN else max(0, size - 2 * _HEADER) if kind else uvarint(body)[0]
             self._starts.append(self._starts[-1] + length)
+        self._places = places
         self._chunk = lru_cache(2)(lambda number: _decoded(self.file, *places[number]))
         self.size = self._starts[-1]
         self.is_tar = self._read(0, len(MAGIC)) != MAGIC
@@ -198,8 +236,48 @@ class Archive:
         """Return the stream sequence of a consumer in a tar file, where it is newer than the messages; otherwise 0."""
         place = self.is_tar and self._files.get(f"{consumer}/o.dat".encode())
         # the fourth number after two bytes (store.go, encodeConsumerState)
-        numbers = place and _ENTRY_HEAD.match(self._read(*place), 2)
+        numbers = place and _ENTRY_HEAD.match(self._content(place), 2)
         return uvarint(numbers[4])[0] if numbers else 0
+
+    def all_records(self) -> Iterator[tuple[int, Entry, Span]]:
+        """Yield each message, even a deleted one, with its block and its place. Without blocks, the number is 0."""
+        if self.is_tar:
+            for number in self.blocks:
+                for message, span in self.records(number):
+                    yield number, message, span
+            return
+        end = len(MAGIC)
+        for entry in self.entries(lambda _: True):
+            start = end
+            end += len(entry.encode())
+            if entry.sequence:
+                yield 0, entry, Span(start, end)
+        if self._read(end, len(END)) != END:
+            raise S2Error("an entry has an unknown encoding")
+
+    def records(self, number: int) -> Iterator[tuple[Entry, Span]]:
+        """Yield each message in a block of a tar file, even a deleted one, with its place."""
+        block = self._block(number)
+        for position, offset in enumerate(block.offsets):
+            start = self.blocks[number].start + offset
+            yield Entry(block.subject(position), *block.content(position)), Span(start, start + block.length(position))
+
+    def pieces(self, span: Span) -> Iterator[tuple[bytes, bool]]:
+        """Yield a part of the content. A piece is either a whole S2 chunk (true), or uncompressed data (false)."""
+        start = span.start
+        while start < span.end:
+            number = bisect_right(self._starts, start) - 1
+            end = min(span.end, self._starts[number + 1])
+            if (start, end) == (self._starts[number], self._starts[number + 1]):
+                offset, size = self._places[number]
+                self.file.seek(offset)
+                yield self.file.read(size), True
+            else:
+                yield self._read(start, end - start), False
+            start = end
+
+    def _content(self, span: Span) -> bytes:
+        return self._read(span.start, span.end - span.start)
 
     def _mark(self, sequence: int, at: int) -> None:
         if sequence > self._marks[-1][0]:
@@ -214,22 +292,46 @@ class Archive:
         return b"".join(self._chunk(each)[max(0, at - starts[each]) : end - starts[each]] for each in numbers)
 
     @cached_property
-    def _files(self) -> dict[bytes, tuple[int, int]]:
-        """Offset and size of the blocks, the index and the states of consumers in a tar file."""
-        found, at = {}, 0
-        while any(record := self._read(at, _RECORD)):
+    def members(self) -> list[Member]:
+        """The files in a tar file."""
+        members = []
+        start = end = 0
+        while any(record := self._read(end, _RECORD)):
             if not (head := _TAR_HEAD.match(record)):
                 raise S2Error("not an archive of NATS")
-            at, size = found[head[1] or b""] = at + _RECORD, int(head[2], 8)
-            at += size + -size % _RECORD
-        return found
+            size = int(head[2], 8)
+            content = Span(end + _RECORD, end + _RECORD + size)
+            end = content.end + -size % _RECORD
+            if record[_TAR_TYPE] != _TAR_EXTENSION:
+                members.append(Member(head[1] or b"", content, Span(start, end)))
+                start = end
+        return members
+
+    @cached_property
+    def _files(self) -> dict[bytes, Span]:
+        return {member.name: member.content for member in self.members}
+
+    @cached_property
+    def blocks(self) -> dict[int, Span]:
+        """The blocks in a tar file, by their numbers."""
+        return {int(name.removesuffix(b".blk")): span for name, span in self._files.items() if name.endswith(b".blk")}
+
+    @cached_property
+    def index(self) -> block_index.BlockIndex | None:
+        """The index in a tar file, which the server has written after it read the blocks."""
+        return block_index.parse(self._content(self._files.get(b"index.db", Span(0, 0))))
+
+    def _block(self, number: int) -> MessageBlock:
+        block = MessageBlock(self._content(self.blocks[number]), "", 0, None)
+        if block.damage:
+            raise S2Error(f"block {number}.blk is damaged")
+        return block
 
     def _blocks(self, start: int = 0) -> Iterator[MessageBlock]:
-        for name, (at, size) in self._files.items():
-            if name.endswith(b".blk") and at >= start:
-                if (block := MessageBlock(self._read(at, size), "", 0, None)).damage:
-                    raise S2Error(f"block {name.decode()} is damaged")
-                self._mark(min(block.sequences[:1], default=0), at)
+        for number, span in self.blocks.items():
+            if span.start >= start:
+                block = self._block(number)
+                self._mark(min(block.sequences[:1], default=0), span.start)
                 yield block
 
     def _records(self, wanted: Wanted, start: int) -> Iterator[Entry]:
@@ -242,9 +344,9 @@ class Archive:
     @cached_property
     def _is_deleted(self) -> Callable[[int], bool]:
         """The test for deleted records. Without an index, it misses those that a limit has removed."""
-        index = block_index.parse(self._read(*self._files.get(b"index.db", (0, 0))))
-        last = index and self._files.get(b"%d.blk" % index.last_block)
-        if index and last and self._read(sum(last) - CHECKSUM, CHECKSUM) == index.last_checksum:
+        index = self.index
+        last = index and self.blocks.get(index.last_block)
+        if index and last and self._read(last.end - CHECKSUM, CHECKSUM) == index.last_checksum:
             return index.is_deleted
         # The index is saved last. A key that was overwritten meanwhile is deleted there, and its new value is not here
         newest, tombstones = dict[bytes, int](), dict[int, int]()

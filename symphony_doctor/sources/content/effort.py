@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Callable
@@ -93,14 +92,9 @@ class Effort:
 
     @cached_property
     def _fast(self) -> Checksums | None:
-        # its threads for linear algebra would only take memory
-        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-        try:
-            from symphony_doctor.formats.nats.block_scan import scan  # noqa: PLC0415 - NumPy is optional
-            from symphony_doctor.formats.nats.highway_lanes import checksums  # noqa: PLC0415
-        except (ImportError, RuntimeError):  # the second on a processor that NumPy was not built for
-            return None
-        self.scan = scan
+        from symphony_doctor.formats.nats.fast_hashing import load_numpy_functions  # noqa: PLC0415 - only for `verify`
+
+        checksums, self.scan = load_numpy_functions()
         return checksums
 
     def _hide(self) -> None:

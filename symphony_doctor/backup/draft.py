@@ -1,0 +1,109 @@
+"""A stream's archive as it was received, and its comparison with the live stream."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Literal
+
+from msgspec import Struct
+
+from symphony_doctor.atomic_files import writing
+from symphony_doctor.backup.catch_up import CatchUp
+from symphony_doctor.backup.tar_repair import repair_tar, skipped_blocks
+from symphony_doctor.formats.nats.buckets import Bucket, has_keys
+from symphony_doctor.formats.nats.s2 import S2Error
+from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES, TAR, Archive
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.errors import RequestFailed
+from symphony_doctor.jetstream.responses import State, StreamInfo
+from symphony_doctor.jetstream.snapshots import Head
+from symphony_doctor.safety.scaling import version_numbers
+
+Advance = Callable[[int], None]
+"""Receives the number of bytes that were written."""
+
+
+class Draft(Struct):
+    """An archive that is not final yet. ``kind`` is its later file name, and ``digest`` is empty if unknown."""
+
+    path: Path
+    head: Head
+    kind: str
+    digest: str = ""
+    method: Literal["snapshot", "messages"] = "snapshot"
+    is_empty: bool = False
+    """the server has aborted the snapshot, so all messages have yet to be read"""
+    has_exact_counts: bool = True
+    gap: str = ""
+
+
+def makes_tar(stream: StreamInfo) -> bool:
+    """Tell whether the leader of a stream is older than NATS 2.15."""
+    return version_numbers(stream.version) < NEW_ARCHIVES
+
+
+async def can_do_without_snapshot(client: JetStream, before: StreamInfo) -> bool:
+    """Tell whether a bucket is to be read message by message after an aborted snapshot. Raises ``RequestFailed``.
+
+    A server before 2.15 aborts when clients empty a block that it has yet to read. That would happen again.
+    """
+    # with another retention, the messages depend on consumers, whose state only a snapshot has
+    if not (makes_tar(before) and has_keys(before.config) and before.config.get("retention") == "limits"):
+        return False
+    return _has_removed(before.state, (await client.stream(before.name)).state)
+
+
+async def complete(client: JetStream, draft: Draft, before: StreamInfo, after: StreamInfo, advance: Advance) -> None:
+    """Correct a draft for what clients did between two states of its stream. Raises ``RequestFailed``, ``OSError``."""
+    if _is_exact(draft, before, after):
+        return
+    is_bucket = has_keys(before.config)
+    last = 0 if draft.is_empty else draft.head.state["last_seq"]
+    try:
+        if draft.kind == TAR and not draft.is_empty:
+            with draft.path.open("rb") as file:
+                archive = await asyncio.to_thread(Archive, file)
+                skipped = await asyncio.to_thread(skipped_blocks, archive, last)
+                if skipped or is_bucket:
+                    with _replacing(draft, advance) as write:
+                        await repair_tar(client, before.name, archive, last, write)
+        if not is_bucket:
+            draft.has_exact_counts = False
+            return
+        with draft.path.open("rb") as file, tempfile.TemporaryFile(dir=draft.path.parent) as spool:
+            archive = await asyncio.to_thread(Archive, file)
+            with _replacing(draft, advance) as write:
+                result = await CatchUp(client, before, archive, last, spool, advance).run(write)
+    except S2Error as error:
+        raise RequestFailed(f"the server's snapshot is not valid: {error}") from None
+    draft.head = Head(draft.head.config, draft.head.state | result.state)
+    draft.gap = result.gap
+
+
+def _is_exact(draft: Draft, before: StreamInfo, after: StreamInfo) -> bool:
+    """Tell whether the counts of a stream prove that its draft needs no correction, so that it need not be read."""
+    if draft.is_empty or _has_removed(before.state, after.state):
+        return False
+    if before.state.last_seq == after.state.last_seq or not has_keys(before.config):
+        return True
+    can_have_unfinished_upload = Bucket(before.name).has_objects
+    can_revive_messages = draft.kind == TAR and after.state.messages < after.state.last_seq
+    return not can_have_unfinished_upload and not can_revive_messages
+
+
+def _has_removed(before: State, after: State) -> bool:
+    """Tell whether a stream has removed a message between two states."""
+    return after.messages - before.messages != after.last_seq - before.last_seq
+
+
+@contextmanager
+def _replacing(draft: Draft, advance: Advance) -> Iterator[Callable[[bytes], None]]:
+    """Yield a function that writes the next version of a draft."""
+    # a thread can outlive a cancelled block; unlike a descriptor, a closed file object refuses its writes
+    with writing(draft.path) as handle, open(handle, "wb", closefd=False) as file:
+        yield lambda data: advance(file.write(data))
+    draft.digest = ""

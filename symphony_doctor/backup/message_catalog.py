@@ -1,0 +1,164 @@
+"""The messages that were read from a bucket in use, and the selection of those that its backup keeps."""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from msgspec import Struct
+
+from symphony_doctor.backup.live_messages import Listing
+from symphony_doctor.formats.nats.buckets import Chunks, chunks_of_object, is_chunk_subject
+from symphony_doctor.formats.nats.stream_archive import Entry, Span
+
+
+class Selection(Struct, frozen=True):
+    """The rows of a catalog that a backup keeps, by subject. ``size`` is the bytes that a server counts for them."""
+
+    rows: dict[bytes, Sequence[int]]
+    messages: int
+    size: int
+    missing: set[str]
+    """the subjects of the keys without a value, and of the objects without a whole version"""
+
+
+class MessageCatalog:
+    """A table with a row for each message. The stream had each of them at some time during the backup.
+
+    ``start`` is the stream's last sequence before the backup. The columns are arrays, to fit millions of rows.
+    """
+
+    def __init__(self, config: Mapping[str, Any], start: int) -> None:
+        self.sequences = array("Q")
+        self.times = array("q")
+        self._sizes = array("I")
+        self._starts = array("Q")
+        self._ends = array("Q")
+        self._config = config
+        self._start = start
+        self._rows: dict[bytes, array[int]] = {}
+        """the rows of each subject, by rising sequence"""
+        self._objects: dict[bytes, dict[int, Chunks]] = {}
+        """the content of each version of an object, by subject and sequence"""
+        self._first_of_subject: dict[bytes, int] = {}
+        self._last_full_rollup = 0
+
+    def has(self, message: Entry) -> bool:
+        """Tell whether a message has a row."""
+        rows = self._rows.get(message.name, ())
+        position = self._position(rows, message.sequence)
+        return position < len(rows) and self.sequences[rows[position]] == message.sequence
+
+    def add(self, message: Entry, span: Span) -> None:
+        """Add a new message, whose content is stored at ``span``."""
+        rows = self._rows.setdefault(message.name, array("I"))
+        rows.insert(self._position(rows, message.sequence), len(self.sequences))
+        self.sequences.append(message.sequence)
+        self.times.append(message.time)
+        self._sizes.append(message.stored_size(self._config.get("storage", "file")))
+        self._starts.append(span.start)
+        self._ends.append(span.end)
+        if chunks := chunks_of_object(message.name, message.data):
+            self._objects.setdefault(message.name, {})[message.sequence] = chunks
+        if message.headers and self._config.get("allow_rollup_hdrs"):
+            rollup = message.header(b"Nats-Rollup").lower()
+            if rollup == b"sub":
+                self.note_first(message)
+            elif rollup == b"all":
+                self._last_full_rollup = max(self._last_full_rollup, message.sequence)
+
+    def span(self, row: int) -> Span:
+        """Return where the content of a message is stored."""
+        return Span(self._starts[row], self._ends[row])
+
+    def count(self, subject: bytes) -> int:
+        """Return the number of rows of a subject."""
+        return len(self._rows.get(subject, ()))
+
+    def note_first(self, message: Entry) -> None:
+        """Note that the stream has removed all older messages of this one's subject."""
+        self._first_of_subject[message.name] = max(self._first_of_subject.get(message.name, 0), message.sequence)
+
+    def note_damaged(self, description: Entry) -> None:
+        """Note that an object lacks chunks in the stream too, so that it is kept as it is."""
+        versions = self._objects[description.name]
+        subject = versions[description.sequence].subject
+        versions[description.sequence] = Chunks(subject, self.count(subject))
+
+    def shrunken(self, listing: Listing) -> list[str]:
+        """Return the listed subjects that have fewer messages than a selection would keep."""
+        subjects = []
+        for subject, count in listing.counts.items():
+            if self.count(subject.encode()) > count:
+                rows = self._current_rows(subject.encode(), listing)
+                if bisect_right(rows, listing.state.last_seq, key=self.sequences.__getitem__) > count:
+                    subjects.append(subject)
+        return subjects
+
+    def select(self, listing: Listing) -> Selection:
+        """Select the newest messages of the listed subjects, and those that were written after the listing."""
+        chosen: dict[bytes, Sequence[int]] = {}
+        for subject in self._rows:
+            if rows := self._current_rows(subject, listing):
+                chosen[subject] = rows
+        if self._objects:
+            self._keep_whole_objects(chosen)
+        missing = {subject for subject in listing.counts if subject.encode() not in chosen}
+        missing = {subject for subject in missing if not is_chunk_subject(subject.encode())}
+        if missing:
+            missing.difference_update(map(_as_listed, chosen))
+        size = sum(self._sizes[row] for rows in chosen.values() for row in rows)
+        return Selection(chosen, sum(map(len, chosen.values())), size, missing)
+
+    def _position(self, rows: Sequence[int], sequence: int) -> int:
+        return bisect_left(rows, sequence, key=self.sequences.__getitem__)
+
+    def _current_rows(self, subject: bytes, listing: Listing) -> Sequence[int]:
+        """Return the rows of a subject, without those that the stream is known to have removed."""
+        rows = self._rows[subject]
+        first = max(listing.state.first_seq, self._first_of_subject.get(subject, 0))
+        if _as_listed(subject) in listing.counts:
+            # the newest value that was read stands in for one that a client has written since
+            first = min(first, self.sequences[rows[-1]])
+        else:
+            first = max(first, listing.state.last_seq + 1)
+        start = self._position(rows, max(first, self._last_full_rollup))
+        if (history := self._config.get("max_msgs_per_subject", 0)) > 0:
+            start = max(start, len(rows) - history)
+        return rows[start:] if start else rows
+
+    def _keep_whole_objects(self, chosen: dict[bytes, Sequence[int]]) -> None:
+        """Give each chosen object its newest whole version, and leave out the chunks that then belong to none."""
+        used = set()
+        for subject in self._objects.keys() & chosen.keys():
+            versions = self._objects[subject]
+            current = chosen.pop(subject)
+            for row in reversed(self._rows[subject]):
+                chunks = versions.get(self.sequences[row])
+                if chunks and self.count(chunks.subject) < chunks.number:
+                    continue
+                chosen[subject] = current if row == current[-1] else [row]
+                if chunks and chunks.number:
+                    chosen[chunks.subject] = self._rows[chunks.subject]
+                    used.add(chunks.subject)
+                break
+        # a restored mirror still gets the rest of an upload from its origin
+        if self._config.get("mirror") or self._config.get("sources"):
+            return
+        described = {chunks.subject for versions in self._objects.values() for chunks in versions.values()}
+        for subject in filter(is_chunk_subject, chosen.keys() - used):
+            is_unfinished_upload = self.sequences[chosen[subject][-1]] > self._start
+            # no client would ever remove these from a restored stream
+            if subject in described or is_unfinished_upload:
+                del chosen[subject]
+
+
+_INVALID_BYTES = dict.fromkeys(range(0xDC80, 0xDD00), "\ufffd")
+
+
+def _as_listed(subject: bytes) -> str:
+    """Return a subject as a server writes it in JSON, with a replacement for each byte that is not UTF-8."""
+    text = subject.decode(errors="surrogateescape")
+    return text if text.isascii() else text.translate(_INVALID_BYTES)

@@ -1,0 +1,69 @@
+"""The repair of a snapshot that a server before NATS 2.15 has made of a stream in use.
+
+The server lists the blocks, reads them one by one, and writes the index last (filestore.go, ``streamSnapshot``).
+
+- If it removes a block that it has read, its list shifts, and it skips the next block (``removeMsgBlockFromList``).
+- A restore ignores an index that is newer than the blocks. Overwritten values then count against the stream's limits,
+  and displace the oldest keys.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from symphony_doctor.backup.live_messages import read_unordered
+from symphony_doctor.formats.nats.archive_writing import TarWriter
+from symphony_doctor.formats.nats.block_index import IndexedBlock
+from symphony_doctor.formats.nats.s2 import S2Error
+from symphony_doctor.formats.nats.stream_archive import Archive, Entry
+from symphony_doctor.jetstream.client import JetStream
+
+
+def skipped_blocks(archive: Archive, last: int) -> list[IndexedBlock]:
+    """Return the blocks up to the sequence ``last`` that a tar file lacks, by its own index. Raises ``S2Error``."""
+    return [block for block in _indexed_blocks(archive, last) if block.number not in archive.blocks]
+
+
+async def repair_tar(
+    client: JetStream, stream: str, archive: Archive, last: int, write: Callable[[bytes], object]
+) -> None:
+    """Write a tar file with exactly those messages up to ``last`` that the stream had at the end of its snapshot.
+
+    Raises ``RequestFailed`` and ``S2Error``.
+    """
+    blocks = await asyncio.to_thread(_indexed_blocks, archive, last)
+    writer = await asyncio.to_thread(TarWriter, archive, write, stream)
+    last_message = 0
+    for block in blocks:
+        if block.number in archive.blocks:
+            newest = await asyncio.to_thread(_copy_block, archive, writer, block, last)
+        else:
+            messages: list[Entry] = []
+            await read_unordered(client, stream, range(block.first, min(block.last, last) + 1), messages.append)
+            messages.sort(key=lambda message: message.sequence)
+            await asyncio.to_thread(writer.add_block, block.number, messages)
+            newest = messages[-1].sequence if messages else 0
+        last_message = max(last_message, newest)
+    writer.finish(last_message, last)
+
+
+def _indexed_blocks(archive: Archive, last: int) -> list[IndexedBlock]:
+    if archive.index is None or archive.index.last < last:
+        raise S2Error("it has no current index")
+    return [block for block in archive.index.blocks if block.first <= last]
+
+
+def _copy_block(archive: Archive, writer: TarWriter, block: IndexedBlock, last: int) -> int:
+    """Copy the messages of a block that the index lists. Return the last sequence among them."""
+    content = archive.blocks[block.number]
+    has_only_messages = block.size == content.end - content.start
+    if has_only_messages and block.last < last:
+        writer.copy_block(block.number, [content])
+        return block.last
+    records = {}
+    for message, span in archive.records(block.number):
+        if block.first <= message.sequence <= min(block.last, last) and not block.is_deleted(message.sequence):
+            records[message.sequence] = span
+    writer.copy_block(block.number, list(records.values()))
+    return max(records, default=0)

@@ -1,0 +1,184 @@
+"""Writing a stream's archive from parts of another one, and from further messages.
+
+A tar file from here has no index.db and no deleted records. A server rebuilds its index from the blocks, and so loads
+exactly the messages that were written (filestore.go, ``recoverMsgs``).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import tarfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from symphony_doctor.formats.nats import highway_hash
+from symphony_doctor.formats.nats.fast_hashing import load_numpy_functions
+from symphony_doctor.formats.nats.message_block import (
+    HAS_HEADERS,
+    RECORD_HEAD,
+    TOMBSTONE,
+    checksum_key,
+    plain_checksums,
+)
+from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, Entry, Span, chunks_of
+
+_BUFFER: Final = 256 * 1024
+_BLOCK_BYTES: Final = 4 * 1024 * 1024
+_BLOCK_SEQUENCES: Final = 100_000
+"""The range of sequences in a new block. A server needs memory for each, also for the deleted ones."""
+
+_NUMPY_RECORDS: Final = 16
+"""Records from which on NumPy hashes a block faster."""
+
+
+class _Output:
+    """An S2 stream. Whole chunks of the ``source`` keep their compression; all other data is not compressed."""
+
+    def __init__(self, source: Archive, write: Callable[[bytes], object]) -> None:
+        self._source = source
+        self._write = write
+        self._buffer = bytearray()
+        write(S2_HEAD)
+
+    def add(self, data: bytes) -> None:
+        self._buffer += data
+        if len(self._buffer) >= _BUFFER:
+            self.flush()
+
+    def copy(self, spans: Iterable[Span]) -> None:
+        for span in _joined(spans):
+            for data, is_chunk in self._source.pieces(span):
+                if is_chunk:
+                    self.flush()
+                    self._write(data)
+                else:
+                    self.add(data)
+
+    def flush(self) -> None:
+        self._write(chunks_of(bytes(self._buffer)))
+        self._buffer.clear()
+
+
+def _joined(spans: Iterable[Span]) -> Iterator[Span]:
+    """Join adjacent spans."""
+    start = end = 0
+    for span in spans:
+        if span.start != end:
+            yield Span(start, end)
+            start = span.start
+        end = span.end
+    yield Span(start, end)
+
+
+def write_entries(
+    source: Archive,
+    write: Callable[[bytes], object],
+    state: Mapping[str, Any],
+    kept: Iterable[Span],
+    added: Iterable[Entry],
+) -> None:
+    """Write a stream.arc.s2 with the consumers and the ``kept`` messages of another one, and changes to its state."""
+    output = _Output(source, write)
+    entries = source.entries()
+    first = next(entries)
+    new_state = json.dumps({**json.loads(first.data), **state}).encode()
+    output.add(MAGIC + replace(first, data=new_state).encode())
+    for entry in entries:
+        if entry.sequence:
+            break
+        output.add(entry.encode())
+    output.copy(kept)
+    for message in added:
+        output.add(message.encode())
+    output.add(END)
+    output.flush()
+
+
+class TarWriter:
+    """A stream.tar.s2 with the settings and the consumers of another one. Add its blocks in rising order."""
+
+    def __init__(self, source: Archive, write: Callable[[bytes], object], stream: str) -> None:
+        self._stream = stream
+        self._last_block = 0
+        self._output = _Output(source, write)
+        self._output.copy(member.whole for member in source.members if not member.is_message_store)
+
+    def copy_block(self, number: int, records: Sequence[Span]) -> None:
+        """Add a block with records of the source. It must keep its number, on which their checksums depend."""
+        if size := sum(span.end - span.start for span in records):
+            self._output.add(_header(f"msgs/{number}.blk", size))
+            self._output.copy(records)
+            self._output.add(_padding(size))
+            self._last_block = number
+
+    def add_block(self, number: int, messages: Sequence[Entry]) -> None:
+        """Add a block with these messages."""
+        if messages:
+            self._output.add(_member(f"msgs/{number}.blk", _encode_block(self._stream, number, messages)))
+            self._last_block = number
+
+    def append(self, messages: Iterable[Entry]) -> None:
+        """Add messages in further blocks."""
+        block: list[Entry] = []
+        size = 0
+        for message in messages:
+            if block and (size >= _BLOCK_BYTES or message.sequence - block[0].sequence >= _BLOCK_SEQUENCES):
+                self.add_block(self._last_block + 1, block)
+                block = []
+                size = 0
+            block.append(message)
+            size += message.stored_size("file")
+        self.add_block(self._last_block + 1, block)
+
+    def finish(self, last_message: int, last_sequence: int) -> None:
+        """End the archive. If the last sequence has no message, a tombstone keeps a server from using it again."""
+        if last_message < last_sequence:
+            self.append([Entry(b"", time.time_ns(), last_sequence | TOMBSTONE, b"", b"")])
+        self._output.add(bytes(2 * tarfile.BLOCKSIZE))
+        self._output.flush()
+
+
+def empty_tar(config: Mapping[str, Any], created: str) -> bytes:
+    """Return the stream.tar.s2 of a stream without messages and consumers."""
+    meta = json.dumps({"Created": created, **config}).encode()
+    checksum = highway_hash.checksum(hashlib.sha256(config["name"].encode()).digest(), meta)
+    members = _member("meta.inf", meta) + _member("meta.sum", checksum.hex().encode())
+    return S2_HEAD + chunks_of(members + bytes(2 * tarfile.BLOCKSIZE))
+
+
+def _header(name: str, size: int) -> bytes:
+    member = tarfile.TarInfo(name)
+    member.size = size
+    member.mode = 0o600
+    return member.tobuf(tarfile.USTAR_FORMAT)
+
+
+def _padding(size: int) -> bytes:
+    return bytes(-size % tarfile.BLOCKSIZE)
+
+
+def _member(name: str, content: bytes) -> bytes:
+    return _header(name, len(content)) + content + _padding(len(content))
+
+
+def _encode_block(stream: str, number: int, messages: Sequence[Entry]) -> bytes:
+    """Return messages as the records that ``message_block`` describes."""
+    records = []
+    hashed = []
+    for message in messages:
+        length = message.stored_size("file")
+        headers = b""
+        if message.headers:
+            length |= HAS_HEADERS
+            headers = len(message.headers).to_bytes(4, "little") + message.headers
+        head = RECORD_HEAD.pack(length, message.sequence, message.time, len(message.name))
+        sequence_and_time = head[4:20]
+        records.append(head + message.name + headers + message.data)
+        hashed.append(sequence_and_time + message.name + message.headers + message.data)
+    with_numpy = load_numpy_functions()[0] if len(messages) >= _NUMPY_RECORDS else None
+    checksums = (with_numpy or plain_checksums)(checksum_key(stream, number), hashed)
+    return b"".join(record + checksum for record, checksum in zip(records, checksums, strict=True))
