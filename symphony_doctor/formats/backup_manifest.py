@@ -101,7 +101,7 @@ class SavedStream(Struct, frozen=True):
     """the origin's sequence that each source had reached; 0 if unknown"""
     warning: str = ""
     check: Literal["none", "blocks", "messages"] = "none"
-    """what was compared with the live stream: that no block was skipped, or also the counts. None up to 0.3.0"""
+    """the comparison with the live stream: only for skipped blocks, or of the counts too. Up to 0.3.0, ``none``"""
     gap: str = ""
     """what that comparison found missing"""
 
