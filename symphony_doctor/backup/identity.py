@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import io
 import tarfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import pyrage
 from msgspec import Struct
 
+from symphony_doctor.backup.passphrase import earlier_spellings, visible_passphrase
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import BadBackupError
 from symphony_doctor.sources.backups import Backup
@@ -67,7 +69,8 @@ def decrypt_identity(backup: Backup, secret: str) -> dict[str, bytes]:
         if identity.recipients:
             packed = pyrage.decrypt(content, _private_keys(secret))
         else:
-            packed = pyrage.passphrase.decrypt(content, secret)
+            spellings = [visible_passphrase(secret)] if identity.is_normalized else earlier_spellings(secret)
+            packed = _decrypt_with_any(content, spellings)
     except pyrage.IdentityError:
         raise InputError(f"cannot decrypt {path}: expected an unencrypted private key of age or SSH") from None
     except pyrage.DecryptError:
@@ -85,6 +88,13 @@ def decrypt_identity(backup: Backup, secret: str) -> dict[str, bytes]:
     if absent := sorted(wanted - files.keys()):
         raise BadBackupError(f"{path} does not contain {absent[0]}")
     return files
+
+
+def _decrypt_with_any(content: bytes, passphrases: Sequence[str]) -> bytes:
+    for passphrase in passphrases[:-1]:
+        with suppress(pyrage.DecryptError):
+            return bytes(pyrage.passphrase.decrypt(content, passphrase))
+    return bytes(pyrage.passphrase.decrypt(content, passphrases[-1]))
 
 
 def _private_keys(text: str) -> list[Any]:

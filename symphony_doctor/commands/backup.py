@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.cli.backup_secrets import KEY_FILE, PASSPHRASE_FILE, encryption_of, secret_for
 from symphony_doctor.cli.inventory import load_inventory
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import JSON, Option, OptionSet
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from datetime import datetime
 
-    from symphony_doctor.backup.identity import Encryption
+    from symphony_doctor.sources.backups import Backup
 
 _PATH: Final = UserPath()
 _DIRECTORY: Final = click.argument("directory", metavar="[DIR]", type=_PATH, required=False)
@@ -74,7 +75,7 @@ command.add_command(backup_restore.restore_node)
     metavar="KEY",
     help="Encrypt the identity to this public key of age or SSH (repeatable).",
 )
-@backup_restore.PASSPHRASE_FILE.but(help="Encrypt the identity with this passphrase.")
+@PASSPHRASE_FILE.but(help="Encrypt the identity with this passphrase.")
 @_KEEP
 @click.option("--exclude", multiple=True, metavar="ACCOUNT[/STREAM]", help="Leave this out (repeatable).")
 @change_options(DRY_RUN, YES.but(help="Do not ask before adding keys and removing old backups."), *SAVE_ACCESS, SERVICE)
@@ -104,7 +105,7 @@ def save(
     from symphony_doctor.workflows import backup_save
     from symphony_doctor.workflows.frames import open_frame
 
-    encryption = _encryption(recipients, passphrase_file)
+    encryption = encryption_of(recipients, passphrase_file)
     request = request_of(target)
     directory = directory or _required(request.backups)
     wanted = backup_save.SaveRequest(directory.absolute(), encryption, Retention(**keep) if keep else None, exclude)
@@ -124,19 +125,6 @@ def _required(directory: Path | None) -> Path:
 def _of_inventory() -> Path:
     inventory = load_inventory(None, None, none=False)
     return _required(inventory.backups if inventory is not None else None)
-
-
-def _encryption(recipients: tuple[str, ...], passphrase_file: Path | None) -> Encryption | None:
-    from symphony_doctor.backup.identity import Encryption
-
-    if passphrase_file is None:
-        return Encryption(recipients) if recipients else None
-    if recipients:
-        raise UsageError("--recipient cannot be used with --passphrase-file")
-    passphrase = backup_restore.read_secret(passphrase_file, "--passphrase-file")
-    if not passphrase.strip():
-        raise InputError(f"--passphrase-file: {passphrase_file} is empty")
-    return Encryption(passphrase=passphrase)
 
 
 @command.command("list")
@@ -178,9 +166,24 @@ def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_j
 @_DIRECTORY
 @backup_restore.AT
 @click.option("--restore-test", is_flag=True, help="Also restore every stream into a temporary server on loopback.")
+@PASSPHRASE_FILE.but(help="Also test that this passphrase decrypts the identity.")
+@click.option("--ask-passphrase", is_flag=True, help="Also test a passphrase that you type.")
+@KEY_FILE.but(help="Also test that this private key of age or SSH decrypts the identity.")
 @JSON
-def verify(directory: Path | None, at: datetime | None, *, restore_test: bool, is_json: bool) -> int:
-    """Compare the files of a backup with their digests. The exit status is 1 if it is damaged or incomplete."""
+def verify(
+    directory: Path | None,
+    at: datetime | None,
+    passphrase_file: Path | None,
+    key: Path | None,
+    *,
+    ask_passphrase: bool,
+    restore_test: bool,
+    is_json: bool,
+) -> int:
+    """Compare the files of a backup with their digests.
+
+    The exit status is 1 if the backup is damaged or incomplete, or if a test fails.
+    """
     from symphony_doctor.backup.digests import damaged_files
     from symphony_doctor.backup.save_text import reasons_document, summary, verified_lines
     from symphony_doctor.backup.saved_gaps import find_gaps
@@ -190,6 +193,8 @@ def verify(directory: Path | None, at: datetime | None, *, restore_test: bool, i
     backup = open_backup(directory, at)
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
+    tests_identity = bool(passphrase_file or key or ask_passphrase) and not damaged
+    identity_error = _test_identity(backup, key, passphrase_file) if tests_identity else ""
     gaps = {} if damaged else find_gaps(backup, backup.manifest.streams)
     trial = None
     if restore_test and not damaged:
@@ -200,8 +205,31 @@ def verify(directory: Path | None, at: datetime | None, *, restore_test: bool, i
         gaps = trial.gaps
     document["gaps"] = reasons_document(gaps)
     lines = [*verified_lines(backup, damaged, gaps), *(trial.lines(backup) if trial else ())]
+    if tests_identity:
+        document["identity_test"] = {"passed": not identity_error, "error": identity_error or None}
+        # a failure is the last line, and a success does not hide the verdict
+        if identity_error:
+            lines.append(f"The test of the identity FAILED: {identity_error}")
+        else:
+            lines.insert(1, "Your passphrase or key decrypts the identity.")
     _print(document if is_json else lines)
-    return 0 if backup.manifest.is_whole and not damaged and not (trial and trial.failed) else 1
+    has_failed = damaged or identity_error or (trial and trial.failed)
+    return 0 if backup.manifest.is_whole and not has_failed else 1
+
+
+def _test_identity(backup: Backup, key_file: Path | None, passphrase_file: Path | None) -> str:
+    """Return why the secret does not decrypt the identity; empty if it does."""
+    from symphony_doctor.backup.identity import decrypt_identity
+
+    identity = backup.manifest.identity
+    if identity is None:
+        return "the backup was saved without it"
+    secret = secret_for(identity, key_file, passphrase_file)
+    try:
+        decrypt_identity(backup, secret)
+    except InputError as error:
+        return str(error)
+    return ""
 
 
 def _print(output: dict[str, Any] | Iterable[str]) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.cli.backup_secrets import KEY_FILE, PASSPHRASE_FILE, secret_for
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import DURATION, JSON, Option
 from symphony_doctor.cli.repair_options import (
@@ -28,8 +28,7 @@ from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import RUNNING_CLUSTER, SUDO
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.output import os_error_message
-from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.errors import UsageError
 
 if TYPE_CHECKING:
     from symphony_doctor.changes.frame import Frame
@@ -56,7 +55,6 @@ ACCOUNTS: Final = Option(
 )
 STREAMS: Final = Option("--stream", "streams", multiple=True, metavar="NAME", help="Only this stream (repeatable).")
 _KEYS: Final = Option("--keys", multiple=True, metavar="PATTERN", help="Only these keys or objects; '>' is all.")
-PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPath())
 
 
 @click.command("restore", cls=GroupedCommand)
@@ -148,7 +146,7 @@ def _open(
 @click.argument("node", metavar="NODE")
 @click.argument("target", metavar="TARGET")
 @AT
-@click.option("--key", metavar="FILE", type=UserPath(), help="Private key of age or SSH that decrypts the identity.")
+@KEY_FILE
 @PASSPHRASE_FILE.but(help="File with the passphrase.  [default: ask]")
 @SUDO.but(help="Use sudo on the host of an ssh:// target. It must not ask for a password.")
 @change_options(DRY_RUN, YES, YES_DESTRUCTIVE.but(metavar="NODE", help="Replace files that differ, and keep copies."))
@@ -189,27 +187,5 @@ def restore_node(
         raise UsageError(f"TARGET: {error}") from None
     shell = shell_of(node, NodeDirectory(path, node, host=host), os.environ, "")
     frame = open_frame(Request(environment=os.environ), options, is_json=is_json)
-    identity = backup.manifest.identity
-    secret = partial(_secret, key, passphrase_file, needs_key=bool(identity and identity.recipients))
+    secret = partial(secret_for, backup.manifest.identity, key, passphrase_file)
     return run_interruptible(workflow.restore_node(backup, secret, shell, frame))
-
-
-def _secret(key: Path | None, passphrase_file: Path | None, *, needs_key: bool) -> str:
-    """Return the private key or the passphrase that the identity needs."""
-    path, option = (key, "--key") if needs_key else (passphrase_file, "--passphrase-file")
-    if path is None:
-        if needs_key or not sys.stdin.isatty():
-            raise UsageError(
-                f"the identity is encrypted with a {'key' if needs_key else 'passphrase'}. Use {option} FILE"
-            )
-        return str(click.prompt("Passphrase", hide_input=True, err=True))
-    return read_secret(path, option) + ("\n" if needs_key else "")
-
-
-def read_secret(path: Path, option: str) -> str:
-    """Read the key or the passphrase in the file of an option. Raises ``InputError``."""
-    try:
-        return path.read_text("utf-8").rstrip("\r\n")
-    except (OSError, UnicodeError) as error:
-        why = os_error_message(error) if isinstance(error, OSError) else "not UTF-8"
-        raise InputError(f"{option}: cannot read {path}: {why}") from None

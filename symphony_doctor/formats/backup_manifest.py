@@ -160,6 +160,8 @@ class SavedIdentity(Struct, frozen=True):
     file: SavedFile
     recipients: tuple[str, ...] = ()
     """empty for a passphrase"""
+    is_normalized: bool = False
+    """invisible characters were removed from the passphrase; false up to 0.3.0"""
 
 
 class Omission(Struct, frozen=True):

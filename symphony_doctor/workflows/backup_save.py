@@ -252,7 +252,7 @@ async def _write(
     identity = None
     if wanted.encryption is not None and originals:
         file = write_file(folder.path, "identity.age", encrypt_identity(originals, wanted.encryption))
-        identity = SavedIdentity(file, wanted.encryption.recipients)
+        identity = SavedIdentity(file, wanted.encryption.recipients, is_normalized=True)
     manifest = Manifest(
         doctor_version=__version__,
         started_at=started_at,

@@ -1,0 +1,72 @@
+"""The options for the passphrase and the private key of a backup's identity."""
+
+from __future__ import annotations
+
+import codecs
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from symphony_doctor.cli.options import Option
+from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.console.output import os_error_message
+from symphony_doctor.errors import InputError, UsageError
+
+if TYPE_CHECKING:
+    from symphony_doctor.backup.identity import Encryption
+    from symphony_doctor.formats.backup_manifest import SavedIdentity
+
+PASSPHRASE_FILE: Final = Option("--passphrase-file", metavar="FILE", type=UserPath())
+KEY_FILE: Final = Option(
+    "--key", metavar="FILE", type=UserPath(), help="Private key of age or SSH that decrypts the identity."
+)
+
+_LARGEST_FILE: Final = 1024 * 1024
+
+
+def encryption_of(recipients: tuple[str, ...], passphrase_file: Path | None) -> Encryption | None:
+    """Return the encryption that the options of ``backup save`` select. Raises ``UsageError`` and ``InputError``."""
+    from symphony_doctor.backup.identity import Encryption
+    from symphony_doctor.backup.passphrase import visible_passphrase
+
+    if passphrase_file is None:
+        return Encryption(recipients) if recipients else None
+    if recipients:
+        raise UsageError("--recipient cannot be used with --passphrase-file")
+    text = _read_secret(passphrase_file, "--passphrase-file")
+    passphrase = visible_passphrase(text)
+    if not passphrase:
+        raise InputError(f"--passphrase-file: {passphrase_file} is empty")
+    if "\n" in passphrase:
+        click.echo("Warning: the passphrase has several lines, so you cannot type it. Keep its file.", err=True)
+    return Encryption(passphrase=passphrase)
+
+
+def secret_for(identity: SavedIdentity | None, key_file: Path | None, passphrase_file: Path | None) -> str:
+    """Return the private key or the passphrase that an identity needs. Without its file, ask for the passphrase."""
+    if identity is not None and identity.recipients:
+        if key_file is None:
+            raise UsageError("the identity is encrypted with a key. Use --key FILE")
+        return _read_secret(key_file, "--key").removeprefix("\ufeff") + "\n"
+    if passphrase_file is not None:
+        return _read_secret(passphrase_file, "--passphrase-file")
+    if not sys.stdin.isatty():
+        raise UsageError("the identity is encrypted with a passphrase. Use --passphrase-file FILE")
+    return str(click.prompt("Passphrase", hide_input=True, err=True))
+
+
+def _read_secret(path: Path, option: str) -> str:
+    """Read the file of an option, which can be a pipe. A mark of UTF-8 stays: earlier backups were saved with it."""
+    try:
+        with path.open("rb") as file:
+            content = file.read(_LARGEST_FILE + 1)
+        if len(content) > _LARGEST_FILE:
+            raise InputError(f"{option}: {path} is too large for a passphrase or a key")
+        is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        text = content.decode("utf-16" if is_utf16 else "utf-8")
+    except (OSError, UnicodeError) as error:
+        why = os_error_message(error) if isinstance(error, OSError) else "not UTF-8"
+        raise InputError(f"{option}: cannot read {path}: {why}") from None
+    return text.replace("\r\n", "\n").replace("\r", "\n").rstrip("\n")
