@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
-from itertools import chain, groupby
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from symphony_doctor.atomic_files import synchronise
 from symphony_doctor.backup.digests import damage_of
@@ -37,7 +36,6 @@ from symphony_doctor.sources.backups import Backup, describe, folders_in
 _PROGRESS: Final = "progress.jsonl"
 """One line for each stream that an unfinished backup has."""
 
-_REMOVED: Final = ".removed"
 _SYNCING: Final = 16
 """Threads: a file system commits concurrent syncs together."""
 
@@ -161,63 +159,3 @@ def _new_name(directory: Path, started_at: datetime) -> str:
     newest = (each.name.removesuffix(it) for it in ("", INCOMPLETE) for each in folders_in(directory, it)[:1])
     taken = [(time, int(count or 1)) for time, _, count in (each.partition("-") for each in newest) if time >= name]
     return f"{max(taken)[0]}-{max(taken)[1] + 1}" if taken else name
-
-
-class Retention(Struct, frozen=True):
-    """The backups to keep, by restic's rules: the newest ones, and the last one of some days, weeks and months."""
-
-    newest: float = 0
-    daily: float = 0
-    weekly: float = 0
-    monthly: float = 0
-
-    def __str__(self) -> str:
-        counts = (f"{count} {name}".replace("inf", "all") for name, count in asdict(self).items() if count)
-        return f"all backups but: {', '.join(counts)}"
-
-    def kept(self, times: Mapping[Path, datetime]) -> Iterator[Path]:
-        """Yield the folders that stay, given the newest first. Days are those of the local time."""
-        for count, form in ((self.newest, ""), (self.daily, "%F"), (self.weekly, "%G%V"), (self.monthly, "%Y%m")):
-            periods = {folder: time.astimezone().strftime(form) or folder for folder, time in times.items()}
-            # a rule that has a count left also keeps the oldest backup
-            lasts = [next(folders) for _, folders in groupby(periods, periods.get)] + [*times][-1:]
-            yield from (folder for used, folder in enumerate(lasts) if used < count)
-
-
-def outdated(directory: Path, keep: Retention, new: Manifest, *, is_saved: bool = True) -> tuple[list[Path], list[str]]:
-    """Return the backups of the same cluster that ``new`` displaces, and the streams that only they have.
-
-    Incomplete backups never displace whole ones, and the newest backup with the identity always stays.
-    """
-    folders, has_identity = [], False
-    kept: set[tuple[str, str]] = set()
-    dropped: set[tuple[str, str]] = set()
-    rules = (keep, Retention()) if new.is_whole else (Retention(sys.maxsize), keep)
-    for suffix, rule in zip(("", INCOMPLETE), rules, strict=True):
-        planned = [Backup(directory, new)] if rule is keep and not is_saved else []
-        # read twice: all manifests of a large cluster at once would take too much memory
-        times = {each.folder: each.manifest.started_at for each in chain(planned, _own(directory, suffix, new))}
-        surplus = times.keys() - rule.kept(times)
-        for backup in chain(planned, _own(directory, suffix, new)):
-            streams = {each.key for each in backup.manifest.streams if each.files}
-            if backup.folder not in surplus or (backup.manifest.identity is not None and not has_identity):
-                has_identity |= backup.manifest.identity is not None
-                kept |= streams
-            else:
-                folders.append(backup.folder)
-                dropped |= streams
-    return folders, sorted(name for _, name in dropped - kept)
-
-
-def _own(directory: Path, suffix: str, new: Manifest) -> Iterator[Backup]:
-    for backup in (describe(each).backup for each in folders_in(directory, suffix) if not each.is_symlink()):
-        if backup and (backup.manifest.operators, backup.manifest.cluster) == (new.operators, new.cluster):
-            yield backup
-
-
-def remove_backups(directory: Path, folders: list[Path]) -> None:
-    """Remove backups. Each is renamed first, so that an interruption leaves no damaged backup."""
-    for each in folders:
-        each.rename(each.with_name(each.name.removesuffix(INCOMPLETE) + _REMOVED))
-    for each in folders_in(directory, _REMOVED):
-        shutil.rmtree(each)

@@ -9,6 +9,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from symphony_doctor.backup.folder import EarlierCopies, EarlierCopy
+from symphony_doctor.backup.retention_losses import Forecast
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.backup_manifest import Omission, SavedStream
@@ -43,6 +44,8 @@ class PlannedStream(Struct, frozen=True):
     depth: int = 0
     space: int = 0
     """the estimated bytes on the disk; 0 if it seems unchanged"""
+    messages: int | None = None
+    """``None`` if no server has reported them"""
 
 
 class SavePlan(Struct, frozen=True):
@@ -71,6 +74,19 @@ class SavePlan(Struct, frozen=True):
         """Return the estimated bytes that the backup adds to the disk."""
         return sum(each.space for each in self.streams)
 
+    @property
+    def forecast(self) -> Forecast:
+        """Return what the backup will probably contain."""
+        messages = {}
+        unlisted = set() if self.sees_all else set(self.accounts)
+        for account, streams in self.accounts.items():
+            for name, stream in streams.items():
+                if stream.messages is None:
+                    unlisted.add(account)
+                else:
+                    messages[account, name] = stream.messages
+        return Forecast(messages, unlisted)
+
 
 def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, exclude: Collection[str]) -> SavePlan:
     """Plan a backup. ``exclude`` has ``ACCOUNT`` or ``ACCOUNT/STREAM``. Raises ``UsageError``."""
@@ -88,7 +104,8 @@ def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, ex
     for each in (each for each in live if (each.account, each.name) not in excluded):
         size = each.state.stored_bytes if each.state and not is_definition(each) else 0
         leader = each.state.leader if each.state else ""
-        planned = PlannedStream(size, leader, *ranks[each.account, each.name], _space(each, size, earlier))
+        messages = each.state.messages if each.state else None
+        planned = PlannedStream(size, leader, *ranks[each.account, each.name], _space(each, size, earlier), messages)
         accounts.setdefault(each.account, {})[each.name] = planned
     accounts = {key: streams for key, streams in accounts.items() if (key, "") not in excluded}
     locked = {key for key in accounts if not access.can(key, cluster)}

@@ -114,16 +114,13 @@ def _gaps(manifest: Manifest) -> Iterator[str]:
         yield from missing_lines(manifest.missing, names_of(manifest))
 
 
-def saved_lines(backup: Backup, removed: Iterable[Path], dropped: Collection[str]) -> Iterator[str]:
-    """Yield the result of a backup, with the verdict last. ``dropped`` streams were only in ``removed`` backups."""
+def saved_lines(backup: Backup, removal_lines: Iterable[str]) -> Iterator[str]:
+    """Yield the result of a backup, with the verdict last."""
     linked = sum(each.is_linked for each in backup.manifest.streams)
     yield f"Saved {_totals(backup)}"
     if linked:
         yield f"Unchanged and linked from an earlier backup: {plural(linked, 'stream')}"
-    if names := [each.name for each in removed]:
-        yield f"Removed {plural(len(names), 'old backup')}: {first_few(names, 2)}"
-    if dropped:
-        yield from warning_lines([f"No backup has these deleted or excluded streams now: {first_few(dropped, 5)}"])
+    yield from removal_lines
     yield from _gaps(backup.manifest)
     yield f"The backup is {'complete' if backup.manifest.is_whole else 'INCOMPLETE'}: {backup.folder}"
 

@@ -101,7 +101,7 @@ def save(
       symphony-doctor backup save /var/backups/symphony --ssh --temporary-keys --passphrase-file /root/backup-passphrase
       symphony-doctor backup save /var/backups/symphony --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.folder import Retention
+    from symphony_doctor.backup.retention import Retention
     from symphony_doctor.workflows import backup_save
     from symphony_doctor.workflows.frames import open_frame
 

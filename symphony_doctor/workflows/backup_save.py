@@ -20,6 +20,8 @@ from symphony_doctor.backup import folder as folders
 from symphony_doctor.backup.identity import Encryption, encrypt_identity
 from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node, server_limits
 from symphony_doctor.backup.obstacles import examined
+from symphony_doctor.backup.retention import Removal, Retention, plan_removal, remove_backups, settle_removal
+from symphony_doctor.backup.retention_text import removal_document, removal_plan_lines, removal_result_lines
 from symphony_doctor.backup.save_plan import SavePlan, plan_save, unchanged_accounts
 from symphony_doctor.backup.save_text import plan_document, plan_lines, saved_lines, summary, warning_lines
 from symphony_doctor.backup.saving import AccountSaver, NoSpaceError, StreamSaver, usable_space
@@ -41,7 +43,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import first_few, plural, wrap
+from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.room import Room
 from symphony_doctor.secrets.redaction import Secrets
@@ -62,7 +64,7 @@ class SaveRequest(Struct, frozen=True):
 
     directory: Path
     encryption: Encryption | None = None
-    keep: folders.Retention | None = None
+    keep: Retention | None = None
     exclude: tuple[str, ...] = ()
 
 
@@ -73,7 +75,7 @@ class _Prepared(Struct, frozen=True):
     nodes: Sequence[NodeFiles]
     interrupted: Path | None
     earlier: folders.EarlierCopies
-    displaced: Sequence[Path]
+    removal: Removal
 
 
 async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
@@ -96,15 +98,17 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
             free = _show_plan(wanted, prepared, frame)
             if is_dry:
                 document = plan_document(prepared.plan, directory, free, lasts=given.lasting_keys)
-                return document | {"removed": [*map(str, prepared.displaced)]}
+                return document | removal_document(prepared.removal)
             frame.options = frame.options if prepared.plan.temporary_keys else given  # only confirmed keys
+            # the confirmation of the access did not name these backups
+            frame.is_confirmed = frame.is_confirmed and not prepared.removal.folders
             # a backup must not keep the doctors of other hosts from a repair
             async with frame.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
                 if given.lasting_keys:
                     frame.dialogue.tell(f"To remove the keys: symphony-doctor fix undo {lasting_keys.record(frame)}")
                 backup = await _recorded(wanted, prepared, frame, started_at)
-            removed, dropped = folders.outdated(directory, wanted.keep, backup.manifest) if wanted.keep else ([], [])
-            folders.remove_backups(directory, removed)
+            removal = settle_removal(prepared.removal, wanted.keep, backup) if wanted.keep else Removal()
+            remove_backups(directory, removal.folders)
     except Declined:
         raise click.Abort from None
     except OSError as error:
@@ -113,8 +117,8 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
         raise NoEvidenceError(f"cannot back up the cluster: {error}") from None
     if not frame.options.temporary_keys and needing_keys(frame, (each.account for each in prepared.plan.missing)):
         frame.dialogue.tell(offer(frame, ["--temporary-keys"], purpose="include these accounts"))
-    frame.dialogue.tell("\n".join(saved_lines(backup, removed, dropped)))
-    return {**summary(backup), "removed": [str(each) for each in removed], "dropped_streams": dropped}
+    frame.dialogue.tell("\n".join(saved_lines(backup, removal_result_lines(removal))))
+    return summary(backup) | removal_document(removal)
 
 
 async def _get_access(wanted: SaveRequest, frame: Frame) -> None:
@@ -173,8 +177,8 @@ async def _prepare(wanted: SaveRequest, frame: Frame) -> _Prepared:
     now, has_identity = datetime.now(UTC), wanted.encryption and any(each.found for each in nodes)
     new = Manifest(started_at=now, finished_at=now, cluster=cluster.name, operators=_operators(cluster))
     new = replace(new, missing=plan.missing, identity=SavedIdentity(SavedFile("", 0, "")) if has_identity else None)
-    old = folders.outdated(wanted.directory, wanted.keep, new, is_saved=False)[0] if wanted.keep and backups else []
-    return _Prepared(cluster, access, plan, nodes, interrupted, earlier, old)
+    removal = plan_removal(wanted.directory, wanted.keep, new, plan.forecast) if wanted.keep else Removal()
+    return _Prepared(cluster, access, plan, nodes, interrupted, earlier, removal)
 
 
 def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None) -> Iterator[str]:
@@ -201,8 +205,7 @@ def _show_plan(wanted: SaveRequest, prepared: _Prepared, frame: Frame) -> int:
     lines += [f"  {each}" for each in keys]
     lines += [f"  Continue the interrupted backup {prepared.interrupted.name}"] if prepared.interrupted else []
     if wanted.keep:
-        names = ", ".join(each.name for each in prepared.displaced) or "none"
-        lines += [f"  Then remove {wanted.keep}", *wrap(f"To be removed: {names}", 79, "    ", "    ")]
+        lines += removal_plan_lines(wanted.keep, prepared.removal)
     lines += [*warning_lines(plan.warnings), "Dry run: nothing was changed."] if frame.options.dry_run else []
     frame.dialogue.tell("\n".join(lines))
     if plan.space > free:

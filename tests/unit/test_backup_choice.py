@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import json
-import math
-from datetime import datetime
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
-from symphony_doctor.backup.folder import Retention, outdated, remove_backups
 from symphony_doctor.commands.backup import command
 from symphony_doctor.formats.backup_manifest import MANIFEST, Omission
 from tests.support.made_backups import saved_stream, write_backup
@@ -80,35 +77,3 @@ def test_at_chooses_the_last_backup_up_to_a_time(directory: Path, at: str, day: 
 )
 def test_at_takes_no_other_backup_in_place_of_the_chosen_one(directory: Path, at: str, message: str) -> None:
     assert message in str(backup("inspect", directory, "--at", at).exception)
-
-
-@pytest.mark.parametrize(
-    ("rule", "kept"),
-    [
-        (Retention(2), "ab"),
-        (Retention(daily=4), "acde"),
-        (Retention(weekly=3), "ace"),
-        (Retention(monthly=3), "adf"),
-        (Retention(monthly=4), "adfg"),
-        (Retention(monthly=math.inf), "adfg"),
-        (Retention(2, 1, 1, 2), "abd"),
-    ],
-)
-def test_each_rule_keeps_the_last_backup_of_its_periods_that_have_one(rule: Retention, kept: str) -> None:
-    """a and b are of a Monday. c and d are of one week, in two years."""
-    days = ("2021-01-04T14", "2021-01-04T02", "2021-01-03", "2020-12-29", "2020-12-02", "2020-08-09", "2020-08-08")
-    times = {Path(name): datetime.fromisoformat(day).astimezone() for name, day in zip("abcdefg", days, strict=True)}
-    assert {each.name for each in rule.kept(times)} == {*kept}
-
-
-def test_the_plan_names_the_backups_that_are_then_removed(tmp_path: Path) -> None:
-    rule, directory = Retention(daily=2, weekly=2), tmp_path / "backups"
-    directory.mkdir()
-    for day in range(1, 21):
-        new = write_backup(tmp_path, f"2020-03-{day:02}T12:00", missing=OMITTED if 10 < day < 16 else ())
-        planned, _ = outdated(directory, rule, new.manifest, is_saved=False)
-        new.folder.rename(directory / new.folder.name)
-        assert outdated(directory, rule, new.manifest)[0] == planned
-        assert new.manifest.is_whole or all(each.suffix for each in planned)
-        remove_backups(directory, planned)
-    assert sorted(each.name[6:8] for each in directory.iterdir()) == ["10", "19", "20"]

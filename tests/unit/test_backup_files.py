@@ -23,10 +23,10 @@ from symphony_doctor.backup.identity import Encryption, decrypt_identity, encryp
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats import backup_manifest
-from symphony_doctor.formats.backup_manifest import BadBackupError, Omission, SavedIdentity, is_safe_path, safe_name
+from symphony_doctor.formats.backup_manifest import BadBackupError, SavedIdentity, is_safe_path, safe_name
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, S2_HEAD, TAR, Archive, chunks_of, flaw_of
 from symphony_doctor.reports.stream_progress import Progress
-from symphony_doctor.sources.backups import Backup, folders_in, open_backup
+from symphony_doctor.sources.backups import Backup, open_backup
 from tests.support.program import call
 from tests.surface import RELEASED
 
@@ -149,29 +149,6 @@ def test_the_identity_needs_its_secret(copy: Path, *, has_recipient: bool) -> No
     with pytest.raises(InputError) as refusal:
         Encryption((str(key),))
     assert str(key) not in str(refusal.value)
-
-
-def test_keep_spares_whole_backups_and_the_last_identity(tmp_path: Path) -> None:
-    sample = open_backup(SAMPLE)
-    empty = replace(sample.manifest, nodes=(), accounts=(), streams=())
-
-    def save(*, has_identity: bool = False, is_whole: bool = True, cluster: str = "one") -> Backup:
-        folder = folders.OpenFolder(tmp_path, None, NOW)
-        identity = SavedIdentity(write_file(folder.path, "identity.age", b"")) if has_identity else None
-        missing = () if is_whole else (Omission("A", "", "no"),)
-        return folder.finish(replace(empty, identity=identity, missing=missing, cluster=cluster))
-
-    oldest = Path(shutil.copytree(SAMPLE, tmp_path / "20260101T000000Z"))
-    edit(oldest, lambda it: it.update(cluster="one"))
-    foreign, with_identity, old = save(cluster="two"), save(has_identity=True), save()
-    first, second = save(is_whole=False), save(is_whole=False)
-    assert folders.outdated(tmp_path, folders.Retention(1), second.manifest) == ([first.folder], [])
-    new = save()
-    removed, dropped = folders.outdated(tmp_path, folders.Retention(1), new.manifest)
-    assert (removed, "orders" in dropped) == ([old.folder, oldest, second.folder, first.folder], True)
-    folders.remove_backups(tmp_path, removed)
-    assert folders_in(tmp_path) == [new.folder, with_identity.folder, foreign.folder]
-    assert len([*tmp_path.iterdir()]) == 3
 
 
 def test_a_reserve_of_the_disk_is_not_usable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
