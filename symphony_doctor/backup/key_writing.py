@@ -23,7 +23,7 @@ from symphony_doctor.formats.nats.stream_archive import Archive
 from symphony_doctor.jetstream.client import PATIENCE, retry
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain
-from symphony_doctor.jetstream.responses import Message, StreamInfo
+from symphony_doctor.jetstream.responses import Config, Message, StreamInfo
 from symphony_doctor.polling import poll
 
 ACTION: Final = "backup.restore-keys"
@@ -39,6 +39,20 @@ _PASSING: Final = TEMPORARY | _WRONG_REVISION
 def kept_file(record: StepRecord) -> Path:
     """Return the private file with the messages that a step has replaced."""
     return record.journal.directory / f"overwritten-{record.template.step}.jsonl"
+
+
+class WholeBucketOnly(RequestFailed):
+    """A setting of the bucket rules out the restore of single keys."""
+
+
+def require_single_writes(config: Config) -> None:
+    """Raise ``WholeBucketOnly`` unless a bucket stores a guarded write as it is."""
+    # a counter takes only increments, and those without a guard, so a client's increment could be undone
+    if config.get("allow_msg_counter"):
+        raise WholeBucketOnly("Its keys are counters, so it can only be replaced as a whole")
+    for setting in ("sealed", "no_ack", "subject_transform"):
+        if config.get(setting):
+            raise WholeBucketOnly(f"The bucket has the setting {setting}, so it can only be replaced as a whole")
 
 
 def require_room(info: StreamInfo, writes: Iterable[tuple[str, int, int | None]]) -> None:
@@ -63,8 +77,7 @@ class Writer(LiveBucket, frozen=True):
         limit: int = min(each for each in (self.client.max_payload, config.get("max_msg_size", 0)) if each > 0)
         if f"{self.bucket.prefix()}>" not in (config.get("subjects") or ()):
             raise RequestFailed("The bucket accepts no writes: it follows another one, or a restore has closed it")
-        if odd := [each for each in ("sealed", "no_ack", "subject_transform") if config.get(each)]:
-            raise RequestFailed(f"The bucket has the setting {odd[0]}, so it can only be replaced as a whole")
+        require_single_writes(config)
         for key in keys:
             chunks = found.chunks.get(key.info.nuid, []) if key.info else []
             if max(key.size, key.live_size) + _HEADERS > limit:

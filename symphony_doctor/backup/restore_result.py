@@ -12,6 +12,7 @@ class Result(Struct):
 
     accounts: list[str] = []
     restored: dict[Key, int] = {}
+    replicas: dict[Key, int] = {}
     failed: dict[str, str] = {}
     copies: dict[Key, list[str]] = {}
     """the folders with the streams that were replaced"""

@@ -71,6 +71,12 @@ def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
             reasons.setdefault(key, refused[key])
 
 
+def fewer_replicas(stream: SavedStream, refused: int) -> int:
+    """Return the count to try after the servers have refused one that the plan allowed; 0 if no lower one exists."""
+    fewest = max(1, consumer_replicas(stream))
+    return max((count for count in (saved_replicas(stream), fewest) if count < refused), default=0)
+
+
 def load_obstacle(room: Room, saved: SavedStream, ways: Iterable[Config], unpacked: int, consumers: int) -> str:
     """Return why an archive fits with none of these configurations, once the stream of its name is deleted.
 
@@ -97,6 +103,8 @@ def has_room_beside(room: Room, saved: SavedStream, replicas: int, size: int) ->
 def _choices(stream: SavedStream, nodes: int) -> list[int]:
     """Return the possible replica counts, the best first."""
     wanted, own = replicas_wanted(nodes), consumer_replicas(stream)
+    if _is_single_by_rule(stream):
+        return [1]
     if stream.method == "definition":
         # Symphony chooses the replicas of its mirrors in memory
         wanted = min(wanted, saved_replicas(stream))
@@ -106,6 +114,11 @@ def _choices(stream: SavedStream, nodes: int) -> list[int]:
     return sorted({max(each, own) for each in counts}, reverse=True) if own <= nodes else []
 
 
+def _is_single_by_rule(stream: SavedStream) -> bool:
+    """Tell whether servers refuse to replicate a stream (stream.go, ``checkStreamCfgLocked``)."""
+    return stream.config.get("persist_mode") == "async"
+
+
 def _with_tiers(room: Room, account: str, counts: list[int]) -> list[int]:
     """Return the best replica count, and the lower ones for which the account has limits."""
     limits = room.accounts.get(account)
@@ -113,7 +126,9 @@ def _with_tiers(room: Room, account: str, counts: list[int]) -> list[int]:
 
 
 def _bound(stream: SavedStream, nodes: int) -> str:
-    """Return why the consumers of a stream rule out the count of the policy; empty if they do not."""
+    """Return why a stream or its consumers rule out the count of the policy; empty if they do not."""
+    if _is_single_by_rule(stream) and replicas_wanted(nodes) > 1:
+        return "A stream with persist_mode async can have only one replica"
     own = consumer_replicas(stream)
     if own > nodes:
         return f"A consumer has {own} replicas, and needs as many nodes"

@@ -25,8 +25,8 @@ from symphony_doctor.backup.restore_plan import (
 )
 from symphony_doctor.backup.restore_replacing import StreamInTheWay, reopen
 from symphony_doctor.backup.restore_result import Result
-from symphony_doctor.backup.restore_room import consumer_replicas, saved_replicas
-from symphony_doctor.backup.restore_stream import Loaded, Loader
+from symphony_doctor.backup.restore_room import consumer_replicas, fewer_replicas, saved_replicas
+from symphony_doctor.backup.restore_stream import LIMITS_OF_TIER, Loaded, Loader, MakeWay
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import JournalError
@@ -35,13 +35,14 @@ from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.errors import FAILURES
+from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import Ledger, Servers, read_full
 from symphony_doctor.jetstream.resolvers import push, read_copies
 from symphony_doctor.jetstream.snapshots import GIVEN_UP, free_name
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.words import plural
 from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.ledger import Kind, Record, settings_changed
 from symphony_doctor.safety.room import Room
@@ -56,6 +57,9 @@ _LARGE_AT_ONCE: Final = 2
 _BATCH: Final = 32
 _BATCH_BYTES: Final = 256 * 1024 * 1024
 """Streams are opened in batches of this size. An interruption costs the batches that are under way."""
+
+_REFUSALS_OF_REPLICAS: Final = LIMITS_OF_TIER | {Code.INVALID_CONFIG, Code.NO_PEERS, Code.NO_RESOURCES}
+"""The errors that can depend on the number of replicas."""
 
 _ATTEMPTS: Final = 3
 LOGIN_LASTS: Final = 7 * 24 * 3600.0
@@ -321,7 +325,7 @@ class Restore(Struct, dict=True):
                 if name in taken:
                     await clear()
                 await self._following.move_sources(step.saved)
-                return await loader.load(step.saved, step.replicas, clear)
+                return await _load_with_any_replicas(loader, step, clear)
         except StreamInTheWay as error:
             del left[name]
             if step.saved.method == "definition" and step.existing is None:
@@ -341,6 +345,7 @@ class Restore(Struct, dict=True):
             return
         self.result.failed.pop(label, None)
         self.result.restored[saved.key] = loaded.messages
+        self.result.replicas[saved.key] = loaded.config["num_replicas"]
         self.result.has_expired |= loaded.has_expired
         if gap := loaded.gap or self.plan.gaps.get(saved.key):
             self.result.gaps[saved.key] = gap
@@ -355,6 +360,27 @@ class Restore(Struct, dict=True):
         if changed := settings_changed(config, opened.config):
             notes.append(f"the server has changed its settings {', '.join(changed)}")
         return notes + await self._following.opened(client, loaded)
+
+
+async def _load_with_any_replicas(loader: Loader, step: StreamStep, clear: MakeWay) -> Loaded:
+    """Load a stream with the planned replicas. If the servers refuse them, a missing stream comes back with fewer."""
+    is_missing = step.existing is None or restoring(step.existing.config)
+    replicas = step.replicas
+    first_refusal = None
+    while True:
+        try:
+            loaded = await loader.load(step.saved, replicas, clear)
+        except RequestFailed as error:
+            replicas = fewer_replicas(step.saved, replicas)
+            if not (is_missing and replicas and error.code in _REFUSALS_OF_REPLICAS):
+                raise
+            first_refusal = first_refusal or error
+            continue
+        if first_refusal is None:
+            return loaded
+        reason = f"the servers refused {step.replicas}: {first_refusal.reason}"
+        note = f"it has {plural(replicas, 'replica')}, because {reason}"
+        return replace(loaded, notes=(*loaded.notes, note))
 
 
 def upload_size(saved: SavedStream) -> int:

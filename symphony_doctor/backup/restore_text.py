@@ -95,7 +95,8 @@ def _choice_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> It
         new = f"They were created after the backup, and have {count:,} messages"
         yield from _grouped((plan.label(it.saved.key), new if it.word == RECREATED else it.reason) for it in skipped)
     live = (it for it in plan.streams if it.action in {Action.UNCONFIRMED, Action.REPLACE_EMPTY} and it.saved.is_bucket)
-    if kept := [it.saved for it in live if it.existing and it.existing.last and it.word != RECREATED]:
+    in_use = (it.saved for it in live if it.existing and it.existing.last and it.word != RECREATED)
+    if kept := [saved for saved in in_use if not saved.config.get("allow_msg_counter")]:
         yield "To bring back only deleted keys (or, with --keys PATTERN, changed ones), run:"
         yield from commands(kept, backup.folder, "--missing")
     if skipped:
@@ -185,7 +186,7 @@ def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[s
                 "may_lack_data": each.may_lack,
                 "gap": done.gaps.get(each.saved.key) or plan.gaps.get(each.saved.key),
                 "confirm_with": each.word or None,
-                "replicas": each.replicas or None,
+                "replicas": done.replicas.get(each.saved.key, each.replicas) or None,
                 "messages": done.restored.get(each.saved.key, each.saved.messages),
                 "restored": each.saved.key in done.restored,
                 "error": done.failed.get(plan.label(each.saved.key)),

@@ -12,7 +12,7 @@ from msgspec import DecodeError, Struct, field
 
 from symphony_doctor.backup import key_text
 from symphony_doctor.backup.key_comparison import MISSING, Comparison
-from symphony_doctor.backup.key_writing import ACTION, Writer, kept_file
+from symphony_doctor.backup.key_writing import ACTION, WholeBucketOnly, Writer, kept_file, require_single_writes
 from symphony_doctor.backup.restore_origins import OriginIndex
 from symphony_doctor.backup.restore_plan import Selection, account_names, require_same_installation
 from symphony_doctor.backup.restore_run import LOGIN_LASTS
@@ -141,11 +141,13 @@ class KeyCommand(Struct, frozen=True):
 
     async def _compare(self, clients: AccountClients, found: Comparison) -> None:
         frame, key = self.frame, found.saved.key
-        if frame.options.dry_run and needing_keys(frame, key[:1]):
-            await found.read()
-            found.advice = ["A dry run adds no signing key. To compare the keys, run:", self._for(key, "diff")]
-            return
         try:
+            if frame.options.dry_run and needing_keys(frame, key[:1]):
+                await found.read()
+                found.advice = ["A dry run adds no signing key. To compare the keys, run:", self._for(key, "diff")]
+                if not self.is_diff:
+                    require_single_writes(found.saved.config)
+                return
             async with self._writer(clients, found) as writer:
                 await writer.client.stream(found.saved.name)
                 keys = await found.compare(writer.client, with_added=self.is_diff)
@@ -159,6 +161,9 @@ class KeyCommand(Struct, frozen=True):
                         await writer.sweep([each.step for each in steps if each.phase in {BEGAN, FAILED}])
                 if found.pending:
                     await writer.check(found, found.pending)
+        except WholeBucketOnly as error:
+            found.error = str(error)
+            found.advice = ["For the plan of that, run:", self._for(key, "restore")]
         except (RequestFailed, RepairRefused) as error:
             is_gone = isinstance(error, RequestFailed) and error.code == Code.NO_STREAM
             found.error = "The bucket does not exist" if is_gone else str(error)
