@@ -5,13 +5,13 @@ import sys
 from types import FrameType
 
 INTERRUPTED = 130
-TERMINATED = 143
+_SIGNAL_STATUS = 128
 
 _GARBAGE_AFTER = 100_000
 """New objects between two searches for garbage: nearly all that a run makes lives until its end."""
 
 _BLOCKED_AFTER = 0.5
-"""Seconds in which the event loop can act on SIGTERM between two of its steps."""
+"""Seconds in which the event loop can act on a termination between two of its steps."""
 
 
 def main() -> None:
@@ -21,9 +21,15 @@ def main() -> None:
 
         gc.set_threshold(_GARBAGE_AFTER)
         from symphony_doctor.cli.main import main as run  # noqa: PLC0415 - the slow import
+        from symphony_doctor.console.hangup import discard_terminal_output  # noqa: PLC0415
 
-        if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-            signal.signal(signal.SIGTERM, _terminate)
+        def hang_up(number: int, frame: FrameType | None) -> None:
+            discard_terminal_output()
+            _terminate(number, frame)
+
+        for number, handler in ((signal.SIGTERM, _terminate), (signal.SIGHUP, hang_up)):
+            if signal.getsignal(number) is signal.SIG_DFL:
+                signal.signal(number, handler)
         run()
     except KeyboardInterrupt:
         # during the imports, or while the command line handled an earlier interrupt
@@ -35,14 +41,16 @@ def main() -> None:
         signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-def _terminate(_number: int, _frame: FrameType | None) -> None:
-    """End as an error does, so that what is open is put away; the second time at once."""
+def _terminate(number: int, _frame: FrameType | None) -> None:
+    """End as an error does, so that what is open is put away; after another SIGTERM at once."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    # both the terminal and the shell report a hangup
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     # an import is not safe here, and without asyncio there is no loop
     running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     loop = running_loop() if running_loop else None
     if loop is None:
-        raise SystemExit(TERMINATED)
+        raise SystemExit(_SIGNAL_STATUS + number)
     has_left = False
 
     def leave(*_: object) -> None:
@@ -52,7 +60,7 @@ def _terminate(_number: int, _frame: FrameType | None) -> None:
             signal.setitimer(signal.ITIMER_REAL, 0)
             # all tasks are cancelled at once, and some then fail on a connection that another has closed
             loop.set_exception_handler(lambda *_: None)
-            raise SystemExit(TERMINATED)
+            raise SystemExit(_SIGNAL_STATUS + number)
 
     # Raised at once, it could drop the wakeup of a task, for which asyncio then waits forever, or be swallowed by a
     # finalizer. The alarm is for a loop that is blocked, as at a prompt.

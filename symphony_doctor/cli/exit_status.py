@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
 
 UNPROVEN = 3
-INTERRUPTED, TERMINATED = 130, 143
+INTERRUPTED = 130
+TERMINATIONS = (129, 143)
+"""The statuses after SIGHUP and SIGTERM."""
 
 _LONGEST = 2000
 """Maximum characters in a line of an error message, which can quote a path of any length from a file."""

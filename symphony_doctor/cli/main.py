@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from symphony_doctor import __commit__, __version__
-from symphony_doctor.cli.exit_status import INTERRUPTED, TERMINATED, redact_message, report_crash, report_failure
+from symphony_doctor.cli.exit_status import INTERRUPTED, TERMINATIONS, redact_message, report_crash, report_failure
 from symphony_doctor.console.invocation import Invocation
 from symphony_doctor.errors import DoctorError
 
@@ -224,8 +224,8 @@ def run(arguments: Sequence[str] | None = None) -> int:
         # click turns Ctrl-C into Abort, and has already printed a newline after the ^C
         return report_failure("interrupted", INTERRUPTED, given)
     except SystemExit as ended:
-        # apart from SIGTERM, this is click's exit after a broken pipe, which needs no message
-        return report_failure("terminated", TERMINATED, given) if ended.code == TERMINATED else 0
+        # apart from a signal, this is click's exit after a broken pipe, which needs no message
+        return report_failure("terminated", int(ended.code), given) if ended.code in TERMINATIONS else 0
     except click.ClickException as error:
         if isinstance(error, click.NoSuchOption) and error.possibilities:
             nearest = _nearest(error.option_name, error.possibilities)

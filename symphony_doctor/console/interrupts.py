@@ -1,68 +1,133 @@
-"""Cancellation by Ctrl-C: network and file operations end within a second."""
+"""Cancellation by Ctrl-C, SIGTERM and SIGHUP. Connections stay open until the work has cleaned up."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
 import threading
+import time
 from collections.abc import Coroutine
-from types import FrameType
 from typing import Any, Final, TypeVar
+
+from symphony_doctor.cleanup import is_cleanup_pending
+from symphony_doctor.console.hangup import discard_terminal_output
 
 T = TypeVar("T")
 
-_PATIENCE: Final = 0.5
-"""Seconds after an interrupt in which connections and child processes are ended in order."""
+_TICK: Final = 0.5
+"""Seconds after Ctrl-C in which connections and child processes are ended in order."""
+
+_TERMINATION: Final = 5.0
+"""The same after SIGTERM and SIGHUP, for which no person waits."""
+
+_CLEANUP: Final = 30.0
+"""Seconds for which a pending cleanup of the cluster can delay the exit."""
+
+_SIGNAL_STATUS: Final = 128
 
 
 def run_interruptible(work: Coroutine[Any, Any, T]) -> T:
-    """Return what the work returns. Raises ``KeyboardInterrupt`` when interrupted.
+    """Return what the work returns. Raises ``KeyboardInterrupt`` after Ctrl-C, and ``SystemExit`` after a termination.
 
     asyncio alone only asks the work to end where it waits: at a prompt, or while checks look at a large cluster, the
     interrupt would be lost.
     """
-    if (
-        threading.current_thread() is not threading.main_thread()
-        or signal.getsignal(signal.SIGINT) is not signal.default_int_handler
-    ):
+    if threading.current_thread() is not threading.main_thread():
         return asyncio.run(work)
-    interrupted = False
+    interruption = _Interruption()
 
     async def main() -> T:
-        loop, task = asyncio.get_running_loop(), asyncio.current_task()
-
-        def interrupt(_number: int, _frame: FrameType | None) -> None:
-            nonlocal interrupted
-            if interrupted:
-                raise KeyboardInterrupt
-            interrupted = True
-            signal.signal(signal.SIGALRM, _give_up)
-            signal.setitimer(signal.ITIMER_REAL, _PATIENCE)
-            if task is not None:
-                task.cancel()
-            loop.call_soon_threadsafe(lambda: None)  # it may be asleep
-
-        signal.signal(signal.SIGINT, interrupt)
+        interruption.listen()
         return await work
 
-    before = signal.getsignal(signal.SIGALRM)
     try:
         result = asyncio.run(main())
     except BaseException:
         # whatever became of the work then, this is why
-        if interrupted:
-            raise KeyboardInterrupt from None
+        if interruption.number:
+            raise interruption.exception() from None
         raise
     finally:
-        # otherwise the alarm is that of a SIGTERM, which must not get lost
-        if interrupted:
-            signal.setitimer(signal.ITIMER_REAL, 0)
-            signal.signal(signal.SIGALRM, before)
-        signal.signal(signal.SIGINT, signal.default_int_handler)
-    if interrupted:
-        raise KeyboardInterrupt
+        interruption.close()
+    if interruption.number:
+        raise interruption.exception()
     return result
 
 
-def _give_up(_number: int, _frame: FrameType | None) -> None:
-    raise KeyboardInterrupt
+class _Interruption:
+    """The handler of the signals that end one event loop. ``number`` is the first that has arrived."""
+
+    def __init__(self) -> None:
+        self.number = 0
+        self._handlers = {number: signal.getsignal(number) for number in _handled_signals()}
+        self._alarm_handler = signal.getsignal(signal.SIGALRM)
+        self._task: asyncio.Task[Any] | None = None
+        self._received_at = 0.0
+        self._has_cancelled = False
+        self._has_given_up = False
+
+    def listen(self) -> None:
+        """Let the signals cancel the current task."""
+        self._task = asyncio.current_task()
+        for number in self._handlers:
+            signal.signal(number, self._receive)
+
+    def close(self) -> None:
+        """Give the signals their former handlers back."""
+        # otherwise an alarm is that of a signal from before ``listen``, which must not get lost
+        if self.number:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            signal.signal(signal.SIGALRM, self._alarm_handler)
+        for number, handler in self._handlers.items():
+            signal.signal(number, handler)
+
+    def exception(self) -> BaseException:
+        """Return the exception that ends the program with the signal's status."""
+        return KeyboardInterrupt() if self.number == signal.SIGINT else SystemExit(_SIGNAL_STATUS + self.number)
+
+    def _receive(self, number: int, _frame: object) -> None:
+        if number == signal.SIGHUP:
+            discard_terminal_output()
+        if self.number:
+            # `timeout`, sudo and shells can deliver one termination twice; only a person insists
+            if number == signal.SIGINT:
+                raise KeyboardInterrupt
+            return
+        self.number = number
+        self._received_at = time.monotonic()
+        signal.signal(signal.SIGALRM, self._check)
+        signal.setitimer(signal.ITIMER_REAL, _TICK)
+        if self._task is not None and not self._task.get_loop().is_closed():
+            # tasks that are cancelled together can fail on a connection that another has closed
+            self._task.get_loop().set_exception_handler(lambda *_: None)
+            self._task.get_loop().call_soon_threadsafe(self._cancel)
+
+    def _cancel(self) -> None:
+        # the exception of ``_check`` already unwinds the work, and a cancellation would break into its cleanup
+        if self._task is not None and not self._has_given_up:
+            self._has_cancelled = True
+            self._task.cancel()
+
+    def _check(self, _number: int, _frame: object) -> None:
+        """Raise the exception in a loop that is blocked, as at a prompt, and in work that takes too long to end."""
+        allowed = _CLEANUP if is_cleanup_pending() else _TICK if self.number == signal.SIGINT else _TERMINATION
+        # raised in any other task, it would end all at once, the connections among them
+        is_elsewhere = self._task is not None and asyncio.current_task(self._task.get_loop()) is not self._task
+        can_end_in_order = self._has_cancelled or (is_cleanup_pending() and is_elsewhere)
+        if can_end_in_order and time.monotonic() - self._received_at < allowed:
+            signal.setitimer(signal.ITIMER_REAL, _TICK)
+            return
+        self._has_given_up = True
+        if signal.SIGTERM in self._handlers:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        raise self.exception()
+
+
+def _handled_signals() -> list[signal.Signals]:
+    """Return the signals to handle. Those that are ignored, as under nohup, stay so."""
+    numbers = [
+        number for number in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(number) not in {signal.SIG_IGN, None}
+    ]
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        numbers.append(signal.SIGINT)
+    return numbers

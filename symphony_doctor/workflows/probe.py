@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.console.hangup import discard_terminal_output
 from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox
@@ -42,7 +43,7 @@ from symphony_doctor.workflows.gather import observe, pause_or_stop, until_stopp
 _CLIENT_CHECKS: Final = frozenset({"PR001", "PR002", "PR003", "PR004"})
 _BUCKET_CHECK, _OIDC_CHECK = "PR003", "PR005"
 _PAUSE: Final = 1.0
-_TERMINATED: Final = 143
+_SIGNAL_STATUS: Final = 128
 
 
 async def probe_cluster(
@@ -138,22 +139,29 @@ def _replicas(cluster: Cluster) -> int:
 
 @contextlib.contextmanager
 def _stop_before_termination(stop: asyncio.Event | None) -> Iterator[None]:
-    """Let SIGTERM end the probe as Ctrl-C does, so that `timeout` and systemd leave no bucket."""
-    before = signal.getsignal(signal.SIGTERM)
-    if stop is None or not callable(before) or threading.current_thread() is not threading.main_thread():
+    """Let SIGTERM and SIGHUP end the probe as Ctrl-C does, so that `timeout` and systemd leave no bucket."""
+    if stop is None or threading.current_thread() is not threading.main_thread():
         yield
         return
-    loop, received = asyncio.get_running_loop(), []
+    loop = asyncio.get_running_loop()
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGHUP)}
+    received: list[int] = []
 
-    def terminate(*_: object) -> None:
-        received.append(True)
-        signal.signal(signal.SIGTERM, before)
+    def terminate(number: int, _frame: object) -> None:
+        received.append(number)
+        if number == signal.SIGHUP:
+            discard_terminal_output()
+        else:
+            signal.signal(signal.SIGTERM, handlers[signal.SIGTERM])
         loop.call_soon_threadsafe(stop.set)
 
-    signal.signal(signal.SIGTERM, terminate)
+    for number, handler in handlers.items():
+        if callable(handler):
+            signal.signal(number, terminate)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
     if received:
-        raise SystemExit(_TERMINATED)
+        raise SystemExit(_SIGNAL_STATUS + received[0])

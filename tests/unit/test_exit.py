@@ -43,11 +43,12 @@ entry.main()
         ("logging.warning('noise')", "0", 4),
         ("os.read(os.pipe()[0], 1)", "2", 130),
         ("os.read(os.pipe()[0], 1)", "15", 143),
+        ("os.read(os.pipe()[0], 1)", "1", 129),
     ],
 )
 def test_the_status_is_kept(statement: str, number: str, status: int) -> None:
     # an inherited SIG_IGN would hide the signal; -I makes the outputs buffered whatever the environment says
-    handlers = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
+    handlers = "import signal; signal.signal(2, signal.default_int_handler); signal.signal(1, signal.SIG_DFL)"
     command = [sys.executable, "-I", "-c", handlers + PROGRAM.format(statement=statement, number=number)]
 
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
@@ -118,3 +119,46 @@ def test_sigterm_ends_the_event_loop_at_any_moment(moment: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
 
     assert (done.returncode, done.stdout, done.stderr) == (143, "put away\n", "")
+
+
+PENDING_CLEANUP = """
+import asyncio, signal, sys
+from symphony_doctor import entry
+from symphony_doctor.cleanup import needing_cleanup, uninterrupted
+from symphony_doctor.cli import main
+from symphony_doctor.console.interrupts import run_interruptible
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGHUP, signal.SIG_DFL)
+
+async def remove(connection):
+    for number in {numbers}[1:]:
+        signal.raise_signal(number)
+    await asyncio.sleep(1.2)  # longer than the alarm
+    assert not connection.done()
+    open(sys.argv[1], "w").close()
+
+async def work():
+    connection = asyncio.create_task(asyncio.Event().wait())
+    with needing_cleanup():
+        try:
+            signal.raise_signal({numbers}[0])
+            await asyncio.Event().wait()
+        finally:
+            await uninterrupted(remove(connection))
+
+main.run = lambda _arguments: run_interruptible(work())
+entry.main()
+"""
+
+
+@pytest.mark.parametrize(
+    ("numbers", "status", "is_cleaned"),
+    [([2], 130, True), ([15, 15], 143, True), ([1, 1], 129, True), ([2, 2], 130, False)],
+)
+def test_only_a_second_ctrl_c_ends_a_cleanup(numbers, status, is_cleaned, tmp_path) -> None:
+    command = [sys.executable, "-I", "-c", PENDING_CLEANUP.format(numbers=numbers), tmp_path / "cleaned"]
+
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+
+    assert (done.returncode, (tmp_path / "cleaned").exists()) == (status, is_cleaned), done.stderr[-500:]

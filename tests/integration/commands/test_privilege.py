@@ -60,7 +60,7 @@ WRITING = {
 }
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 @pytest.mark.parametrize("kind", WRITING)
 def test_a_temporary_file_is_its_owners_alone_and_gone_on_every_way_out(
     kind: str, number: signal.Signals, origin: Path, tmp_path: Path

@@ -152,7 +152,11 @@ def test_pr001_fault_public_address_refuses(lab: Lab) -> None:
     assert statuses(done) == PASSED | {url: {"failed", "not tried"}}
 
 
-@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)], ids=["Ctrl-C", "TERM"])
+@pytest.mark.parametrize(
+    ("number", "status"),
+    [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129)],
+    ids=["Ctrl-C", "TERM", "HUP"],
+)
 def test_an_interrupt_removes_the_bucket(lab: Lab, number: signal.Signals, status: int) -> None:
     async def scenario() -> None:
         async with halfway(lab) as running:
