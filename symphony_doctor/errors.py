@@ -13,6 +13,30 @@ DoctorError
 
 from __future__ import annotations
 
+from contextvars import ContextVar
+
+
+class Deferred:
+    """The messages for the end of a command, which no handler of an exception can swallow. An error gives exit 1."""
+
+    def __init__(self) -> None:
+        self.errors: list[str] = []
+        self.warnings: list[str] = []
+
+
+DEFERRED: ContextVar[Deferred] = ContextVar("deferred")
+"""Those of the running command."""
+
+
+def defer_error(message: str) -> None:
+    """Let the command go on, and end it with this error."""
+    DEFERRED.get(Deferred()).errors.append(message)
+
+
+def defer_warning(message: str) -> None:
+    """Let the command end with this warning."""
+    DEFERRED.get(Deferred()).warnings.append(message)
+
 
 class DoctorError(Exception):
     """Anything the doctor tells its user in one sentence, never as a traceback."""

@@ -16,7 +16,7 @@ from symphony_doctor.backup.restore_plan import RestorePlan, StreamStep
 from symphony_doctor.backup.restore_result import Result
 from symphony_doctor.backup.restore_sources import fill, last_copied, may_lag, positions, release, renamed, with_starts
 from symphony_doctor.backup.restore_stream import SUBJECTS, Loaded
-from symphony_doctor.changes.temporary_keys import AccountClients
+from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES
 from symphony_doctor.jetstream.client import JetStream
@@ -26,7 +26,6 @@ from symphony_doctor.model.action import Access
 from symphony_doctor.safety.ledger import settings_changed
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.backups import Backup
-from symphony_doctor.sources.nats.credentials import Credentials
 
 _LOST = "Cannot keep the position of {} in its source: {}"
 
@@ -38,14 +37,14 @@ class Following:
         self, backup: Backup, plan: RestorePlan, clients: AccountClients, recorder: Recorder, result: Result
     ) -> None:
         self._backup, self._plan, self._clients, self._recorder, self._result = backup, plan, clients, recorder, result
-        self._turn, self._logins = asyncio.Lock(), dict[str, Credentials]()
+        self._turn, self._logins = asyncio.Lock(), dict[str, Login]()
         self._last, self._reached = dict[Key, int](), dict[tuple[Key, int], int]()
         self._wanted = {each.saved.key: each.saved for each in plan.streams if each.action.changes}
         self._given: dict[Key, tuple[Config, dict[int, int]]] = {}
         every: list[AnyStream] = [*backup.manifest.streams, *plan.followers]
         self.sourced = frozenset(key for it in every if it.config.get("sources") for key in plan.index.origins(it))
 
-    def log_in(self, account: str) -> AbstractAsyncContextManager[Credentials]:
+    def log_in(self, account: str) -> AbstractAsyncContextManager[Login]:
         """Log in to an account, unless ``prepare`` has: it can have only one temporary key at a time."""
         held = self._logins.get(account)
         return nullcontext(held) if held else self._clients.log_in(Access(account, SUBJECTS))

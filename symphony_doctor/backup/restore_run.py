@@ -32,12 +32,12 @@ from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
+from symphony_doctor.jetstream.account_edit import editing
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import Ledger, Servers, read_full
-from symphony_doctor.jetstream.resolvers import push, read_copies
 from symphony_doctor.jetstream.snapshots import GIVEN_UP, free_name
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.cluster import Cluster
@@ -138,12 +138,13 @@ class Restore(Struct, dict=True):
         if jwt is None:
             return
         try:
-            copies = await read_copies(self.system, step.key)
-            if copies.responded < max(self._servers, copies.servers):
-                raise JwtChangeError("not every server reported its JWT")  # noqa: TRY301 - as the failures below
-            if any(issued_at(each) >= issued_at(jwt) and each.text != jwt.text for each in copies.jwts()):
-                return
-            await push(self.system, jwt, copies.servers)
+            async with editing(self.system, step.key) as edit:
+                copies = await edit.read()
+                if copies.responded < max(self._servers, copies.servers):
+                    raise JwtChangeError("not every server reported its JWT")  # noqa: TRY301 - as the failures below
+                if any(issued_at(each) >= issued_at(jwt) and each.text != jwt.text for each in copies.jwts()):
+                    return
+                await edit.push(jwt, copies.servers)
         except (JwtChangeError, *FAILURES) as error:
             self._fail(name, f"cannot push its JWT: {error}")
         else:

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from symphony_doctor.backup.retention_losses import Forecast, Loss, expected_losses, losses_of
+from symphony_doctor.backup.retention_losses import ExpectedStreams, Loss, expected_losses, losses_of
 from symphony_doctor.formats.backup_manifest import INCOMPLETE, Manifest
 from symphony_doctor.sources.backups import Backup, all_folders, describe, folders_in
 
@@ -58,13 +58,15 @@ class _Summary(Struct, frozen=True):
     has_identity: bool
 
 
-def plan_removal(directory: Path, keep: Retention, new: Manifest, forecast: Forecast) -> Removal:
+def plan_removal(directory: Path, keep: Retention, new: Manifest, expected_streams: ExpectedStreams) -> Removal:
     """Return what a ``new`` backup will displace when it is saved. Raises ``OSError``."""
     existing = _backups_of_cluster(directory, new)
     staying = _staying([_summary(directory, new), *existing], keep, is_new_whole=new.is_whole)
     folders = [backup.folder for backup in existing if backup.folder not in staying]
     kept = [backup.folder for backup in existing if backup.folder in staying]
-    losses = [loss for folder in folders for loss in expected_losses(folder, kept, existing[0].folder, forecast)]
+    losses = [
+        loss for folder in folders for loss in expected_losses(folder, kept, existing[0].folder, expected_streams)
+    ]
     return Removal(folders, losses)
 
 

@@ -35,7 +35,7 @@ class Loss(Struct, frozen=True):
     is_only_copy: bool
 
 
-class Forecast(Struct, frozen=True):
+class ExpectedStreams(Struct, frozen=True):
     """The ``messages`` of each stream that the next backup will have. ``unlisted`` accounts can have more streams."""
 
     messages: Mapping[Key, int] = {}
@@ -111,7 +111,9 @@ def losses_of(folder: Path, kept: Collection[Path]) -> list[Loss]:
     return [content.as_loss() for content in _uncovered(folder, kept)]
 
 
-def expected_losses(folder: Path, kept: Collection[Path], newest: Path, forecast: Forecast) -> list[Loss]:
+def expected_losses(
+    folder: Path, kept: Collection[Path], newest: Path, expected_streams: ExpectedStreams
+) -> list[Loss]:
     """Return what will go with a backup, if the ``kept`` backups stay and the next one is saved.
 
     Counts do not show deleted keys, so the ``newest`` backup stands in for the keys of the next one.
@@ -119,14 +121,14 @@ def expected_losses(folder: Path, kept: Collection[Path], newest: Path, forecast
     losses = {}
     for content in _uncovered(folder, kept):
         key = content.saved.key
-        if key in forecast.messages:
-            content.compare_count(forecast.messages[key])
-        is_unknown = key not in forecast.messages and key[0] in forecast.unlisted
+        if key in expected_streams.messages:
+            content.compare_count(expected_streams.messages[key])
+        is_unknown = key not in expected_streams.messages and key[0] in expected_streams.unlisted
         if not (content.is_covered or is_unknown):
             losses[key] = content.as_loss()
     if folder != newest:
         for loss in losses_of(folder, {*kept, newest}):
-            will_have_copy = loss.is_only_copy and loss.key in forecast.messages
+            will_have_copy = loss.is_only_copy and loss.key in expected_streams.messages
             if not will_have_copy:
                 losses.setdefault(loss.key, loss)
     return list(losses.values())

@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from symphony_doctor.backup.folder import EarlierCopies, EarlierCopy
-from symphony_doctor.backup.retention_losses import Forecast
+from symphony_doctor.backup.retention_losses import ExpectedStreams
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.backup_manifest import Omission, SavedStream
@@ -75,7 +75,7 @@ class SavePlan(Struct, frozen=True):
         return sum(each.space for each in self.streams)
 
     @property
-    def forecast(self) -> Forecast:
+    def expected_streams(self) -> ExpectedStreams:
         """Return what the backup will probably contain."""
         messages = {}
         unlisted = set() if self.sees_all else set(self.accounts)
@@ -85,7 +85,7 @@ class SavePlan(Struct, frozen=True):
                     unlisted.add(account)
                 else:
                     messages[account, name] = stream.messages
-        return Forecast(messages, unlisted)
+        return ExpectedStreams(messages, unlisted)
 
 
 def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, exclude: Collection[str]) -> SavePlan:

@@ -138,11 +138,10 @@ class StreamSaver:
         leader = max(planned.values(), key=lambda each: each.size, default=PlannedStream()).leader
         access, failures, done, at_once = Access(account, SUBJECTS), dict[str, str](), set[str](), _STREAMS
         try:
-            async with self._accounts.log_in(access) as first:
+            async with self._accounts.log_in(access) as login:
                 async for attempt in poll(every=_PAUSE):
                     is_last = attempt.count == _ATTEMPTS
                     try:
-                        login = await self._accounts.user(access, is_retry=True) if failures else first
                         async with self._accounts.connect(login, leader) as client:
                             failures = await self._streams(client, account, phase, done, at_once, is_last=is_last)
                             # each snapshot needs a subscription, and the account can limit them
@@ -213,7 +212,7 @@ class StreamSaver:
         try:
             live = await read_stream(client, name, 0 if is_view else ELECTION)
         except RequestFailed as error:
-            if not is_view or error.code == Code.NO_STREAM or client.is_closed:
+            if not is_view or error.code == Code.NO_STREAM or client.was_lost:
                 raise
             self._keep_definition(account, name)
             return

@@ -13,8 +13,10 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.formats.nats.permissions import Subjects
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox, signer_in
 from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.resolvers import UPDATE, update_subjects
 from symphony_doctor.model.access import user_signers
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
@@ -153,8 +155,11 @@ def missing_credentials(account: str, cluster: Cluster) -> str:
 def temporary_user(access: Access, signer: str, now: float, lifetime: float = LIFETIME) -> Credentials:
     """Make a temporary user of an account, signed by the seed of the account or of one of its signing keys."""
     inbox = new_inbox()
+    subscribe = [f"{inbox}.>"]
+    if access.publish and Subjects(access.publish).permits(UPDATE):
+        subscribe += update_subjects("*")
     return Credentials(
-        made=make_user(access.account, signer, access.publish, (f"{inbox}.>",), now, lifetime), inbox_prefix=inbox
+        made=make_user(access.account, signer, access.publish, subscribe, now, lifetime), inbox_prefix=inbox
     )
 
 

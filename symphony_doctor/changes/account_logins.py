@@ -7,10 +7,13 @@ removed afterwards. A lasting one is derived from that seed, so later logins pus
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final
 
 from symphony_doctor.changes.access import LIFETIME, temporary_user
@@ -21,16 +24,19 @@ from symphony_doctor.formats.nats.jwt_change import (
     claims_of,
     issued_at,
     operator_seed,
-    reissued,
-    with_entries,
     with_lasting_key,
+    with_temporary_key,
+    without_temporary_keys,
 )
 from symphony_doctor.formats.nats.seeds import derived_seed
+from symphony_doctor.jetstream.account_edit import AccountEdit, Change, editing
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.resolvers import Copies, push, read_copies
+from symphony_doctor.jetstream.renewing import Renew
+from symphony_doctor.jetstream.resolvers import Copies, read_copies
 from symphony_doctor.model.action import Access
 from symphony_doctor.sources.nats.credentials import Credentials
+from symphony_doctor.sources.nats.key_owners import process_id
 
 _API: Final = ("$JS.API.>", "$JS.SNAPSHOT.>")
 """The subjects of JetStream requests and of backup chunks."""
@@ -63,6 +69,8 @@ class AccountLogins:
         self._makes_keys = makes_keys
         self._note = note
         self._temporary: dict[str, str] = {}
+        self._with_lasting_key: set[str] = set()
+        self._turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     def __repr__(self) -> str:
         """Return a representation without secrets."""
@@ -102,52 +110,90 @@ class AccountLogins:
         seed = self._temporary.get(account) or await self.signer(system, account, servers)
         return temporary_user(Access(account, publish), seed, time.time(), self._lifetime) if seed else None
 
+    def renewal(self, system: JetStream, account: str, servers: int) -> Renew | None:
+        """Return the means to repeat a login of ``log_in`` that has lost its key, if the doctor may add one."""
+
+        async def renew() -> Credentials:
+            seed = await self.restore_signer(system, account, servers)
+            return temporary_user(Access(account, _API), seed, time.time(), self._lifetime)
+
+        may_add = self._makes_keys or account in self._with_lasting_key
+        return renew if may_add and self._operators and account not in self._given else None
+
     async def signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str | None:
         """Return a seed that the account's newest JWT lists, if need be after adding it.
 
         Raises ``RequestFailed`` if a key is needed, and the JWT cannot be changed safely.
         """
-        copies = await read_copies(system, account)
-        if (seed := self._signer(copies)) or not (self._makes_keys and self._operators and any(copies.held)):
-            return seed
-        with _changing(account):
-            jwt, servers = await self._usable(copies, servers), max(servers, copies.servers)
-            if lasts:
-                operator, salt = operator_seed(jwt, self._operators, copies.trusted), secrets.token_hex(8)
-                await push(system, with_lasting_key(jwt, operator, salt), servers)
-                return derived_seed(operator, account, salt)
-            seed = self._temporary.get(account) or nkey.create_seed(nkey.Kind.ACCOUNT)
-            self._note(account, public := nkey.public_of_seed(seed))
-            await push(system, self._with_keys(jwt, copies, add=[public]), servers)
+        async with self._editing(system, account) as edit:
+            copies = await edit.read()
+            if any(jwt.key_salt for jwt in copies.jwts()):
+                self._with_lasting_key.add(account)
+            if (seed := self._signer(copies)) or not (self._makes_keys and self._operators and any(copies.held)):
+                return seed
+            return await self._add_key(edit, copies, servers, lasts=lasts)
+
+    async def restore_signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str:
+        """Return a seed for a login that the servers no longer accept. Raises ``RequestFailed``."""
+        async with self._editing(system, account) as edit:
+            copies = await edit.read()
+            copies.require_all(servers)
+            return self._signer(copies) or await self._add_key(edit, copies, servers, lasts=lasts)
+
+    async def _add_key(self, edit: AccountEdit, copies: Copies, servers: int, *, lasts: bool) -> str:
+        account = copies.account
+        jwt = await self._usable(copies, servers)
+        operator = operator_seed(jwt, self._operators, copies.trusted)
+        if lasts:
+            salt = secrets.token_hex(8)
+            await self._push(edit, jwt, copies, servers, partial(with_lasting_key, operator=operator, salt=salt))
+            return derived_seed(operator, account, salt)
+        seed = self._temporary.get(account) or nkey.create_seed(nkey.Kind.ACCOUNT)
+        self._note(account, public := nkey.public_of_seed(seed))
+        change = partial(with_temporary_key, operator=operator, public=public, owner=process_id())
+        await self._push(edit, jwt, copies, servers, change)
         self._temporary[account] = seed
         return seed
 
     async def remove_lasting_key(self, system: JetStream, account: str, servers: int) -> None:
         """Remove the lasting key from an account on all servers. Raises ``RequestFailed``."""
-        copies = await read_copies(system, account)
-        with _changing(account):
+        async with self._editing(system, account) as edit:
+            copies = await edit.read()
             jwt = copies.newest(servers, await self._read_files(account))
-            clean = with_lasting_key(jwt, operator_seed(jwt, self._operators, copies.trusted), "")
-            await push(system, clean, max(servers, copies.servers))
+            operator = operator_seed(jwt, self._operators, copies.trusted)
+            await self._push(edit, jwt, copies, servers, partial(with_lasting_key, operator=operator, salt=""))
 
     async def remove_key(self, system: JetStream, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep the other current claims.
 
         Return true if the removal is confirmed. Raises ``RequestFailed``.
         """
-        self._temporary.pop(account, None)
-        copies = await read_copies(system, account)
-        if not any(copies.held):
-            return False
-        with _changing(account):
+        async with self._editing(system, account) as edit:
+            self._temporary.pop(account, None)
+            copies = await edit.read()
+            if not any(copies.held):
+                return False
             files = await self._read_files(account)
-            if not any(public in each.signing_keys for each in copies.jwts(files)):
+            if not any(public.lower() in str(claims_of(each)["nats"]).lower() for each in copies.jwts(files)):
                 return copies.responded >= max(servers, copies.servers)
+            # even a JWT without the key is pushed: an interrupted removal has reached only some resolvers
             jwt = copies.newest(servers, files)
-            # an interrupted removal has reached only some resolvers
-            clean = self._with_keys(jwt, copies, remove=[public]) if public in jwt.signing_keys else jwt
-            await push(system, clean, max(servers, copies.servers))
+            operator = operator_seed(jwt, self._operators, copies.trusted)
+            change = partial(without_temporary_keys, operator=operator, keys=[public])
+            await self._push(edit, jwt, copies, servers, change)
         return True
+
+    @asynccontextmanager
+    async def _editing(self, system: JetStream, account: str) -> AsyncIterator[AccountEdit]:
+        """Edit an account, after any other edit of this command."""
+        try:
+            async with self._turns[account], editing(system, account) as edit:
+                yield edit
+        except JwtChangeError as error:
+            raise RequestFailed(f"cannot change the JWT of account {account}: {error}") from None
+
+    async def _push(self, edit: AccountEdit, jwt: Jwt, copies: Copies, servers: int, change: Change) -> None:
+        await edit.push(change(jwt), max(servers, copies.servers), change, self._operators)
 
     async def _read_files(self, account: str) -> tuple[bytes, ...]:
         return (self._symphony, *(await self._files(account) if self._files else ()))
@@ -159,16 +205,3 @@ class AccountLogins:
         if untimely(jwt.expires_at, jwt.not_before, time.time()):
             raise JwtChangeError("it has expired, or is not valid yet")
         return jwt
-
-    def _with_keys(self, jwt: Jwt, copies: Copies, *, add: Iterable[str] = (), remove: Iterable[str] = ()) -> Jwt:
-        claims = claims_of(jwt)
-        with_entries(claims, "signing_keys", add=add, remove=remove)
-        return reissued(jwt, claims, operator_seed(jwt, self._operators, copies.trusted))
-
-
-@contextmanager
-def _changing(account: str) -> Iterator[None]:
-    try:
-        yield
-    except JwtChangeError as error:
-        raise RequestFailed(f"cannot change the JWT of account {account}: {error}") from None

@@ -10,6 +10,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -32,7 +33,7 @@ from symphony_doctor.formats.nats.jwt_change import (
 )
 from symphony_doctor.formats.nats.seeds import derived_seed, seeds_in
 from symphony_doctor.jetstream import resolvers
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.account_edit import editing
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
@@ -85,12 +86,8 @@ class SystemKey(Struct, frozen=True):
         """Return a copy whose JWT has the key derived from ``salt`` instead of the current one; none if it is empty."""
         return replace(self, jwt=with_lasting_key(self.jwt, self.operator, salt))
 
-    async def _newest(self, system: JetStream, servers: int) -> SystemKey:
-        """Return a copy with the newest JWT of all resolvers. ``system`` must be logged in with the doctor's key.
-
-        Raises ``JwtChangeError``.
-        """
-        copies = await resolvers.read_copies(system, self.jwt.subject)
+    def _newest(self, copies: resolvers.Copies, servers: int) -> SystemKey:
+        """Return a copy with the newest JWT of all resolvers. Raises ``JwtChangeError``."""
         copies.require_all(servers)
         operator_seed(self.jwt, {nkey.public_of_seed(self.operator): self.operator}, copies.trusted)
         others = [
@@ -122,10 +119,14 @@ class SystemKey(Struct, frozen=True):
         async for attempt in poll(_SPREADS_WITHIN, every=0.5):
             servers = min(up, self.cluster.majority) if attempt.is_over else up
             try:
-                async with connect(through, self._user(), self.seconds) as client:
-                    found = await self._newest(client, servers)
+                async with (
+                    connect(through, self._user(), self.seconds) as client,
+                    editing(client, self.jwt.subject) as edit,
+                ):
+                    found = self._newest(await edit.read(), servers)
                     found = found if found.seed == self.seed else found._reissued(self.jwt.key_salt)  # noqa: SLF001
-                    await resolvers.push(client, found.jwt, servers)
+                    change = partial(with_lasting_key, operator=self.operator, salt=self.jwt.key_salt)
+                    await edit.push(found.jwt, servers, change, {nkey.public_of_seed(self.operator): self.operator})
                 accepted = {each.address for each in await self.accepting()}
                 left = [each.address for each in self.endpoints if each.address not in accepted]
                 if len(left) <= up - servers:
@@ -156,7 +157,7 @@ class SystemKey(Struct, frozen=True):
     async def _withdraw(self, through: list[Endpoint]) -> None:
         async with connect(through, self._user(), self.seconds) as client:
             try:
-                found = await self._newest(client, len(through))
+                found = self._newest(await resolvers.read_copies(client, self.jwt.subject), len(through))
             except JwtChangeError as error:
                 raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
             # the other servers still have the former JWT, and would look outdated beside a new one

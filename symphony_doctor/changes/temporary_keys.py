@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from typing import Final
 
@@ -16,10 +16,12 @@ from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import LIFETIME, RepairAccess, endpoints_of, log_in, temporary_user
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.journal import Journal, last_of_each
+from symphony_doctor.cleanup import needing_cleanup, uninterrupted
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.renewing import connect_renewing
 from symphony_doctor.jetstream.resolvers import SUBJECTS
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
@@ -90,6 +92,13 @@ class TemporaryKeys(Struct, frozen=True):
                 await clients.remove_key(account, public)
 
 
+class Login(Struct):
+    """The current ``user`` for an access. It is replaced when the servers reject it."""
+
+    access: Access
+    user: Credentials
+
+
 class AccountClients(AsyncExitStack):
     """Logins to any account with the access of a repair: given credentials, a seed, or else a temporary signing key.
 
@@ -116,33 +125,50 @@ class AccountClients(AsyncExitStack):
         """Return a client of the system account, which lasts as long as this object."""
         return await self.enter_async_context(self.client(Access(system_account(self.cluster) or "", subjects)))
 
-    def connect(self, login: Credentials, node: str = "") -> AbstractAsyncContextManager[JetStream]:
-        """Connect, if possible to the server named ``node``."""
+    def connect(self, login: Login, node: str = "") -> AbstractAsyncContextManager[JetStream]:
+        """Connect, if possible to the server named ``node``. If the account's JWT loses the key, it is added again."""
         address = next((each.client_url for each in self.cluster.nodes if each.peer_name == node), None)
-        return connect(sorted(self._endpoints, key=lambda each: each.address != address), login, self._keys.seconds)
+        endpoints = sorted(self._endpoints, key=lambda each: each.address != address)
+        renew = partial(self._renew, login) if self._may_renew(login.access.account) else None
+        return connect_renewing(endpoints, login.user, self._keys.seconds, renew)
 
     @asynccontextmanager
-    async def log_in(self, access: Access) -> AsyncIterator[Credentials]:
+    async def log_in(self, access: Access) -> AsyncIterator[Login]:
         """Return a user. A temporary key is removed at the end of the block."""
-        try:
-            yield await self.user(access)
-        finally:
-            if public := self._added.pop(access.account, ""):
-                await self.remove_key(access.account, public)
+        with needing_cleanup() if self._may_renew(access.account) else nullcontext():
+            try:
+                yield Login(access, await self._user(access))
+            finally:
+                if public := self._added.pop(access.account, ""):
+                    await uninterrupted(self.remove_key(access.account, public))
 
-    async def user(self, access: Access, *, is_retry: bool = False) -> Credentials:
-        """Return a new user in the block of ``log_in``. A retry adds the key again if a new JWT has dropped it."""
+    async def _user(self, access: Access) -> Credentials:
         account, cluster = access.account, self.cluster
         can_add = self._access.can_make_key(account, cluster) and account not in self._access.given
-        if not (can_add and is_retry):
-            with suppress(RepairRefused) if can_add else nullcontext():
-                return await log_in(access, self._access, cluster, time.time(), self._lifetime)
+        try:
+            return await log_in(access, self._access, cluster, time.time(), self._lifetime)
+        except RepairRefused:
+            if not can_add:
+                raise
         try:
             logins, system = await self.open()
             seed = await logins.signer(system, account, self._servers, lasts=self._keys.are_lasting)
         except DoctorError as error:
             raise RepairRefused(str(error)) from None
         return temporary_user(access, seed or await self._access.signer(account, cluster), time.time(), self._lifetime)
+
+    def _may_renew(self, account: str) -> bool:
+        """Tell whether a login may get a key. The consent to a lasting key covers a temporary one in its place."""
+        known = self.cluster.account(account)
+        has_lasting_key = known is not None and bool(known.token.key_salt)
+        access = replace(self._access, makes_keys=True) if has_lasting_key else self._access
+        return account not in access.given and access.can_make_key(account, self.cluster)
+
+    async def _renew(self, login: Login) -> Credentials:
+        logins, system = await self.open()
+        seed = await logins.restore_signer(system, login.access.account, self._servers, lasts=self._keys.are_lasting)
+        login.user = temporary_user(login.access, seed, time.time(), self._lifetime)
+        return login.user
 
     async def remove_key(self, account: str, public: str) -> None:
         """Remove a temporary key, or report why it stays."""

@@ -15,7 +15,7 @@ import click
 from symphony_doctor import __commit__, __version__
 from symphony_doctor.cli.exit_status import INTERRUPTED, TERMINATIONS, redact_message, report_crash, report_failure
 from symphony_doctor.console.invocation import Invocation
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.errors import DEFERRED, Deferred, DoctorError, NotDoneError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -208,7 +208,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 def run(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return the exit status."""
-    given = list(arguments) if arguments is not None else sys.argv[1:]
+    DEFERRED.set(deferred := Deferred())
+    status = _run(list(arguments) if arguments is not None else sys.argv[1:])
+    for warning in dict.fromkeys(deferred.warnings):
+        report_failure(f"warning: {warning}", status, ())
+    for error in dict.fromkeys(deferred.errors):
+        status = report_failure(error, status or NotDoneError.exit_code, ())
+    return status
+
+
+def _run(given: Sequence[str]) -> int:
     if "_SYMPHONY_DOCTOR_COMPLETE" in os.environ:
         from symphony_doctor.cli import completion as _bash_words
 

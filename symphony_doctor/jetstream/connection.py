@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final
 
@@ -35,11 +35,48 @@ async def _next_response(inbox: Subscription, seconds: float) -> Msg:
     return message
 
 
-class Connection(Struct, frozen=True):
-    """A connection to one account, which waits ``seconds`` for a response. It never reconnects."""
+async def _unsubscribe(subscription: Subscription) -> None:
+    with suppress(nats.errors.Error, OSError):
+        await subscription.unsubscribe()
 
-    nats: Client
+
+class Renewal:
+    """The successors of a connection that a server closes when a new JWT of the account drops the user's key.
+
+    ``reconnect`` gets the closed client, and returns a new one if it can. After one failure, no further try follows.
+    """
+
+    def __init__(self, client: Client, reconnect: Callable[[Client], Awaitable[Client | None]]) -> None:
+        self.client = client
+        self.is_over = False
+        self._reconnect = reconnect
+        self._turn = asyncio.Lock()
+
+    async def renew(self) -> None:
+        """Replace the client if it is closed."""
+        async with self._turn:
+            if self.client.is_closed and not self.is_over:
+                successor = await self._reconnect(self.client)
+                self.is_over = successor is None
+                self.client = successor or self.client
+
+
+class Connection(Struct, frozen=True):
+    """A connection to one account, which waits ``seconds`` for a response. Only a ``renewal`` reconnects."""
+
+    first: Client
     seconds: float = RESPONSE
+    renewal: Renewal | None = None
+
+    @property
+    def nats(self) -> Client:
+        """Return the current client."""
+        return self.renewal.client if self.renewal else self.first
+
+    @property
+    def was_lost(self) -> bool:
+        """Tell whether the connection was ever lost, even if it is renewed."""
+        return self.first.is_closed
 
     @property
     def is_closed(self) -> bool:
@@ -63,6 +100,7 @@ class Connection(Struct, frozen=True):
 
     async def request(self, subject: str, payload: bytes, headers: bytes = b"", seconds: float = 0.0) -> bytes:
         """Send one request, and return the response. ``headers`` is a whole block, as a stream stores it."""
+        await self._renew()
         try:
             if headers:
                 async with self.inbox(subject) as inbox:
@@ -71,7 +109,10 @@ class Connection(Struct, frozen=True):
             else:
                 with self._translated(subject):
                     reply = await self.nats.request(subject, payload, seconds or self.seconds)
-        except RequestUncertain:
+        except RequestUncertain as error:
+            if error.code is None and await self._renew():
+                # as after a lost response, a read is repeated, and a change is examined
+                raise RequestUncertain(error.reason, Code.NO_RESPONSE, subject) from None
             if subject.lower() in getattr(self.nats, "denied", ()):
                 raise RequestFailed("permissions violation for this user", None, subject) from None
             raise
@@ -97,13 +138,30 @@ class Connection(Struct, frozen=True):
     @asynccontextmanager
     async def inbox(self, context: str, suffix: str = "") -> AsyncIterator[Subscription]:
         """Subscribe to a new subject. A message that does not arrive in the block is a failure with ``context``."""
+        await self._renew()
         with self._translated(context):
             subscription = await self.nats.subscribe(self.nats.new_inbox() + suffix)
             try:
                 yield subscription
             finally:
-                with suppress(nats.errors.Error, OSError):
-                    await subscription.unsubscribe()
+                await _unsubscribe(subscription)
+
+    @asynccontextmanager
+    async def listening(self, subject: str, receive: Callable[[Msg], Awaitable[None]]) -> AsyncIterator[Subscription]:
+        """Pass the messages of a subject to ``receive``."""
+        with self._translated(subject):
+            subscription = await self.nats.subscribe(subject, cb=receive)
+        try:
+            yield subscription
+        finally:
+            await _unsubscribe(subscription)
+
+    async def _renew(self) -> bool:
+        """Reconnect if that is needed and possible. Return true if a renewed connection is open."""
+        if self.renewal is None or not self.was_lost:
+            return False
+        await self.renewal.renew()
+        return not self.is_closed
 
     async def broadcast(
         self, subject: str, payload: bytes, enough: Callable[[list[bytes]], bool], seconds: float, *, repeats: bool

@@ -24,6 +24,7 @@ from symphony_doctor.model.names import format_address
 from symphony_doctor.sources.deadline import Deadline, describe_connection_error
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
+from symphony_doctor.sources.nats.key_owners import connection_name, process_id
 from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
@@ -83,6 +84,10 @@ class _Client(Client):
         await super()._close(status, do_cbs)
 
 
+class LoginRejected(RepairRefused):
+    """No server has accepted a login, and at least one has rejected its credentials."""
+
+
 @contextlib.asynccontextmanager
 async def connect(
     endpoints: Iterable[Endpoint], login: Credentials, seconds: float, **own_user: str
@@ -92,6 +97,7 @@ async def connect(
     ``own_user`` has ``user`` and ``password`` for a server that the doctor has started. No other gets a password.
     """
     tried: dict[str, str] = {}  # one server for each reason
+    is_rejected = False
     for endpoint in endpoints:
         async with contextlib.AsyncExitStack() as stack:
             reachable = await _reachable(endpoint, seconds, stack)
@@ -108,10 +114,18 @@ async def connect(
                         await _check_account(JetStream(client, seconds), login)
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
                 tried.setdefault(why := _words(client.reason or error), f"{endpoint.address}: {why}")
+                is_rejected = is_rejected or is_rejection(client.reason or error)
                 continue
             yield JetStream(client, max(seconds, RESPONSE))
             return
-    raise RepairRefused(f"cannot log in to any server: {'; '.join(tried.values()) or 'no known address'}")
+    refusal = LoginRejected if is_rejected else RepairRefused
+    raise refusal(f"cannot log in to any server: {'; '.join(tried.values()) or 'no known address'}")
+
+
+def is_rejection(error: BaseException) -> bool:
+    """Tell whether a server has refused or ended a connection because of its user."""
+    text = server_reason(error).lower()
+    return "authorization" in text or "authentication" in text
 
 
 async def _reachable(endpoint: Endpoint, seconds: float, stack: contextlib.AsyncExitStack) -> Endpoint | Missing:
@@ -126,7 +140,7 @@ async def _reachable(endpoint: Endpoint, seconds: float, stack: contextlib.Async
 def _options(endpoint: Endpoint, login: Credentials, seconds: float, own_user: dict[str, str]) -> dict[str, Any]:
     options: dict[str, Any] = {
         "servers": [f"{'tls' if endpoint.tls else 'nats'}://{endpoint.address}"],
-        "name": "symphony-doctor repair",
+        "name": connection_name(process_id()),
         "allow_reconnect": False,
         "max_reconnect_attempts": 0,
         "connect_timeout": max(1, int(seconds)),
@@ -154,7 +168,7 @@ async def _close(client: Client) -> None:
 
 def _words(error: BaseException) -> str:
     text = server_reason(error)
-    if "authorization" in text.lower() or "authentication" in text.lower():
+    if is_rejection(error):
         return f"rejected the credentials ({text})"
     if isinstance(error, OSError) and not isinstance(error, TimeoutError):
         return describe_connection_error(error)

@@ -12,10 +12,16 @@ from symphony_doctor.formats.nats.jwt_change import JwtChangeError, newest, trus
 from symphony_doctor.jetstream.client import JetStream
 
 UPDATE: Final = "$SYS.REQ.CLAIMS.UPDATE"
+DELETE: Final = "$SYS.REQ.CLAIMS.DELETE"
 _VARZ: Final = "$SYS.REQ.SERVER.PING.VARZ"
 LOOKUP: Final = "$SYS.REQ.ACCOUNT.{}.CLAIMS.LOOKUP"
-SUBJECTS: Final = (_VARZ, LOOKUP.format("*"), UPDATE)
+SUBJECTS: Final = (_VARZ, LOOKUP.format("*"), UPDATE, DELETE)
 """The subjects that a user of the system account must be allowed to publish to."""
+
+
+def update_subjects(account: str) -> tuple[str, ...]:
+    """Return the subjects on which resolvers accept a change of an account."""
+    return UPDATE, DELETE, f"$SYS.REQ.ACCOUNT.{account}.CLAIMS.UPDATE", f"$SYS.ACCOUNT.{account}.CLAIMS.UPDATE"
 
 
 class _OperatorClaims(Struct):
@@ -100,7 +106,7 @@ async def look_up(system: JetStream, account: str, servers: int) -> list[bytes]:
 
 
 async def push(system: JetStream, jwt: Jwt, servers: int) -> None:
-    """Push a JWT to all resolvers. Raises ``JwtChangeError`` unless all confirm it, and ``RequestFailed``."""
+    """Push a JWT to all resolvers, for ``account_edit``. Raises ``JwtChangeError`` unless all confirm it."""
     confirmed, refusals = await system.change_all(UPDATE, jwt.text.encode(), servers)
     if refusals or confirmed < servers:
         raise JwtChangeError(refusals[0] if refusals else f"{confirmed} of {servers} servers responded")

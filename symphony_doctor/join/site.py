@@ -17,7 +17,8 @@ from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
-from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.renewing import Renew, connect_renewing
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.configuration import NodeFiles, PlannedNode
 from symphony_doctor.join.memory import bring_back, carry_out, hold, obstacle, restart_losses, volatile, with_refills
@@ -272,9 +273,11 @@ class Site:
             yield client
 
     @asynccontextmanager
-    async def _connected(self, login: Credentials, subject: str) -> AsyncIterator[JetStream]:
+    async def _connected(
+        self, login: Credentials, subject: str, renew: Renew | None = None
+    ) -> AsyncIterator[JetStream]:
         try:
-            async with connect([self._endpoint], login, self.frame.request.seconds) as client:
+            async with connect_renewing([self._endpoint], login, self.frame.request.seconds, renew) as client:
                 yield client
         except GateRefused:
             raise
@@ -392,7 +395,8 @@ class Site:
             own = grouped[account]
             for part in (own[start : start + _PART] for start in range(0, len(own), _PART)):
                 if (login := await self.logins.log_in(system, account, servers)) is not None:
-                    async with self._connected(login, f"account {account}") as client:
+                    renew = self.logins.renewal(system, account, servers)
+                    async with self._connected(login, f"account {account}", renew) as client:
                         await work(client, part)
                 elif skipped is not None:
                     skipped(part)

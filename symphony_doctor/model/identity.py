@@ -83,6 +83,8 @@ class Token(Struct, frozen=True):
     """the salt of the signing key that ``credentials`` or ``--lasting-keys`` has added to an account"""
     shares: tuple[Share, ...] | None = None
     """each export and import, with ``OWN_NAME`` for the account's key in imported subjects; ``None`` if unknown"""
+    temporary_keys: tuple[tuple[str, str], ...] = ()
+    """the doctor's temporary signing keys, each with the id of the process that has added it"""
 
     def has_revoked(self, user: Token) -> bool:
         """Tell whether the account has revoked the JWT of one of its users."""

@@ -132,6 +132,8 @@ class Server(Struct, frozen=True):
     client_loads: tuple[ClientLoad, ...] | None = None
     imports: tuple[tuple[str, tuple[Share, ...]], ...] = ()
     """the imports in effect, for a sample of the accounts (ACCOUNTZ)"""
+    key_owners: tuple[tuple[str, bool | None], ...] = ()
+    """for each temporary signing key in the resolvers, whether its doctor is connected here; ``None`` if unknown"""
 
     def listener(self, port: Port) -> Listener | None:
         """Return the listener of that port; ``None`` if the server has none."""

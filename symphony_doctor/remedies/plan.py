@@ -194,7 +194,7 @@ def _with_key(step: Step, repair_access: RepairAccess, cluster: Cluster) -> Step
     if step.access is not None and not repair_access.has_key(step.access.account, cluster):
         note = f"account {step.access.account} gets a temporary signing key, which is removed afterwards"
         return replace(step, changes=(*step.changes, note, *push_cost([step.access.account], cluster)))
-    pushed = [step["account"]] if step.action in {"account.push", "account.reissue"} else []
+    pushed = [step["account"]] if step.action in {"account.push", "account.reissue", "account.remove-keys"} else []
     return replace(step, changes=(*step.changes, *push_cost(pushed, cluster)))
 
 

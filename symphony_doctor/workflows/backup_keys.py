@@ -20,7 +20,7 @@ from symphony_doctor.backup.restore_text import retyped
 from symphony_doctor.backup.saved_gaps import find_gaps, gap_warning
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.journal import BEGAN, DONE, FAILED, UNDONE, Entry, StepRecord, last_of_each
-from symphony_doctor.changes.temporary_keys import AccountClients
+from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.nats.buckets import Bucket
@@ -31,7 +31,6 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
-from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.access_step import get_system_account, keys_lines, needing_keys, offer, propose_keys
 from symphony_doctor.workflows.backup_restore import read_jwt, require_intact, select_or_offer
 
@@ -46,7 +45,7 @@ class KeyCommand(Struct, frozen=True):
     patterns: tuple[str, ...]
     only_missing: bool = False
     is_diff: bool = False
-    logins: dict[str, Credentials] = {}
+    logins: dict[str, Login] = {}
     stack: AsyncExitStack = field(default_factory=AsyncExitStack)
 
     async def run(self, selection: Selection) -> int:

@@ -177,7 +177,7 @@ async def _prepare(wanted: SaveRequest, frame: Frame) -> _Prepared:
     now, has_identity = datetime.now(UTC), wanted.encryption and any(each.found for each in nodes)
     new = Manifest(started_at=now, finished_at=now, cluster=cluster.name, operators=_operators(cluster))
     new = replace(new, missing=plan.missing, identity=SavedIdentity(SavedFile("", 0, "")) if has_identity else None)
-    removal = plan_removal(wanted.directory, wanted.keep, new, plan.forecast) if wanted.keep else Removal()
+    removal = plan_removal(wanted.directory, wanted.keep, new, plan.expected_streams) if wanted.keep else Removal()
     return _Prepared(cluster, access, plan, nodes, interrupted, earlier, removal)
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.folder import seal
 from symphony_doctor.backup.retention import Retention, plan_removal, remove_backups, settle_removal
-from symphony_doctor.backup.retention_losses import Forecast
+from symphony_doctor.backup.retention_losses import ExpectedStreams
 from symphony_doctor.backup.retention_text import removal_document, removal_plan_lines, removal_result_lines
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.formats.backup_manifest import Omission, SavedFile, SavedIdentity
@@ -41,8 +41,8 @@ def days_in(directory):
 def save(directory, keep, new, expected=None):
     """Move a backup into the directory as ``backup save`` would. Return the plan and the result of the removal."""
     expected = expected or new.manifest
-    forecast = Forecast({stream.key: stream.messages for stream in expected.streams})
-    planned = plan_removal(directory, keep, expected, forecast)
+    expected_streams = ExpectedStreams({stream.key: stream.messages for stream in expected.streams})
+    planned = plan_removal(directory, keep, expected, expected_streams)
     done = settle_removal(planned, keep, Backup(new.folder.rename(directory / new.folder.name), new.manifest))
     remove_backups(directory, done.folders)
     return planned, done

@@ -23,7 +23,11 @@ from symphony_doctor.model.jetstream import OWN_NAME
 
 T = TypeVar("T")
 
-KEY_TAG: Final = "symphony-doctor-key:"
+DOCTOR_TAG: Final = "symphony-doctor-"
+TEMPORARY_TAG: Final = f"{DOCTOR_TAG}temporary:"
+"""Begins the tag of a temporary signing key. The id of the doctor's process, a colon and the key follow."""
+
+KEY_TAG: Final = f"{DOCTOR_TAG}key:"
 SIGNER_TAG: Final = f"{KEY_TAG}signer-"
 """Begins the tag of an account to which the doctor has added a signing key; see `seeds`."""
 
@@ -184,6 +188,8 @@ class Jwt(Struct, frozen=True, kw_only=True):
     shares: tuple[Share, ...] = ()
     key_salt: str = ""
     """Of accounts: the value of the tag that begins with `KEY_TAG`."""
+    temporary_keys: tuple[tuple[str, str], ...] = ()
+    """Of accounts: the doctor's temporary signing keys, each with the id of the process that has added it."""
     permissions: Permissions | None = None
     """Only for user JWTs."""
     system_account: str | None = None
@@ -406,6 +412,7 @@ def _specific(kind: str, claims: dict[str, Any], nats: dict[str, Any]) -> dict[s
                 "max_connections": read_integer(limits, "conn"),
                 "shares": tuple(_share(each, claims["sub"]) for each in shares if isinstance(each, dict)),
                 "key_salt": _key_salt(nats),
+                "temporary_keys": _temporary_keys(nats, [key for key, _ in keys]),
             }
         case "user":
             permissions = [read_mapping(nats.get(way), way) for way in ("pub", "sub")]
@@ -422,6 +429,17 @@ def _specific(kind: str, claims: dict[str, Any], nats: dict[str, Any]) -> dict[s
             }
         case _:
             return {}
+
+
+def _temporary_keys(nats: dict[str, Any], listed: list[str]) -> tuple[tuple[str, str], ...]:
+    tags = nats.get("tags")
+    found = []
+    for tag in map(str, tags if listed and isinstance(tags, list) else ()):
+        owner, _, key = tag.removeprefix(TEMPORARY_TAG).partition(":")
+        # tags are in lower case
+        if tag.startswith(TEMPORARY_TAG) and key.upper() in listed:
+            found.append((key.upper(), owner))
+    return tuple(found)
 
 
 def _key_salt(nats: dict[str, Any]) -> str:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.jwt import KEY_TAG, SIGNER_TAG, Jwt, JwtError, decode
+from symphony_doctor.formats.nats.jwt import KEY_TAG, SIGNER_TAG, TEMPORARY_TAG, Jwt, JwtError, decode
 from symphony_doctor.formats.nats.seeds import derived_seed
 from symphony_doctor.formats.patterns import lazy_pattern
 
@@ -64,7 +64,20 @@ def issued_at(jwt: Jwt) -> int:
 
 def claims_of(jwt: Jwt) -> dict[str, Any]:
     """Return all claims of a JWT, also those that the doctor does not know."""
-    body = jwt.text.split(".")[1]
+    return _claims_in(jwt.text)
+
+
+def named_accounts(request: bytes) -> list[object]:
+    """Return the accounts that a request to the resolvers updates or deletes, without verifying it."""
+    try:
+        claims = _claims_in(request.decode("ascii"))
+        return [claims["sub"], *(claims["nats"].get("accounts") or ())]
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        return []
+
+
+def _claims_in(text: str) -> dict[str, Any]:
+    body = text.split(".")[1]
     claims: dict[str, Any] = json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))
     return claims
 
@@ -104,10 +117,35 @@ def reissued(jwt: Jwt, claims: Mapping[str, Any], seed: str) -> Jwt:
     return decode(jwt_make.encode(claims, seed, issued_at=issued_at(jwt) + 1), kind="account")
 
 
+def with_temporary_key(jwt: Jwt, operator: str, public: str, owner: str) -> Jwt:
+    """Reissue a JWT with a temporary key and its tag, unless it has the key. ``owner`` is the doctor's process."""
+    if public in jwt.signing_keys:
+        return jwt
+    claims = claims_of(jwt)
+    with_entries(claims, "signing_keys", add=[public])
+    with_entries(claims, "tags", add=[f"{TEMPORARY_TAG}{owner}:{public.lower()}"])
+    return reissued(jwt, claims, operator)
+
+
+def without_temporary_keys(jwt: Jwt, operator: str, keys: Collection[str]) -> Jwt:
+    """Reissue a JWT without some temporary keys and their tags, unless it has neither."""
+    claims = claims_of(jwt)
+    endings = tuple(f":{key.lower()}" for key in keys)
+    tags = map(str, claims["nats"].get("tags") or ())
+    own_tags = [tag for tag in tags if tag.startswith(TEMPORARY_TAG) and tag.endswith(endings)]
+    if not own_tags and set(keys).isdisjoint(jwt.signing_keys):
+        return jwt
+    with_entries(claims, "signing_keys", remove=keys)
+    with_entries(claims, "tags", remove=own_tags)
+    return reissued(jwt, claims, operator)
+
+
 def with_lasting_key(jwt: Jwt, operator: str, salt: str) -> Jwt:
     """Reissue a JWT with the doctor's signing key derived from ``salt``. An empty salt removes that key."""
     claims = claims_of(jwt)
     old, new = (nkey.public_of_seed(derived_seed(operator, jwt.subject, each)) for each in (jwt.key_salt, salt))
+    if salt and salt == jwt.key_salt and new in jwt.signing_keys:
+        return jwt
     tags = [each for each in claims["nats"].get("tags") or () if str(each).startswith(KEY_TAG)]
     named = (each.removeprefix(SIGNER_TAG).upper() for each in tags)
     with_entries(claims, "signing_keys", add=[new] if salt else [], remove=[old, *named])

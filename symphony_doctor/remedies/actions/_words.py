@@ -6,9 +6,11 @@ from collections.abc import Mapping
 from typing import cast
 
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.model.action import ActionIO
+from symphony_doctor.model.action import ActionIO, Refusal
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaView
+from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.lookup import account_name, meta_view
 from symphony_doctor.remedies.action_requests import ActionRequests
 from symphony_doctor.sources.remote.host import split_location
@@ -29,6 +31,15 @@ def account_words(cluster: Cluster, key: str) -> str:
 def location_of(node: Node, path: str) -> str:
     """Return the location of a node's file: its path, prefixed with the host if that is remote."""
     return f"{split_location(node.directory or '')[0]}{path}"
+
+
+def operator_seed_file(cluster: Cluster) -> str | Refusal:
+    """Return the location of a symphony.config with which the doctor can sign for the operator."""
+    for node in cluster.nodes:
+        config = node.symphony_config
+        if isinstance(config, Seen) and trusted_signers(cluster) & {seed.public_key for seed in config.value.seeds}:
+            return location_of(node, config.value.path)
+    return Refusal("no symphony.config has the seed of a key that the operator lists. Use nsc")
 
 
 def running_nodes(cluster: Cluster) -> tuple[Node, ...]:

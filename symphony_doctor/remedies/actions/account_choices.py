@@ -9,32 +9,25 @@ from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, claims_of, operator_seed, reissued
 from symphony_doctor.formats.nats.seeds import seeds_in
-from symphony_doctor.jetstream.resolvers import LOOKUP, SUBJECTS, look_up, push, read_copies
+from symphony_doctor.jetstream.account_edit import editing
+from symphony_doctor.jetstream.resolvers import DELETE, LOOKUP, SUBJECTS, look_up, read_copies
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.keys import system_account, trusted_signers
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.steps import Restart
-from symphony_doctor.remedies.actions._words import account_words, client_of, location_of
+from symphony_doctor.remedies.actions._words import account_words, client_of, operator_seed_file
 
 _PURGE = "$JS.API.ACCOUNT.PURGE.{}"
-_DELETE = "$SYS.REQ.CLAIMS.DELETE"
 _NOT_ALL = Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
 
 
 def _seed_file(cluster: Cluster) -> str | Refusal:
     """Return a symphony.config with which the doctor can sign for the operator, if all nodes are up."""
-    files = [
-        location_of(node, config.value.path)
-        for node in cluster.nodes
-        if isinstance(config := node.symphony_config, Seen)
-        and trusted_signers(cluster) & {each.public_key for each in config.value.seeds}
-    ]
-    if not files:
-        return Refusal("no symphony.config has the seed of a key that the operator lists. Use nsc")
-    return files[0] if all(node.is_up for node in cluster.nodes) else _NOT_ALL
+    file = operator_seed_file(cluster)
+    return file if isinstance(file, Refusal) or all(node.is_up for node in cluster.nodes) else _NOT_ALL
 
 
 def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -65,18 +58,19 @@ def _servers(cluster: Cluster) -> tuple[str, str]:
 
 
 async def _reissue(step: Step, action_io: ActionIO) -> str:
-    copies = await read_copies(client_of(action_io), step["account"])
-    texts = {each.rstrip(b"\r\n") for each in copies.held if each}
-    if {sha256(each).hexdigest() for each in texts} != {step["digest"]}:
-        raise RepairRefused("the cluster changed since the plan: the account has another JWT")
-    old, seeds = decode(texts.pop()), seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
-    try:
-        copies.require_all(int(step["servers"]))
-        new = reissued(old, claims_of(old), operator_seed(old, seeds, copies.trusted))
-        action_io.began({"digest": step["digest"], "kept": action_io.keep(old.text.encode())})
-        await push(client_of(action_io), new, copies.servers)
-    except JwtChangeError as error:
-        raise RepairFailed(str(error)) from None
+    async with editing(client_of(action_io), step["account"]) as edit:
+        copies = await edit.read()
+        texts = {each.rstrip(b"\r\n") for each in copies.held if each}
+        if {sha256(each).hexdigest() for each in texts} != {step["digest"]}:
+            raise RepairRefused("the cluster changed since the plan: the account has another JWT")
+        old, seeds = decode(texts.pop()), seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
+        try:
+            copies.require_all(int(step["servers"]))
+            new = reissued(old, claims_of(old), operator_seed(old, seeds, copies.trusted))
+            action_io.began({"digest": step["digest"], "kept": action_io.keep(old.text.encode())})
+            await edit.push(new, copies.servers, seeds=seeds)
+        except JwtChangeError as error:
+            raise RepairFailed(str(error)) from None
     return f"all resolvers have the JWT, signed by {new.issuer}"
 
 
@@ -91,7 +85,7 @@ def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
         where="all resolvers",
         changes=("its users are disconnected, and its streams in memory are lost; those on disk stay",),
         risk=Risk.DESTRUCTIVE,
-        access=Access(system_account(cluster) or "", (*SUBJECTS, _DELETE)),
+        access=Access(system_account(cluster) or "", SUBJECTS),
         confirm=key,
     )
     return (step,)
@@ -108,7 +102,7 @@ async def _delete(step: Step, action_io: ActionIO) -> str:
     claims = {"sub": nkey.public_of_seed(seed), "nats": {"accounts": [old.subject], "type": "generic", "version": 2}}
     request = jwt_make.encode(claims, seed, issued_at=int(action_io.now))
     action_io.began({"kept": (kept := action_io.keep(old.text.encode()))})
-    confirmed, refusals = await client_of(action_io).change_all(_DELETE, request.encode(), copies.servers)
+    confirmed, refusals = await client_of(action_io).change_all(DELETE, request.encode(), copies.servers)
     if refusals or confirmed < copies.servers:
         raise RepairFailed(refusals[0] if refusals else f"{confirmed} of {copies.servers} servers responded")
     return f"all resolvers have deleted it; its JWT is kept as {kept}"

@@ -16,8 +16,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats.jwt import decode, untimely
-from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
-from symphony_doctor.jetstream.resolvers import LOOKUP, UPDATE, look_up
+from symphony_doctor.formats.nats.jwt_change import JwtChangeError, claims_of, issued_at, trusted_jwts
+from symphony_doctor.jetstream.account_edit import editing
+from symphony_doctor.jetstream.resolvers import DELETE, LOOKUP, UPDATE, look_up
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
@@ -80,7 +81,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
             for node in lacking_nodes
         ),
         risk=Risk.SAFE,
-        access=Access(system, (UPDATE, LOOKUP.format(key))),
+        access=Access(system, (UPDATE, DELETE, LOOKUP.format(key))),
         afterwards=restarts,
         waits=bool(restarts),
     )
@@ -191,15 +192,25 @@ def _words(token: Token | None, key: str, cluster: Cluster) -> str:
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
-    servers = int(step["servers"])
-    text = await _text(step, action_io, servers)
-    _judge(text, step, action_io.now)
-    action_io.began({"digest": step["digest"], "files": await _before(step, action_io)})
-    taken = await _push(action_io, text, servers)
-    if await look_up(client_of(action_io), step["account"], servers) != [text] * servers:
-        await _push(action_io, text + b"\n", servers)
+    servers, client = int(step["servers"]), client_of(action_io)
+    taken = 0
+
+    async def send() -> None:
+        nonlocal taken
         taken = await _push(action_io, text, servers)
-    return f"{taken} of {servers} resolvers accepted the JWT"
+        if await look_up(client, step["account"], servers) != [text] * servers:
+            await _push(action_io, text + b"\n", servers)
+            taken = await _push(action_io, text, servers)
+
+    async with editing(client, step["account"], step["trusted"].split("\n")) as edit:
+        text = await _text(step, action_io, servers)
+        _judge(text, step, action_io.now)
+        action_io.began({"digest": step["digest"], "files": await _before(step, action_io)})
+        try:
+            await edit.push(decode(text, kind="account"), servers, send=send)
+        except JwtChangeError as error:
+            raise RepairFailed(str(error)) from None
+    return f"{taken} of {servers} resolvers accepted the JWT" if taken else "another program has pushed a JWT meanwhile"
 
 
 async def _copy(step: Step, action_io: ActionIO) -> str:

@@ -24,6 +24,8 @@ from symphony_doctor.sources.nats.connection import Connection, RefusedError, co
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.finder import ServerFinder
 from symphony_doctor.sources.nats.in_effect import Response, imports, unsubscribed
+from symphony_doctor.sources.nats.key_owners import connected_owners
+from symphony_doctor.sources.nats.monitoring import Connz
 from symphony_doctor.sources.nats.resolver import (
     account_connections,
     answering,
@@ -118,6 +120,7 @@ class Inquiry:
             pack = await do("resolvers", "reading account JWTs", seconds, lambda: packing, ResolverPack)
             listed = {key for each in holders.values() if isinstance(each, Seen) for key in each.value}
             pack = await complete_pack(pack, listed, self._connections[0], self._reading)
+        await do("servers", "checking temporary keys", 1.0, partial(self._add_key_owners, pack), lambda _: None)
         await do("servers", "checking imports and subjects", seconds, partial(self._add_effects, pack), lambda _: None)
         if (profiles := self._reading.profiles) is not None:
             fetching = partial(profiles.fetch, self._connections, self._asked, self._seconds)
@@ -182,6 +185,22 @@ class Inquiry:
 
     def _way(self, server_id: str) -> Connection:
         return next((each for each in self._connections if each.server_id == server_id), self._connections[0])
+
+    async def _add_key_owners(self, pack: ResolverPack) -> None:
+        """Add whether the doctors that have temporary keys in accounts are connected."""
+        tokens = [each for each in pack.tokens.value if each.temporary_keys] if isinstance(pack.tokens, Seen) else []
+        deadline = self._reading.pacer.deadline(self._seconds)
+
+        async def add(server_id: str) -> None:
+            varz = self._asked[server_id].server
+            if isinstance(varz, Seen):
+                ask_server = partial(self._way(server_id).ask, server_id, is_recorded=False)
+                connz = await ask_server("CONNZ", Connz, lambda it: it, deadline, acc=varz.value.system_account or "")
+                varz = replace(varz, value=replace(varz.value, key_owners=connected_owners(tokens, connz)))
+                self._asked[server_id] = replace(self._asked[server_id], server=varz)
+
+        if tokens:
+            await asyncio.gather(*map(add, self._asked))
 
     async def _add_effects(self, pack: ResolverPack) -> None:
         """Add the imports and the subjects of streams that each server has in effect."""

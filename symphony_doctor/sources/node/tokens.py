@@ -68,6 +68,7 @@ def token_of(jwt: Jwt) -> Token:
         **_sharing(jwt.shares),
         scoped_keys=jwt.scoped_keys,
         key_salt=jwt.key_salt,
+        temporary_keys=jwt.temporary_keys,
     )
 
 

@@ -18,7 +18,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.jwt import decode
+from symphony_doctor.formats.nats.jwt import TEMPORARY_TAG, decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.lab import control, layout
@@ -26,6 +26,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from symphony_doctor.model.action import Access
 from symphony_doctor.sources.nats.credentials import creds_file
+from symphony_doctor.sources.nats.key_owners import process_id
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
@@ -80,7 +81,10 @@ def test_a_temporary_key_keeps_the_claims_of_the_newest_jwt(start: Callable[...,
             assert (held(lab, alice.key), noted) == (before, [])
 
             assert await own.log_in(JetStream(system), alice.key, 3) is not None
-            assert held(lab, alice.key) == [wanted | {"signing_keys": [*wanted["signing_keys"], *noted]}] * 3
+            tags = [f"{TEMPORARY_TAG}{process_id()}:{noted[0].lower()}"]
+            assert (
+                held(lab, alice.key) == [wanted | {"signing_keys": [*wanted["signing_keys"], *noted], "tags": tags}] * 3
+            )
             meanwhile = changed(lab, common.jwt_file(lab, "node2", alice.key).read_text(), 10, description="new")
             layout.write_private(common.jwt_file(lab, "node2", alice.key), meanwhile)
             assert await own.remove_key(JetStream(system), alice.key, noted[0], 3)

@@ -1,0 +1,223 @@
+"""The push of an account's JWT while others, such as Symphony, can push it too.
+
+A resolver stores whatever arrives last, and has no compare-and-set (accounts.go, ``DirAccResolver.Start``). But each
+update is a message in the system account. So the doctor listens from before its read until after its push, and applies
+its change again to every update that it may have overwritten.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from contextlib import asynccontextmanager
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.cleanup import uninterrupted
+from symphony_doctor.errors import defer_error, defer_warning
+from symphony_doctor.formats.nats.jwt import Jwt
+from symphony_doctor.formats.nats.jwt_change import (
+    JwtChangeError,
+    claims_of,
+    issued_at,
+    operator_seed,
+    reissued,
+)
+from symphony_doctor.formats.nats.jwt_merge import merged_claims
+from symphony_doctor.jetstream.account_watch import UpdateWatch, watching_updates
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.resolvers import DELETE, Copies, look_up, push, read_copies
+from symphony_doctor.model.action import RepairFailed
+
+Change = Callable[[Jwt], Jwt]
+"""Applies the doctor's change to a JWT. It returns the same object if that needs none."""
+
+Send = Callable[[], Awaitable[object]]
+
+_READS: Final = 3
+_CHANGES: Final = 10
+"""Rounds after which the doctor gives up its own change."""
+
+_ROUNDS: Final = 30
+_LINGER: Final = 0.5
+"""Seconds in which a writer that has read the doctor's outdated JWT pushes its next one."""
+
+
+def _unchanged(jwt: Jwt) -> Jwt:
+    return jwt
+
+
+class _Push(Struct, frozen=True):
+    """The arguments of ``AccountEdit.push``."""
+
+    jwt: Jwt
+    servers: int
+    change: Change
+    seeds: Mapping[str, str]
+    send: Send | None
+
+    def __repr__(self) -> str:
+        """Return a representation without secrets."""
+        return "_Push()"
+
+
+@asynccontextmanager
+async def editing(system: JetStream, account: str, trusted: Collection[str] = ()) -> AsyncIterator[AccountEdit]:
+    """Begin the change of an account. Read its JWT only inside this block. Raises ``RequestFailed``.
+
+    ``trusted`` are the keys that may sign it, for a caller that does not use ``AccountEdit.read``.
+    """
+    async with watching_updates(system, account) as watch:
+        yield AccountEdit(system, watch, trusted)
+
+
+class AccountEdit:
+    """One change of an account's JWT. ``editing`` makes it."""
+
+    def __init__(self, system: JetStream, watch: UpdateWatch, trusted: Collection[str]) -> None:
+        self._system = system
+        self._watch = watch
+        self._trusted = trusted
+        self._base: Jwt | None = None
+        """the JWT from before all updates that the watch has"""
+        self._crossed: list[Jwt] = []
+        """the updates that arrived during a push, which may have overwritten them"""
+        self._is_in_doubt = False
+
+    async def read(self) -> Copies:
+        """Return the copies of the resolvers, if possible from a moment without an update."""
+        watch = self._watch
+        copies = await self._read_once()
+        for _ in range(_READS):
+            if watch.updates:
+                copies = await self._read_once()
+        self._trusted = copies.trusted
+        self._base = max(copies.jwts(), key=issued_at, default=None)
+        if self._base in watch.updates:
+            del watch.updates[: watch.updates.index(self._base)]
+        watch.has_news = bool(watch.updates or watch.deletion)
+        return copies
+
+    async def push(
+        self,
+        jwt: Jwt,
+        servers: int,
+        change: Change = _unchanged,
+        seeds: Mapping[str, str] | None = None,
+        send: Send | None = None,
+    ) -> None:
+        """Push a JWT, and carry over the foreign updates. Raises ``JwtChangeError`` and ``RepairFailed``.
+
+        By default such an update takes the place of ``jwt``. ``seeds`` are the operator's, by public key. ``send``
+        replaces the first push. If an update may be lost, the command ends with an error that names the account.
+        """
+        await uninterrupted(self._push_or_report(_Push(jwt, servers, change, seeds or {}, send)))
+
+    async def _read_once(self) -> Copies:
+        self._watch.updates.clear()
+        copies = await read_copies(self._system, self._watch.account)
+        await self._watch.catch_up()
+        return copies
+
+    async def _push_or_report(self, wanted: _Push) -> None:
+        watch = self._watch
+        try:
+            await watch.catch_up()
+            await self._push_until_uncrossed(wanted)
+        except (JwtChangeError, RepairFailed) as error:
+            if self._is_in_doubt:
+                name = f"{wanted.jwt.name} ({watch.account})" if wanted.jwt.name else watch.account
+                defer_error(
+                    f"the doctor may have overwritten an update of account {name}, and could not carry it over: "
+                    f"{error}. Repeat the last change of this account, such as a revocation"
+                )
+            raise
+        if watch.own and not watch.has_echo:
+            defer_warning(
+                "the doctor could not watch for other updates while it pushed account JWTs, and may have overwritten "
+                "one. Allow its system user to subscribe to $SYS.>"
+            )
+
+    async def _push_until_uncrossed(self, wanted: _Push) -> None:
+        watch, servers = self._watch, wanted.servers
+        held = await self._held(servers) if watch.has_news else set()
+        has_lingered = False
+        for number in range(_ROUNDS):
+            watch.has_news = False
+            await self._repeat_deletion(held, servers)
+            gives_up = number >= _CHANGES
+            jwt = self._next_jwt(wanted, with_change=not gives_up)
+            failure = None
+            if not self._is_in_force(jwt, held):
+                seen = len(watch.updates)
+                failure = await self._send(jwt, servers, wanted.send if jwt is wanted.jwt else None)
+                held = await self._held(servers)
+                self._crossed += watch.updates[seen:]
+                if self._crossed and not (watch.has_news or has_lingered):
+                    has_lingered = True
+                    await asyncio.sleep(_LINGER)
+                    held = await self._held(servers)
+            if watch.has_news:
+                continue
+            # a server that has not confirmed the last push can still have an earlier one
+            self._is_in_doubt = failure is not None and bool(self._crossed)
+            if failure is not None:
+                raise failure
+            if not gives_up:
+                return
+            break
+        raise JwtChangeError("another program changes it all the time")
+
+    async def _send(self, jwt: Jwt, servers: int, send: Send | None) -> Exception | None:
+        """Push once. A failure is returned, because a server that has accepted the JWT can have lost an update."""
+        self._watch.own.add(jwt.text.encode())
+        self._is_in_doubt = True
+        try:
+            await (send() if send else push(self._system, jwt, servers))
+        except (JwtChangeError, RepairFailed) as error:
+            return error
+        return None
+
+    async def _held(self, servers: int) -> set[bytes]:
+        """Return the resolvers' JWTs. A server forwards the updates of its clients before it responds to this."""
+        held = await look_up(self._system, self._watch.account, servers)
+        await self._watch.catch_up()
+        return {text.strip() for text in held}
+
+    async def _repeat_deletion(self, held: set[bytes], servers: int) -> None:
+        """Delete the account again if the doctor's push has revived it. Raises ``JwtChangeError`` if it is deleted."""
+        watch = self._watch
+        request = watch.deletion
+        if not request:
+            return
+        watch.deletion = b""
+        if held & watch.own:
+            watch.own.add(request)
+            confirmed, refusals = await self._system.change_all(DELETE, request, servers)
+            if refusals and not confirmed:
+                return  # they have refused the original too
+            if confirmed < servers:
+                raise JwtChangeError(f"only {confirmed} of {servers} servers have deleted it again")
+        elif any(held):
+            return
+        self._is_in_doubt = False
+        raise JwtChangeError("the account was deleted meanwhile")
+
+    def _next_jwt(self, wanted: _Push, *, with_change: bool) -> Jwt:
+        """Return the JWT that the account would have without the doctor's pushes, and then with its change."""
+        if not self._watch.updates:
+            return wanted.jwt
+        if any(update.issuer not in self._trusted for update in self._watch.updates):
+            raise JwtChangeError("an update is signed by a key that the servers do not trust")
+        # updates through different servers can arrive in any order
+        jwt = max(reversed(self._watch.updates), key=issued_at)
+        claims = merged_claims(self._base, sorted(self._crossed, key=issued_at), jwt)
+        if claims != claims_of(jwt):
+            jwt = reissued(jwt, claims, operator_seed(jwt, wanted.seeds, self._trusted))
+        return wanted.change(jwt) if with_change else jwt
+
+    def _is_in_force(self, jwt: Jwt, held: set[bytes]) -> bool:
+        """Tell whether a JWT is a foreign update that needs no push. A resolver can still be one update behind."""
+        foreign = {update.text.encode() for update in self._watch.updates}
+        return jwt.text.encode() in foreign and bool(held) and held <= foreign

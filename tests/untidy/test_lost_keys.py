@@ -1,0 +1,70 @@
+"""Each command finishes although another program reissues the accounts without its temporary keys, at any moment."""
+
+import asyncio
+
+import pytest
+
+from tests.support.account_writer import dropping_keys, held_claims
+from tests.support.backups import save_words
+from tests.support.program import PROGRAM
+from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.untidy import audit, clients, commands, data, site, variants
+
+pytestmark = pytest.mark.cluster
+each_draw = pytest.mark.parametrize(("version", "seed"), [(NEWEST, 1), (NEWEST, 2), (OLDEST, 3)])
+
+
+async def _run_losing_keys(one, command, seed, longest_delay):
+    async with dropping_keys(one.lab, seed, longest_delay) as writers:
+        done = await commands.run(command)
+    assert any(writer.revoked for writer in writers.values())
+    for account, writer in writers.items():
+        (claims,) = held_claims(one.lab, account, ["node1"])
+        assert writer.revoked <= set(claims.get("revocations", ()))
+        assert "symphony-doctor" not in str(claims)
+    return done
+
+
+@each_draw
+def test_fix(tmp_path, version, seed):
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
+            async with clients.busy(one):
+                await _run_losing_keys(one, commands.fix(one), seed, 0.5)
+            assert await audit.after_change(one) == []
+            assert await variants.single_replicas(one) - {("alice", "TASKS"), ("alice", "KV_sessions")} == data.UNFIT
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+@each_draw
+def test_remove_node(tmp_path, version, seed):
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=4, server=server) as one:
+            await variants.place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            async with clients.busy(one):
+                assert (await _run_losing_keys(one, commands.remove_node(one, "node4"), seed, 0.5)).status == 0
+            variants.expect_replicated_consumers(one)
+            assert await audit.after_change(one) == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+@each_draw
+def test_save_and_restore(tmp_path, version, seed):
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=3, server=server) as one:
+
+            async def backup(verb, *more):
+                options = save_words(one.lab, tmp_path / "backups", "--temporary-keys", "--yes", *more)[2:]
+                return await _run_losing_keys(one, [str(PROGRAM), "backup", verb, *options], seed, 0.15)
+
+            assert (await backup("save")).status == 0
+            replaced = ("--account", "alice", "--stream", "ORDERS", "--yes-destructive", "ORDERS")
+            assert (await backup("restore", *replaced)).status == 0
+            assert await audit.after_change(one) == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
