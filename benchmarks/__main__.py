@@ -4,7 +4,8 @@ Run: python -m benchmarks [--small]
 
 The sizes are those of the goals, and take about an hour; with `--small` each is run on a small cluster, once, which
 shows in two minutes that the benchmarks themselves work: its figures say nothing.
-`releases` needs a second installation, so run it separately; `--small` pairs this installation with itself.
+`releases` and `backup_releases` need a second installation, so run them separately.
+`--small` pairs this one with itself.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import sys
 from pathlib import Path
 
 from benchmarks import (
+    backup_releases,
     backups,
     bundle,
     client_paths,
@@ -84,6 +86,7 @@ def small() -> None:
     releases.main(Path(sys.prefix), 1, accounts=1)
     asyncio.run(probing.main(1))
     asyncio.run(backups.main(1, 2, 1, 2))
+    asyncio.run(backup_releases.main(Path(sys.prefix), 1, 2, 2))
     timeline.main(1, 1)
 
 

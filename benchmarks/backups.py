@@ -157,7 +157,8 @@ async def many(folder: Path, rounds: int, accounts: int, streams: int) -> None:
 
 
 @asynccontextmanager
-async def _one_node(folder: Path, megabytes: int) -> AsyncIterator[Lab]:
+async def one_node(folder: Path, megabytes: int) -> AsyncIterator[Lab]:
+    """Start a single node with the account `bench`, and with room for three copies of so much data."""
     async with Lab.running(folder / "lab", nodes=1, user_accounts=0) as lab:
         config = lab.nodes[0].directory / layout.NATS_CONFIG
         config.write_text(config.read_text().replace("max_file: 1GB", f"max_file: {3 * megabytes + 1000}MB"))
@@ -171,7 +172,7 @@ async def _one_node(folder: Path, megabytes: int) -> AsyncIterator[Lab]:
 
 async def large(folder: Path, rounds: int, megabytes: int) -> None:
     """Compare on one node with one stream of random messages, so that no side waits for replicas."""
-    async with _one_node(folder, megabytes) as lab:
+    async with one_node(folder, megabytes) as lab:
         async with lab.client("bench") as client:
             await buckets.create_streams(client, [{"name": "LARGE", "subjects": ["large.>"]}])
             for _ in range(max(1, megabytes * 1_000_000 // _MESSAGE // _TOGETHER)):
@@ -197,7 +198,7 @@ async def one_key(folder: Path, rounds: int, megabytes: int, kind: str) -> None:
     """Compare the restore of one key with that of its whole bucket, over the existing one and after its deletion."""
     value, seconds, most = _document if kind == "JSON" else os.urandom, defaultdict[str, list[float]](list), 0.0
     batches = max(1, megabytes * 1_000_000 // _MESSAGE // _TOGETHER)
-    async with _one_node(folder, megabytes) as lab, lab.client("bench") as client:
+    async with one_node(folder, megabytes) as lab, lab.client("bench") as client:
         bucket = await client.jetstream(timeout=_PATIENCE).create_key_value(bucket="large")
         for batch in range(batches):
             for at in range(_TOGETHER - 1):
