@@ -11,6 +11,8 @@ from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream.resolvers import UPDATE
+from symphony_doctor.lab import control
+from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 
 
@@ -48,7 +50,10 @@ class AccountWriter:
 
 @asynccontextmanager
 async def dropping_keys(lab, seed, longest_delay, times=2):
-    """Reissue each account without the doctor's key, some time after it was added. Yields the writers by account."""
+    """Reissue each account without the doctor's key, some time after it was added.
+
+    Afterwards the accounts must have every revocation and no key. They then get their first claims back.
+    """
     draw, writers, tasks = random.Random(seed), {}, []  # noqa: S311
     own = {file.stem: file.read_text() for file in common.jwt_file(lab, "node1", "x").parent.glob("*.jwt")}
 
@@ -67,7 +72,17 @@ async def dropping_keys(lab, seed, longest_delay, times=2):
     async with lab.system_client("node1") as system:
         subscription = await system.subscribe(UPDATE, cb=pushed)
         await system.flush()
-        yield writers
+        yield
         with suppress(nats.errors.Error):
             await subscription.unsubscribe()
         await asyncio.gather(*tasks)
+    assert any(writer.revoked for writer in writers.values())
+    lab = Lab.open(lab.root)
+    running = [node.name for node in lab.nodes if node.pid is not None]
+    async with lab.system_client("node1") as system:
+        for account, writer in writers.items():
+            for claims in held_claims(lab, account, running):
+                assert writer.revoked <= set(claims.get("revocations", ()))
+                assert "symphony-doctor" not in str(claims)
+            first = jwt_make.encode(claims_of(decode(own[account])), writer.seed, issued_at=int(time.time()))
+            await control.push_account(system, first, expect=len(running))
