@@ -70,4 +70,5 @@ def _lost_data(loss: Loss) -> str:
     stream = f"{loss.account_name}/{loss.key[1]}"
     if loss.is_only_copy:
         return f"The only saved copy of stream {stream}"
-    return f"{loss.lost:,} of {plural(loss.total, loss.noun)} of {stream}"
+    noun = loss.noun if loss.total == 1 else f"{loss.noun}s"
+    return f"{loss.lost:,} of {loss.total:,} {noun} of {stream}"
