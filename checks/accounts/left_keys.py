@@ -18,11 +18,14 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    plural,
 )
 from symphony_doctor.internal_api import gaps_of, node_finding
 
 from ..common.causes import DIVIDED
-from ..common.wording import account_words
+from ..common.wording import account_words, listing
+
+_NAMED = 3
 
 
 @check(
@@ -55,9 +58,9 @@ def temporary_key_left(cluster: Cluster) -> Iterator[Finding | Gap]:
     nodes = [node for node in cluster.nodes if not node.is_down]
     owners = {node.name: dict(node.server.value.key_owners) if isinstance(node.server, Seen) else {} for node in nodes}
     has_system_account = any(isinstance(node.resolver_accounts, Seen) for node in nodes)
+    left = []
     unknown = set()
     for account in accounts:
-        left = []
         for key, _ in account.token.temporary_keys:
             connected = {name: keys.get(key) for name, keys in owners.items()}
             # the resolvers were read after the files
@@ -67,24 +70,26 @@ def temporary_key_left(cluster: Cluster) -> Iterator[Finding | Gap]:
             if unasked := {name for name, is_connected in connected.items() if is_connected is None}:
                 unknown |= unasked
             else:
-                left.append(key)
-        if left:
-            yield _finding(cluster, account, left)
+                left.append((account, key))
+    if left:
+        yield _finding(cluster, left)
     for name in sorted(unknown):
         yield Gap(name, Missing.of(Reason.NOT_GIVEN, detail="list of the system account's connections"))
 
 
-def _finding(cluster: Cluster, account: Account, keys: list[str]) -> Finding:
+def _finding(cluster: Cluster, left: list[tuple[Account, str]]) -> Finding:
+    """Report all keys at once, because one command has left them and one should remove them."""
+    names = list(dict.fromkeys(account_words(cluster, account.key) for account, _ in left))
     return node_finding(
-        title=f"Account {account_words(cluster, account.key)} still has a temporary signing key of the doctor",
-        detail="The command that added it was killed, and may be unfinished. Clients are not affected.",
-        subject=Subject("account", account.key),
-        evidence=(EvidenceEntry("cluster", account.where, "no key of an ended command", key) for key in keys),
+        title=f"A killed doctor has left a temporary signing key in {plural(len(names), 'account')}",
+        detail=f"Its command may be unfinished. Clients are not affected. Accounts: {listing(names, _NAMED)}.",
+        subject=Subject("signing keys", "temporary"),
+        evidence=(EvidenceEntry("cluster", account.where, "no temporary key", key) for account, key in left),
         remedies=Remedy(
-            "Reissue the JWT of the account without the key, and push it",
+            "Reissue the JWT of each account without the key, and push it",
             (),
             Risk.SAFE,
             "account.remove-keys",
-            (("account", account.key), ("keys", ",".join(keys))),
+            (("keys", ",".join(f"{account.key}:{key}" for account, key in left)),),
         ),
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from symphony_doctor.formats.nats import nkey
@@ -14,6 +14,7 @@ from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, Repa
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.words import plural
 from symphony_doctor.remedies.actions._words import (
     account_words,
@@ -25,7 +26,7 @@ from symphony_doctor.remedies.actions._words import (
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    if lacking := missing_parameters(parameters, "account", "keys"):
+    if lacking := missing_parameters(parameters, "keys"):
         return Refusal(lacking)
     seed_file = operator_seed_file(cluster)
     if isinstance(seed_file, Refusal):
@@ -33,19 +34,22 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     # the doctor's JWT could seem newer than an update that only such a node has
     if not all(node.is_up for node in cluster.nodes):
         return Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
-    account = parameters["account"]
-    keys = parameters["keys"].split(",")
+    pairs = (pair.partition(":") for pair in parameters["keys"].split(","))
+    keys_of_accounts = by_key((account, key) for account, _, key in pairs)
+    return tuple(_step(account, keys, seed_file, cluster) for account, keys in keys_of_accounts.items())
+
+
+def _step(account: str, keys: Sequence[str], seed_file: str, cluster: Cluster) -> Step:
     servers = str(len(running_nodes(cluster)))
-    step = Step(
+    return Step(
         action="account.remove-keys",
-        parameters=(("account", account), ("keys", parameters["keys"]), ("from", seed_file), ("servers", servers)),
+        parameters=(("account", account), ("keys", ",".join(keys)), ("from", seed_file), ("servers", servers)),
         title=f"Remove {plural(len(keys), 'temporary signing key')} from {account_words(cluster, account)}",
         where="all resolvers",
         changes=("its other claims stay the same",),
         risk=Risk.SAFE,
         access=Access(system_account(cluster) or "", SUBJECTS),
     )
-    return (step,)
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
