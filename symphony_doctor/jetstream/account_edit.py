@@ -36,10 +36,14 @@ Change = Callable[[Jwt], Jwt]
 Send = Callable[[], Awaitable[object]]
 
 _READS: Final = 3
+"""Further reads while updates keep arriving."""
+
 _CHANGES: Final = 10
 """Rounds after which the doctor gives up its own change."""
 
 _ROUNDS: Final = 30
+"""Rounds after which it also gives up putting the last foreign update into force."""
+
 _LINGER: Final = 0.5
 """Seconds in which a writer that has read the doctor's outdated JWT pushes its next one."""
 
@@ -140,6 +144,7 @@ class AccountEdit:
             )
 
     async def _push_until_uncrossed(self, wanted: _Push) -> None:
+        """Push in rounds, each from the latest foreign update, until no further one arrives during a round."""
         watch, servers = self._watch, wanted.servers
         held = await self._held(servers) if watch.has_news else set()
         has_lingered = False
