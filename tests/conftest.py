@@ -31,6 +31,10 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # started in the background of a shell: every program of the tests would ignore Ctrl-C, too
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    # the same under nohup; a handler, unlike SIG_IGN, is not inherited by a new program
+    signal.signal(signal.SIGHUP, lambda *_: None)
+
 gc.set_threshold(200_000)
 
 # a lab must not get the port of a node that another worker has just stopped

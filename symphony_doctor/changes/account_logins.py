@@ -29,7 +29,7 @@ from symphony_doctor.formats.nats.jwt_change import (
     without_temporary_keys,
 )
 from symphony_doctor.formats.nats.seeds import derived_seed
-from symphony_doctor.jetstream.account_edit import AccountEdit, Change, editing
+from symphony_doctor.jetstream.account_edit import AccountEdit, Change, EndedEdits, editing
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.renewing import Renew
@@ -59,7 +59,9 @@ class AccountLogins:
         note: Callable[[str, str], None],
         files: Callable[[str], Awaitable[Iterable[bytes]]] | None = None,
         lifetime: float = LIFETIME,
+        ended_edits: EndedEdits | None = None,
     ) -> None:
+        self._ended_edits = ended_edits
         self._lifetime = lifetime
         self._symphony = symphony.encode("ascii", "replace")
         self._files = files
@@ -187,7 +189,7 @@ class AccountLogins:
     async def _editing(self, system: JetStream, account: str) -> AsyncIterator[AccountEdit]:
         """Edit an account, after any other edit of this command."""
         try:
-            async with self._turns[account], editing(system, account) as edit:
+            async with self._turns[account], editing(system, account, ended=self._ended_edits) as edit:
                 yield edit
         except JwtChangeError as error:
             raise RequestFailed(f"cannot change the JWT of account {account}: {error}") from None

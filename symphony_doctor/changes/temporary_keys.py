@@ -18,6 +18,7 @@ from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.journal import Journal, last_of_each
 from symphony_doctor.cleanup import needing_cleanup, uninterrupted
 from symphony_doctor.errors import DoctorError
+from symphony_doctor.jetstream.account_edit import EndedEdits
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.login import Endpoint
@@ -114,6 +115,7 @@ class AccountClients(AsyncExitStack):
         self._added: dict[str, str] = {}
         self._opened: tuple[AccountLogins, JetStream] | None = None
         self._opening = asyncio.Lock()
+        self._ended_edits = EndedEdits()
 
     @asynccontextmanager
     async def client(self, access: Access) -> AsyncIterator[JetStream]:
@@ -191,6 +193,7 @@ class AccountClients(AsyncExitStack):
             # a key must be removed even if the server of the first connection has stopped
             if self._opened is None or self._opened[1].is_closed:
                 self._opened = self._opened[0] if self._opened else await self._logins(), await self.system(SUBJECTS)
+                self.push_async_callback(self._ended_edits.finish)
             return self._opened
 
     async def _logins(self) -> AccountLogins:
@@ -203,4 +206,12 @@ class AccountClients(AsyncExitStack):
         # a running server reads its file for every request
         files = partial(self._access.account_files, nodes=[node for node in self.cluster.nodes if not node.is_up])
         symphony = b"\n".join(texts).decode("utf-8", "replace")
-        return AccountLogins({}, symphony, makes_keys=True, note=note, lifetime=self._lifetime, files=files)
+        return AccountLogins(
+            {},
+            symphony,
+            makes_keys=True,
+            note=note,
+            lifetime=self._lifetime,
+            files=files,
+            ended_edits=self._ended_edits,
+        )

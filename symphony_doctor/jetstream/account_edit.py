@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final
 
 from msgspec import Struct
@@ -48,6 +48,10 @@ _LINGER: Final = 0.5
 """Seconds in which a writer that has read the doctor's outdated JWT pushes its next one."""
 
 
+_LATE: Final = 0.1
+"""Seconds for which an update can be late. A server stores it first, and then forwards it (``processMsgResults``)."""
+
+
 def _unchanged(jwt: Jwt) -> Jwt:
     return jwt
 
@@ -67,13 +71,55 @@ class _Push(Struct, frozen=True):
 
 
 @asynccontextmanager
-async def editing(system: JetStream, account: str, trusted: Collection[str] = ()) -> AsyncIterator[AccountEdit]:
+async def editing(
+    system: JetStream, account: str, trusted: Collection[str] = (), ended: EndedEdits | None = None
+) -> AsyncIterator[AccountEdit]:
     """Begin the change of an account. Read its JWT only inside this block. Raises ``RequestFailed``.
 
-    ``trusted`` are the keys that may sign it, for a caller that does not use ``AccountEdit.read``.
+    ``trusted`` are the keys that may sign it, for a caller that does not use ``AccountEdit.read``. After a push, the
+    block waits briefly for late updates, unless ``ended`` takes that over.
     """
-    async with watching_updates(system, account) as watch:
-        yield AccountEdit(system, watch, trusted)
+    async with AsyncExitStack() as stack:
+        watch = await stack.enter_async_context(watching_updates(system, account))
+        if ended is not None:
+            await ended.stop(account)
+        edit = AccountEdit(system, watch, trusted)
+        try:
+            yield edit
+        finally:
+            if ended is None:
+                await uninterrupted(edit.await_late_updates(asyncio.Event()))
+            else:
+                ended.add(account, edit, stack.pop_all())
+
+
+class EndedEdits:
+    """The edits that wait for late updates in the background. Call ``finish`` before their connection is closed."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
+
+    def add(self, account: str, edit: AccountEdit, subscriptions: AsyncExitStack) -> None:
+        """Let an edit wait, and then end its subscriptions."""
+
+        async def wait() -> None:
+            async with subscriptions:
+                await edit.await_late_updates(is_replaced)
+
+        is_replaced = asyncio.Event()
+        self._waiting[account] = asyncio.create_task(wait()), is_replaced
+
+    async def stop(self, account: str) -> None:
+        """End the wait for an account, whose next edit already listens."""
+        if account in self._waiting:
+            task, is_replaced = self._waiting[account]
+            is_replaced.set()
+            await asyncio.wait([task])
+
+    async def finish(self) -> None:
+        """Wait until all edits have ended."""
+        if tasks := [task for task, _ in self._waiting.values()]:
+            await uninterrupted(asyncio.wait(tasks))
 
 
 class AccountEdit:
@@ -88,6 +134,7 @@ class AccountEdit:
         self._crossed: list[Jwt] = []
         """the updates that arrived during a push, which may have overwritten them"""
         self._is_in_doubt = False
+        self._pushed: _Push | None = None
 
     async def read(self) -> Copies:
         """Return the copies of the resolvers, if possible from a moment without an update."""
@@ -98,8 +145,6 @@ class AccountEdit:
                 copies = await self._read_once()
         self._trusted = copies.trusted
         self._base = max(copies.jwts(), key=issued_at, default=None)
-        if self._base in watch.updates:
-            del watch.updates[: watch.updates.index(self._base)]
         watch.has_news = bool(watch.updates or watch.deletion)
         return copies
 
@@ -116,12 +161,31 @@ class AccountEdit:
         By default such an update takes the place of ``jwt``. ``seeds`` are the operator's, by public key. ``send``
         replaces the first push. If an update may be lost, the command ends with an error that names the account.
         """
-        await uninterrupted(self._push_or_report(_Push(jwt, servers, change, seeds or {}, send)))
+        wanted = _Push(jwt, servers, change, seeds or {}, send)
+        await uninterrupted(self._push_or_report(wanted))
+        self._pushed = wanted
+
+    async def await_late_updates(self, is_replaced: asyncio.Event) -> None:
+        """After a push, carry over an update that arrives a moment later. ``is_replaced`` ends the wait early."""
+        if self._pushed is None:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LATE):
+                await is_replaced.wait()
+        await self._watch.catch_up()
+        if self._watch.has_news:
+            # a failure that matters is reported at the end of the command
+            with suppress(JwtChangeError, RepairFailed):
+                await self._push_or_report(self._pushed)
 
     async def _read_once(self) -> Copies:
-        self._watch.updates.clear()
+        """Read the copies, and forget the earlier updates that every resolver has stored or replaced."""
+        updates = self._watch.updates
+        earlier = len(updates)
         copies = await read_copies(self._system, self._watch.account)
         await self._watch.catch_up()
+        if len(set(copies.held)) == 1:
+            del updates[:earlier]
         return copies
 
     async def _push_or_report(self, wanted: _Push) -> None:
@@ -147,6 +211,9 @@ class AccountEdit:
         """Push in rounds, each from the latest foreign update, until no further one arrives during a round."""
         watch, servers = self._watch, wanted.servers
         held = await self._held(servers) if watch.has_news else set()
+        if held & watch.own:
+            self._crossed = list(watch.updates)
+            self._is_in_doubt = True
         has_lingered = False
         for number in range(_ROUNDS):
             watch.has_news = False
@@ -185,7 +252,7 @@ class AccountEdit:
         return None
 
     async def _held(self, servers: int) -> set[bytes]:
-        """Return the resolvers' JWTs. A server forwards the updates of its clients before it responds to this."""
+        """Return the resolvers' JWTs. An update that a server has forwarded arrives before its response."""
         held = await look_up(self._system, self._watch.account, servers)
         await self._watch.catch_up()
         return {text.strip() for text in held}
@@ -223,6 +290,10 @@ class AccountEdit:
         return wanted.change(jwt) if with_change else jwt
 
     def _is_in_force(self, jwt: Jwt, held: set[bytes]) -> bool:
-        """Tell whether a JWT is a foreign update that needs no push. A resolver can still be one update behind."""
+        """Tell whether a JWT is a foreign update that needs no push.
+
+        A resolver that is one update behind will get it. One that has a push of the doctor may have got it already.
+        """
+        text = jwt.text.encode()
         foreign = {update.text.encode() for update in self._watch.updates}
-        return jwt.text.encode() in foreign and bool(held) and held <= foreign
+        return text in foreign and bool(held) and held - {text} <= foreign - self._watch.own

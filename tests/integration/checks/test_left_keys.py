@@ -36,15 +36,10 @@ def frozen_backup(lab, tmp_path):
         async with lab.system_client() as system:
             pushes = await system.subscribe(UPDATE)
             await system.flush()
-            # an inherited SIG_IGN would hide the signals
-            process = subprocess.Popen([PROGRAM, *words], preexec_fn=restore_signals)  # noqa: ASYNC220, PLW1509
+            process = subprocess.Popen([PROGRAM, *words])  # noqa: ASYNC220
             assert decode((await pushes.next_msg(PATIENCE)).data).temporary_keys
             process.send_signal(signal.SIGSTOP)
             return process
-
-    def restore_signals():
-        for number in (signal.SIGINT, signal.SIGHUP):
-            signal.signal(number, signal.SIG_DFL)
 
     with asyncio.run(begin()) as process:
         try:

@@ -12,6 +12,7 @@ from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream import account_edit, resolvers
+from symphony_doctor.jetstream.account_watch import UpdateWatch
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.lab import control
@@ -85,6 +86,22 @@ def test_an_overwritten_update_is_carried_over(lab, subject, reads_resolvers, mo
     asyncio.run(scenario())
 
 
+def test_the_push_that_carries_an_update_over_can_overwrite_the_next(lab, monkeypatch):
+    async def scenario():
+        async with new_account(lab) as (doctor, writer, _):
+
+            async def once_more():
+                around_next_push(monkeypatch, writer.revoke)
+
+            await doctor.add()
+            around_next_push(monkeypatch, writer.revoke, once_more)
+            await doctor.remove()
+            assert len(writer.revoked) == 2
+            assert [set(claims["revocations"]) for claims in held_claims(lab, writer.account)] == [writer.revoked] * 3
+
+    asyncio.run(scenario())
+
+
 def test_an_update_that_starts_from_the_outdated_jwt_loses_nothing(lab, monkeypatch):
     async def scenario():
         async with new_account(lab, reads_resolvers=True) as (doctor, writer, _):
@@ -92,6 +109,30 @@ def test_an_update_that_starts_from_the_outdated_jwt_loses_nothing(lab, monkeypa
             await doctor.add()
             for claims in held_claims(lab, writer.account):
                 assert (claims["description"], set(claims["revocations"])) == ("overwritten", writer.revoked)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("in_background", [False, True])
+def test_an_update_that_a_server_forwards_late_is_carried_over(lab, in_background, monkeypatch):
+    late, receive = [], UpdateWatch.receive
+
+    async def held_back(watch, message):
+        late.append((watch, message))
+
+    async def scenario():
+        async with new_account(lab) as (doctor, writer, _):
+            ended = account_edit.EndedEdits() if in_background else None
+            monkeypatch.setattr(UpdateWatch, "receive", held_back)
+            async with account_edit.editing(doctor.system, writer.account, ended=ended) as edit:
+                (stale,) = (await edit.read()).jwts()
+                await writer.revoke()
+                await edit.push(stale, 3)
+                for watch, message in late:
+                    await receive(watch, message)
+            if ended:
+                await ended.finish()
+            assert [set(claims["revocations"]) for claims in held_claims(lab, writer.account)] == [writer.revoked] * 3
 
     asyncio.run(scenario())
 
@@ -125,11 +166,11 @@ def test_no_revocation_is_lost_at_random_moments(lab, seed, reads_resolvers):
             await writer.revoke()
 
     async def scenario():
-        async with new_account(lab, reads_resolvers=reads_resolvers) as (doctor, writer, _):
+        async with new_account(lab, reads_resolvers=reads_resolvers) as (doctor, writer, foreign):
             for step in (doctor.add, doctor.remove) * 5:
                 await asyncio.gather(step(), revoke_soon(writer))
-                await resolvers.look_up(doctor.system, writer.account, 3)
-                held = await resolvers.look_up(doctor.system, writer.account, 3)
+                # through the writer's server, so that the request follows its last update on each route
+                held = await resolvers.look_up(JetStream(foreign), writer.account, 3)
                 assert [set(dict(decode(text).revocations)) for text in held] == [writer.revoked] * 3
 
     asyncio.run(scenario())
