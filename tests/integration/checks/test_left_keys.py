@@ -55,6 +55,7 @@ def status_of(lab, mode="both"):
 
 @pytest.mark.extended
 def test_ac013_fault_a_killed_backup_leaves_its_key_and_fix_removes_it(start, tmp_path):
+    """A backup is killed while its key is in an account. `fix` has another journal, and removes the key."""
     lab = start(user_accounts=1)
     before = held_claims(lab, lab.keys.users[0].key)
     with frozen_backup(lab, tmp_path) as process:
@@ -67,6 +68,7 @@ def test_ac013_fault_a_killed_backup_leaves_its_key_and_fix_removes_it(start, tm
 
 @pytest.mark.extended
 def test_ac013_near_miss_the_key_of_a_running_backup(start, tmp_path):
+    """The backup that has added the key is still connected."""
     lab = start(user_accounts=1)
     with frozen_backup(lab, tmp_path):
         assert status_of(lab) == "passed"
@@ -84,6 +86,7 @@ def test_without_the_servers_a_key_is_neither_reported_nor_passed(start, tmp_pat
     "number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.extended), signal.SIGHUP]
 )
 def test_ac013_absent_after_a_signal(number, start, tmp_path):
+    """A backup removes its key after Ctrl-C, SIGTERM and SIGHUP."""
     lab = start(nodes=1, user_accounts=1)
     with frozen_backup(lab, tmp_path) as process:
         process.send_signal(number)
