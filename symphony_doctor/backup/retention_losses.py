@@ -10,13 +10,12 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.backup.restore_origins import Key
 from symphony_doctor.backup.saved_gaps import saved_key_count
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedStream
 from symphony_doctor.formats.nats.buckets import Bucket
 from symphony_doctor.formats.nats.stream_archive import Archive
 from symphony_doctor.sources.backups import Backup, describe
-
-Key = tuple[str, str]
 
 _MAX_MESSAGES: Final = 50_000
 _MAX_BYTES: Final = 8 * 1024 * 1024

@@ -78,6 +78,10 @@ class SystemKey(Struct, frozen=True):
         """Return the servers that are up."""
         return endpoints_of(self.cluster, self.repair_access)
 
+    @property
+    def _seeds(self) -> dict[str, str]:
+        return {nkey.public_of_seed(self.operator): self.operator}
+
     def with_key(self) -> SystemKey:
         """Return a copy whose JWT lists the doctor's key. A new salt keeps the users of a removed key invalid."""
         return self if self.seed else replace(self._reissued(secrets.token_hex(8)), former=self.jwt)
@@ -89,7 +93,7 @@ class SystemKey(Struct, frozen=True):
     def _newest(self, copies: resolvers.Copies, servers: int) -> SystemKey:
         """Return a copy with the newest JWT of all resolvers. Raises ``JwtChangeError``."""
         copies.require_all(servers)
-        operator_seed(self.jwt, {nkey.public_of_seed(self.operator): self.operator}, copies.trusted)
+        operator_seed(self.jwt, self._seeds, copies.trusted)
         others = [
             each for each in copies.jwts() if each.text != self.jwt.text and issued_at(each) >= issued_at(self.jwt)
         ]
@@ -124,9 +128,8 @@ class SystemKey(Struct, frozen=True):
                     editing(client, self.jwt.subject) as edit,
                 ):
                     found = self._newest(await edit.read(), servers)
-                    found = found if found.seed == self.seed else found._reissued(self.jwt.key_salt)  # noqa: SLF001
                     change = partial(with_lasting_key, operator=self.operator, salt=self.jwt.key_salt)
-                    await edit.push(found.jwt, servers, change, {nkey.public_of_seed(self.operator): self.operator})
+                    await edit.push(change(found.jwt), servers, change, self._seeds)
                 accepted = {each.address for each in await self.accepting()}
                 left = [each.address for each in self.endpoints if each.address not in accepted]
                 if len(left) <= up - servers:

@@ -23,7 +23,8 @@ _TERMINATION: Final = 5.0
 _CLEANUP: Final = 30.0
 """Seconds for which a pending cleanup of the cluster can delay the exit."""
 
-_SIGNAL_STATUS: Final = 128
+SIGNAL_STATUS: Final = 128
+"""The exit status after a signal is this plus its number."""
 
 
 def run_interruptible(work: Coroutine[Any, Any, T]) -> T:
@@ -83,7 +84,7 @@ class _Interruption:
 
     def exception(self) -> BaseException:
         """Return the exception that ends the program with the signal's status."""
-        return KeyboardInterrupt() if self.number == signal.SIGINT else SystemExit(_SIGNAL_STATUS + self.number)
+        return KeyboardInterrupt() if self.number == signal.SIGINT else SystemExit(SIGNAL_STATUS + self.number)
 
     def _receive(self, number: int, _frame: object) -> None:
         if number == signal.SIGHUP:

@@ -17,6 +17,7 @@ from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.console.hangup import discard_terminal_output
+from symphony_doctor.console.interrupts import SIGNAL_STATUS
 from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox
@@ -43,7 +44,6 @@ from symphony_doctor.workflows.gather import observe, pause_or_stop, until_stopp
 _CLIENT_CHECKS: Final = frozenset({"PR001", "PR002", "PR003", "PR004"})
 _BUCKET_CHECK, _OIDC_CHECK = "PR003", "PR005"
 _PAUSE: Final = 1.0
-_SIGNAL_STATUS: Final = 128
 
 
 async def probe_cluster(
@@ -164,4 +164,4 @@ def _stop_before_termination(stop: asyncio.Event | None) -> Iterator[None]:
         for number, handler in handlers.items():
             signal.signal(number, handler)
     if received:
-        raise SystemExit(_SIGNAL_STATUS + received[0])
+        raise SystemExit(SIGNAL_STATUS + received[0])

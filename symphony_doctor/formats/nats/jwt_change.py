@@ -16,7 +16,7 @@ from symphony_doctor.formats.nats.seeds import derived_seed
 from symphony_doctor.formats.patterns import lazy_pattern
 
 _JWT: Final = lazy_pattern(r"eyJ[\w-]+\.[\w-]+\.[\w-]+")
-_OF_SIGNING: Final = frozenset({"iss", "iat", "jti"})
+SIGNING_CLAIMS: Final = frozenset({"iss", "iat", "jti"})
 
 
 class JwtChangeError(Exception):
@@ -85,7 +85,7 @@ def _claims_in(text: str) -> dict[str, Any]:
 def _content(jwt: Jwt) -> dict[str, Any]:
     claims = claims_of(jwt)
     (claims.get("nats") or {}).pop("revocations", None)
-    return {key: value for key, value in claims.items() if key not in _OF_SIGNING}
+    return {key: value for key, value in claims.items() if key not in SIGNING_CLAIMS}
 
 
 def operator_seed(jwt: Jwt, seeds: Mapping[str, str], trusted: Collection[str]) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from symphony_doctor.formats.nats.jwt import DOCTOR_TAG, Jwt
-from symphony_doctor.formats.nats.jwt_change import claims_of
+from symphony_doctor.formats.nats.jwt_change import SIGNING_CLAIMS, claims_of
 
 _ABSENT: Final = object()
 
@@ -19,7 +19,7 @@ def merged_claims(base: Jwt | None, overwritten: Sequence[Jwt], last: Jwt) -> di
     """
     reads_resolvers = any(DOCTOR_TAG in str(claims_of(update)["nats"].get("tags")) for update in (*overwritten, last))
     claims = claims_of(last)
-    signing = {name: claims[name] for name in ("iss", "iat", "jti") if name in claims}
+    signing = {name: claims[name] for name in SIGNING_CLAIMS if name in claims}
     for earlier in reversed(overwritten):
         if base is not None and reads_resolvers:
             claims = _merged(claims_of(base), claims_of(earlier), claims)

@@ -21,6 +21,8 @@ SETTLE = 30.0
 DIAGNOSE = "Diagnose the cluster again"
 """The next step after a refusal because the finding is out of date."""
 
+NOT_ALL_UP = Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
+
 
 def account_words(cluster: Cluster, key: str) -> str:
     """Return an account's name and shortened key, for messages."""
@@ -34,11 +36,11 @@ def location_of(node: Node, path: str) -> str:
 
 
 def operator_seed_file(cluster: Cluster) -> str | Refusal:
-    """Return the location of a symphony.config with which the doctor can sign for the operator."""
+    """Return the location of a symphony.config with which the doctor can sign for the operator, if all nodes are up."""
     for node in cluster.nodes:
         config = node.symphony_config
         if isinstance(config, Seen) and trusted_signers(cluster) & {seed.public_key for seed in config.value.seeds}:
-            return location_of(node, config.value.path)
+            return location_of(node, config.value.path) if all(each.is_up for each in cluster.nodes) else NOT_ALL_UP
     return Refusal("no symphony.config has the seed of a key that the operator lists. Use nsc")
 
 

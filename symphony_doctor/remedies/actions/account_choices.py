@@ -18,20 +18,13 @@ from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.steps import Restart
-from symphony_doctor.remedies.actions._words import account_words, client_of, operator_seed_file
+from symphony_doctor.remedies.actions._words import NOT_ALL_UP, account_words, client_of, operator_seed_file
 
 _PURGE = "$JS.API.ACCOUNT.PURGE.{}"
-_NOT_ALL = Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
-
-
-def _seed_file(cluster: Cluster) -> str | Refusal:
-    """Return a symphony.config with which the doctor can sign for the operator, if all nodes are up."""
-    file = operator_seed_file(cluster)
-    return file if isinstance(file, Refusal) or all(node.is_up for node in cluster.nodes) else _NOT_ALL
 
 
 def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    if isinstance(file := _seed_file(cluster), Refusal):
+    if isinstance(file := operator_seed_file(cluster), Refusal):
         return file
     steps = []
     for key in parameters.get("accounts", "").split(","):
@@ -75,7 +68,7 @@ async def _reissue(step: Step, action_io: ActionIO) -> str:
 
 
 def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    if isinstance(file := _seed_file(cluster), Refusal):
+    if isinstance(file := operator_seed_file(cluster), Refusal):
         return file
     key = parameters.get("account", "")
     step = Step(
@@ -114,7 +107,7 @@ def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, 
     if cluster.account(key) or not any(each.subject == key for store in stores for each in store.deleted_accounts):
         return Refusal("nothing shows that the account was deleted. If its JWT was lost, reissue it")
     if not all(node.is_up for node in cluster.nodes):
-        return _NOT_ALL
+        return NOT_ALL_UP
     names = sorted({it.name for node in cluster.nodes for it in items_of(node.stream_directories) if it.account == key})
     step = Step(
         action="account.purge",

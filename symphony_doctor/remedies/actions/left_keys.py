@@ -31,9 +31,6 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     seed_file = operator_seed_file(cluster)
     if isinstance(seed_file, Refusal):
         return seed_file
-    # the doctor's JWT could seem newer than an update that only such a node has
-    if not all(node.is_up for node in cluster.nodes):
-        return Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
     pairs = (pair.partition(":") for pair in parameters["keys"].split(","))
     keys_of_accounts = by_key((account, key) for account, _, key in pairs)
     return tuple(_step(account, keys, seed_file, cluster) for account, keys in keys_of_accounts.items())

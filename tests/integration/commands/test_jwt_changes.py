@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -31,6 +30,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
+from tests.support.account_writer import held_claims
 from tests.support.scoped_keys import scoped_key
 
 pytestmark = pytest.mark.cluster
@@ -53,11 +53,6 @@ def untidy(lab: Lab, text: str) -> str:
     return changed(lab, text, 10, revocations=revoked, signing_keys=[scoped], of_a_later_version={"x": [1]})
 
 
-def held(lab: Lab, account: str) -> list[dict[str, Any]]:
-    """Return the claims in the file of each resolver."""
-    return [claims_of(decode(common.jwt_file(lab, node.name, account).read_bytes()))["nats"] for node in lab.nodes]
-
-
 def logins(seed: str, noted: list[str]) -> AccountLogins:
     return AccountLogins({}, f'"{seed}"', makes_keys=True, note=lambda _, key: noted.append(key))
 
@@ -73,24 +68,25 @@ def test_a_temporary_key_keeps_the_claims_of_the_newest_jwt(start: Callable[...,
         async with lab.system_client("node1") as system:
             foreign = logins(nkey.create_seed(nkey.Kind.OPERATOR), noted)
             own = logins(lab.keys.identity.operator_seed, noted)
-            before = held(lab, alice.key)
+            before = held_claims(lab, alice.key)
             assert "no seed of a key" in await foreign.obstacle(JetStream(system), alice.key)
             for refused, servers, words in ((foreign, 3, "no seed of a key"), (own, 4, "only 3 of 4 servers")):
                 with pytest.raises(DoctorError, match=words):
                     await refused.log_in(JetStream(system), alice.key, servers)
-            assert (held(lab, alice.key), noted) == (before, [])
+            assert (held_claims(lab, alice.key), noted) == (before, [])
 
             assert await own.log_in(JetStream(system), alice.key, 3) is not None
             tags = [f"{TEMPORARY_TAG}{process_id()}:{noted[0].lower()}"]
             assert (
-                held(lab, alice.key) == [wanted | {"signing_keys": [*wanted["signing_keys"], *noted], "tags": tags}] * 3
+                held_claims(lab, alice.key)
+                == [wanted | {"signing_keys": [*wanted["signing_keys"], *noted], "tags": tags}] * 3
             )
             meanwhile = changed(lab, common.jwt_file(lab, "node2", alice.key).read_text(), 10, description="new")
             layout.write_private(common.jwt_file(lab, "node2", alice.key), meanwhile)
             assert await own.remove_key(JetStream(system), alice.key, noted[0], 3)
 
     asyncio.run(run())
-    assert held(lab, alice.key) == [wanted | {"description": "new"}] * 3
+    assert held_claims(lab, alice.key) == [wanted | {"description": "new"}] * 3
 
 
 def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]) -> None:
@@ -115,7 +111,7 @@ def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]
         assert not keys.left(cluster)
 
     asyncio.run(run())
-    assert held(lab, alice.key) == [claims_of(decode(newest))["nats"]] * 3
+    assert held_claims(lab, alice.key) == [claims_of(decode(newest))["nats"]] * 3
 
 
 def test_the_system_key_keeps_a_newer_jwt_of_a_node_that_was_not_read(start: Callable[..., Lab]) -> None:
@@ -135,5 +131,5 @@ def test_the_system_key_keeps_a_newer_jwt_of_a_node_that_was_not_read(start: Cal
         return nkey.public_of_seed(key.seed or "")
 
     public, wanted = asyncio.run(run()), claims_of(decode(newest))["nats"]
-    for claims in held(lab, account.key):
+    for claims in held_claims(lab, account.key):
         assert claims == wanted | {"signing_keys": [*wanted["signing_keys"], public], "tags": claims["tags"]}
