@@ -86,10 +86,14 @@ class _Content:
         self._read()
         saved = self.saved
         names = {account.id: account.name for account in self._backup.manifest.accounts}
-        is_counted_by_key = self._keys is not None or (saved.is_bucket and not Bucket(saved.name).has_objects)
-        noun = "message" if not is_counted_by_key else "object" if Bucket(saved.name).has_objects else "key"
         name = names[saved.account] or saved.account
-        return Loss(self._backup.folder, saved.key, name, noun, self._total, self._lost, not self._has_copy)
+        return Loss(self._backup.folder, saved.key, name, self._noun(), self._total, self._lost, not self._has_copy)
+
+    def _noun(self) -> str:
+        """Return the unit of the counts. The objects of a store that was not read are counted as messages."""
+        if _is_key_value(self.saved):
+            return "key"
+        return "message" if self._keys is None else "object"
 
     def _read(self) -> None:
         if self._is_read:
@@ -118,14 +122,15 @@ def expected_losses(
     Counts do not show deleted keys, so the ``newest`` backup stands in for the keys of the next one.
     """
     losses = {}
-    for content in _uncovered(folder, kept):
+    uncovered = _uncovered(folder, kept)
+    for content in uncovered:
         key = content.saved.key
         if key in expected_streams.messages:
             content.compare_count(expected_streams.messages[key])
         is_unknown = key not in expected_streams.messages and key[0] in expected_streams.unlisted
         if not (content.is_covered or is_unknown):
             losses[key] = content.as_loss()
-    if folder != newest:
+    if uncovered and folder != newest:
         for loss in losses_of(folder, {*kept, newest}):
             will_have_copy = loss.is_only_copy and loss.key in expected_streams.messages
             if not will_have_copy:
@@ -163,9 +168,13 @@ def _identity(saved: SavedStream) -> tuple[object, ...]:
     return saved.archive and saved.archive.sha256, saved.messages, saved.last_seq
 
 
+def _is_key_value(saved: SavedStream) -> bool:
+    return saved.is_bucket and not Bucket(saved.name).has_objects
+
+
 def _count(backup: Backup, saved: SavedStream) -> int:
     """Return the keys of a key-value bucket, deleted ones included; else the messages."""
-    if saved.is_bucket and not Bucket(saved.name).has_objects:
+    if _is_key_value(saved):
         with suppress(BadBackupError):
             return saved_key_count(backup, saved) or saved.messages
     return saved.messages
