@@ -1,9 +1,11 @@
 """Each command finishes although another program reissues the accounts without its temporary keys, at any moment."""
 
 import asyncio
+import signal
 
 import pytest
 
+from symphony_doctor.jetstream.resolvers import UPDATE
 from tests.support.account_writer import dropping_keys
 from tests.support.backups import save_words
 from tests.support.program import PROGRAM
@@ -29,6 +31,22 @@ def test_fix(tmp_path, version, seed):
             assert await variants.single_replicas(one) - {("alice", "TASKS"), ("alice", "KV_sessions")} == data.UNFIT
 
     server = server_of(version)
+    asyncio.run(scenario())
+
+
+def test_fix_removes_the_keys_of_a_killed_backup_and_is_killed_itself(tmp_path):
+    async def scenario():
+        async with site.running(tmp_path / "lab", nodes=3) as one:
+            save = save_words(one.lab, tmp_path / "backups", "--temporary-keys", "--yes", f"--journal={tmp_path / 'j'}")
+            fix = [*commands.fix(one), "--select", "AC013"]
+            async with clients.busy(one):
+                killed = await commands.kill_at(one, [str(PROGRAM), *save], "alice", "$JS.API.STREAM.NAMES")
+                assert killed == -signal.SIGKILL
+                assert await commands.kill_at(one, fix, "system", UPDATE) == -signal.SIGKILL
+                assert (await commands.run(fix)).status == 0
+            # this also compares the claims of every account on every node
+            assert await audit.after_change(one) == []
+
     asyncio.run(scenario())
 
 
