@@ -36,7 +36,7 @@ _NAMED = 3
     explained_by=DIVIDED,
 )
 def temporary_key_left(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """An account still has a temporary signing key of a doctor that no longer runs.
+    """An account has a temporary signing key whose doctor is not running.
 
     What it means: a command with `--temporary-keys` was killed, or lost its connection, before it removed its key. The
     seed existed only in the memory of that process, and clients are not affected. The command may be unfinished.

@@ -24,12 +24,14 @@ def removal_plan_lines(keep: Retention, removal: Removal) -> Iterator[str]:
 
 
 def removal_result_lines(removal: Removal) -> Iterator[str]:
-    """Yield what was removed, and what was not."""
+    """Yield the removed backups, and the warnings about lost data and postponed removals."""
     if names := [folder.name for folder in removal.folders]:
         yield f"Removed {plural(len(names), 'old backup')}: {first_few(names, 2)}"
     if dropped := _dropped_streams(removal):
         yield from warning_lines([f"No backup has these deleted or excluded streams now: {first_few(dropped, 5)}"])
-    yield from _loss_warnings([loss for loss in removal.losses if not loss.is_only_copy], "{} went with {}")
+    yield from _loss_warnings(
+        [loss for loss in removal.losses if not loss.is_only_copy], "The removal of {1} has deleted {0}"
+    )
     if removal.spared:
         yield from _loss_warnings(removal.spared, "{} would be lost with {}")
         yield "The plan did not name this loss, so such a backup stays until the next run."

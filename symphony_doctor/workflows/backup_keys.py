@@ -162,7 +162,7 @@ class KeyCommand(Struct, frozen=True):
                     await writer.check(found, found.pending)
         except WholeBucketOnly as error:
             found.error = str(error)
-            found.advice = ["For the plan of that, run:", self._for(key, "restore")]
+            found.advice = ["To plan its replacement, run:", self._for(key, "restore")]
         except (RequestFailed, RepairRefused) as error:
             is_gone = isinstance(error, RequestFailed) and error.code == Code.NO_STREAM
             found.error = "The bucket does not exist" if is_gone else str(error)
