@@ -37,7 +37,7 @@ from symphony_doctor.model.lookup import (
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
-from symphony_doctor.safety.node_store import held_by
+from symphony_doctor.safety.node_store import assignments_in, held_by, meta_logs
 
 T = TypeVar("T")
 
@@ -109,6 +109,7 @@ __all__ = [
     "MetaStore",
     "Share",
     "action_of_edits",
+    "assignments_in",
     "by_key",
     "cluster_finding",
     "covers",
@@ -123,6 +124,7 @@ __all__ = [
     "items_of",
     "login_fault",
     "meta_leader",
+    "meta_logs",
     "meta_view",
     "node_finding",
     "node_of",

@@ -20,10 +20,9 @@ from symphony_doctor.api import (
     check,
     on_each,
 )
-from symphony_doctor.internal_api import is_absent, items_of, node_finding, node_of, require, route_addresses
+from symphony_doctor.internal_api import is_absent, node_finding, node_of, require
 
-from ..common.former_names import former_name
-from ..common.route_targets import host_of
+from ..common.former_names import former_name, renamed_nodes
 from ..common.unread import read_first
 from ..common.wording import listing
 from ..remedies.commands import edit, restart, set_key
@@ -37,8 +36,8 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     other's routes and count as one peer. A server without a name is a new peer after every restart.
 
     How it is seen: server_name in VARZ or the greeting, else in nats.config; a running server without one
-    reports its id instead. Of two servers with one name, the renamed one has the missing peer's name in its log, or as
-    the name of its host.
+    reports its id instead. Of two servers with one name, the stores, the logs and the hosts in the routes show which
+    one was renamed. If they disagree, `fix` changes neither.
 
     What else it could be: --node names the same directory twice.
 
@@ -83,18 +82,24 @@ def _duplicate(cluster: Cluster, name: str, nodes: tuple[str, ...], values: dict
 
 
 def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
-    """Give one of several nodes its own name: the one that had another, else one without data, else the newest."""
-    renamed = _renamed(cluster, name, nodes)
-    if len(renamed) == 1:
-        return _name_server(cluster, renamed[0])
+    """Rename the node that had another name, else one without data. If the evidence does not decide, rename none."""
+    suspects = renamed_nodes(cluster, name, nodes)
+    if len(suspects) == 1:
+        return _name_server(cluster, suspects[0])
     if first := read_first(cluster, Kind.STORE, f"which node had the name {name} first"):
         return first[0]
     empty = [each for each in nodes if _holds_nothing(node_of(cluster, each))]
-    if empty:
+    if empty and not suspects:
         return _name_server(cluster, empty[-1])
+    inspection = on_each(nodes, ReadLog(grep=("Name:",)))
+    if missing_name := former_name(cluster, nodes[0]):
+        return Remedy(
+            f"Decide which of {listing(nodes)} was called {missing_name}. Set server_name to {missing_name} there, and "
+            "restart it. With the wrong choice, a node deletes the streams that only it has",
+            inspection,
+        )
     servers = {each: node_of(cluster, each).server for each in nodes}
     started = {each: server.value.started_at for each, server in servers.items() if isinstance(server, Seen)}
-    inspection = on_each(nodes, ReadLog(grep=("Name:",)))
     if len({*started.values()}) < len(nodes):
         return Remedy(
             f"Find out which of {listing(nodes)} had the name {name} first. Set up the other one as a new node",
@@ -106,20 +111,6 @@ def _apart(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
         "new node, with a different server_name and an empty storage/",
         inspection,
     )
-
-
-def _renamed(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> list[str]:
-    """Return the nodes that had the name which the meta group misses: by their logs, else by their places."""
-    former = {each: found for each in nodes if (found := former_name(cluster, each)) and found != name}
-    logs = {each: items_of(node_of(cluster, each).log) for each in former}
-    logged = [each for each in former if any(former[each] in log.former_names for log in logs[each])]
-    if len(logged) == 1:
-        return logged
-    return [
-        each
-        for each, found in former.items()
-        if found == each or any(f"{host_of(it)}.".startswith(f"{found}.") for it in route_addresses(cluster, each))
-    ]
 
 
 def _name_server(cluster: Cluster, node: str) -> Remedy:

@@ -35,7 +35,8 @@ from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
-from symphony_doctor.model.lookup import items_of, meta_view
+from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.lookup import by_key, items_of, meta_view
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers, UiAnswers
 
@@ -68,6 +69,7 @@ def find_members(
     for answered in failed:
         _place_failed(members, answered)
     _name_by_servers(members)
+    _name_by_hosts(members)
     _from_routes(members, unreachable, foreign, scope)
     return members
 
@@ -83,6 +85,27 @@ def _name_by_servers(members: list[NodeDraft]) -> None:
             and all(name not in {each.node.name, each.server_name} for each in members if each is not member)
         ):
             members[at] = replace(member, node=replace(member.node, name=name), server_name=name)
+
+
+def _name_by_hosts(members: list[NodeDraft]) -> None:
+    """Call servers that have the same name by their hosts, so that no remedy sends the operator to the wrong one."""
+    claims = by_key((member.server_name, index) for index, member in enumerate(members) if member.server_name)
+    for indexes in (indexes for indexes in claims.values() if len(indexes) > 1):
+        hosts = {index: _host_of(members[index]) for index in indexes}
+        other_names = {member.node.name for index, member in enumerate(members) if index not in hosts}
+        are_distinct = len(set(hosts.values())) == len(hosts) and other_names.isdisjoint(hosts.values())
+        if not are_distinct or not all(hosts.values()):
+            continue
+        for index, host in hosts.items():
+            members[index] = replace(members[index], node=replace(members[index].node, name=host))
+
+
+def _host_of(member: NodeDraft) -> str:
+    """Return the host of a node's directory, else of its client port; empty if that does not identify the node."""
+    if member.directory is not None:
+        return member.host
+    host = split(member.node.client_url)[0] if member.node.client_url else ""
+    return "" if host in LOOPBACK_HOSTS else host
 
 
 def with_ui(members: list[NodeDraft], answers: Iterable[UiAnswers]) -> list[NodeDraft]:

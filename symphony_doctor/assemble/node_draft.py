@@ -22,13 +22,17 @@ _OF_HOST = (*_OF_FILES, "disk_waits", "cpu_throttling", "memory_use", "pod", "in
 
 
 class NodeDraft(Struct, frozen=True):
-    """A node in the making, and the server name by which it is recognised."""
+    """A node in the making, and the server name by which it is recognised.
+
+    ``host`` is the machine of its directory; it is empty if the user has named the node.
+    """
 
     node: Node
     server_name: str | None
     server_id: str | None = None
     directory: str | None = None
     is_named_by_host: bool = False
+    host: str = ""
 
 
 def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraft]:
@@ -52,7 +56,8 @@ def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraf
             name = each.directory
         used.add(name)
         node = with_files(replace(empty_draft(name, (), scope), ui=no_ui), each)
-        members.append(NodeDraft(node, configured, directory=each.directory, is_named_by_host=bool(host and not own)))
+        draft = NodeDraft(node, configured, directory=each.directory, is_named_by_host=bool(host and not own))
+        members.append(draft if each.given_name else replace(draft, host=host))
     return members
 
 

@@ -64,11 +64,21 @@ def _client_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -
         return client.host
     if is_here(node, outside) and isinstance(node.instance, Seen) and not node.instance.value.has_own_network:
         return _LOOPBACK
+    ssh_host = outside.hosts.get(node.directory)
+    if ssh_host is not None and _is_in_routes(ssh_host, files):
+        # the files were read there; a name or an address in them can be a copy of another node's
+        return ssh_host
     found = _host_of(node, files)
     if found is None and len(files) == 1 and is_here(node, outside):
         return _LOOPBACK
     # for a node behind SSH, a loopback or unknown host means the SSH host
     return outside.hosts.get(node.directory, found) if found is None or found in LOOPBACK_HOSTS else found
+
+
+def _is_in_routes(host: str, files: list[NodeFiles]) -> bool:
+    """Tell whether the nodes use this host name for their routes."""
+    routed_hosts = {route.host.lower() for node in files for route in _routes(node)}
+    return host not in LOOPBACK_HOSTS and host.lower() in routed_hosts
 
 
 def ui_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Address]:
@@ -96,6 +106,7 @@ def _host_of(node: NodeFiles, files: list[NodeFiles]) -> str | None:
 
     ``cluster.advertise`` decides if it is set. Otherwise, the candidates are the hosts in routes with this node's route
     port. Choose the one with the node's name, else the one that the node's routes omit: a node does not list itself.
+    A name that two nodes have is not used.
     """
     config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
     if config is None or config.cluster is None:
@@ -112,7 +123,8 @@ def _host_of(node: NodeFiles, files: list[NodeFiles]) -> str | None:
         for route in _routes(other)
         if other is not node and port in {None, route.port}
     }
-    name = config.server_name.value.lower() if config.server_name else None
+    is_shared = any(other is not node and other.server_name == node.server_name for other in files)
+    name = config.server_name.value.lower() if config.server_name and not is_shared else None
     named = {host for host, _ in elsewhere if name is not None and host.partition(".")[0].lower() == name}
     # a route that is unknown may lead to any of them
     left = {host for host, at in elsewhere if (host, at) not in own and config.lacking("cluster.routes") is None}

@@ -10,7 +10,10 @@ from symphony_doctor.model.cluster import Cluster, HeldStream, Kind
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.model.finding import EvidenceEntry, Subject
+from symphony_doctor.model.jetstream import Assignment, MetaStore
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.testing import changed, healthy, replace, without
+from symphony_doctor.testing.parts import log
 
 from .judging import only, silent, skipped
 from .links import node_of
@@ -149,3 +152,53 @@ def test_rt004_a_name_that_is_in_the_file_already_needs_a_restart_alone() -> Non
     cluster = changed(healthy(), "node2", server_name=Seen("node1", "VARZ"), server=Seen(server, "VARZ"))
     remedy = only("RT004", cluster).remedies[0]
     assert (remedy.action, remedy.title.partition(":")[0]) == (None, "Restart Symphony on node2")
+
+
+def _with_twins(**former_names: str) -> Cluster:
+    """Return a cluster in which hosts ``a`` and ``b`` are both called node3, with the former names in their logs."""
+    cluster = healthy()
+    first, second, third = cluster.nodes
+    twins = [replace(second, name="a", server_name=third.server_name), replace(third, name="b")]
+    cluster = without(replace(cluster, nodes=(first, *twins)), Kind.CONFIGURED_ROUTES)
+    for host, name in former_names.items():
+        cluster = changed(cluster, host, log=Seen((log("node3", former_names=(name,)),), "journal"))
+    return cluster
+
+
+def _with_single_copy(cluster: Cluster, host: str, assigned_to: str) -> Cluster:
+    """Put a stream with one replica on the disk of a host."""
+    node = node_of(cluster, host)
+    directory = replace(node.stream_directories.get()[0], name="ONLY")
+    assignment = Assignment(directory.account, "ONLY", 1, "file", (peer_id(assigned_to),))
+    meta = MetaStore("SYS", 3, tuple(map(peer_id, ("node1", "node2", "node3"))), 9, (assignment,))
+    store = replace(node.store.get(), meta=Seen(meta, "_meta_"))
+    directories = (*node.stream_directories.get(), directory)
+    return changed(cluster, host, store=Seen(store, "storage"), stream_directories=Seen(directories, "storage"))
+
+
+def _renamed_by_fix(cluster: Cluster) -> str | None:
+    (remedy,) = only("RT004", cluster).remedies
+    return dict(remedy.parameters).get("nodes")
+
+
+@pytest.mark.parametrize("host", ["a", "b"])
+def test_rt004_the_log_or_the_store_shows_the_renamed_node(host: str) -> None:
+    assert _renamed_by_fix(_with_twins(**{host: "node2"})) == host
+    assert _renamed_by_fix(_with_single_copy(_with_twins(), host, "node2")) == host
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        _with_twins(),
+        _with_twins(a="node2", b="node2"),
+        _with_single_copy(_with_twins(a="node2"), "b", "node2"),
+        _with_single_copy(_with_twins(a="node2"), "a", "node3"),
+    ],
+    ids=["no evidence", "both logs", "the store contradicts the log", "the suspect has data of its present name"],
+)
+def test_rt004_the_operator_decides_if_the_evidence_does_not(cluster: Cluster) -> None:
+    (remedy,) = only("RT004", cluster).remedies
+    assert remedy.title.startswith("Decide which of a and b was called node2")
+    assert remedy.action is None
+    assert not [each for each in remedy.commands if isinstance(each, Command) and each.operation is not None]

@@ -1,0 +1,48 @@
+"""A node is its host and directory. Its server name can be a copy of another node's."""
+
+from __future__ import annotations
+
+from itertools import permutations
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.sources.discovery.container import AddressMap
+from symphony_doctor.sources.node_addresses import client_addresses
+
+from .small_clusters import cluster, files, greets
+
+NODES = ("node1", "node2", "node3")
+
+
+def on_host(host, server_name):
+    """Return the files of a node behind SSH that listens on all addresses."""
+    found = files(3, host, directory=f"ssh://{host}/etc/symphony")
+    config = found.nats_config.get()
+    config = replace(
+        config,
+        server_name=replace(config.server_name, value=server_name),
+        client=replace(config.client, host=None),
+        cluster=replace(config.cluster, listen=replace(config.cluster.listen, host=None)),
+    )
+    return replace(found, host=host, nats_config=Seen(config, found.nats_config.where))
+
+
+@pytest.mark.parametrize("ssh_host", ["{}", "alias-of-{}"])
+@pytest.mark.parametrize(("copier", "owner"), list(permutations(NODES, 2)))
+def test_a_node_is_not_looked_for_at_the_host_of_its_copied_name(copier, owner, ssh_host):
+    nodes = [on_host(host, owner if host == copier else host) for host in NODES]
+    outside = AddressMap(hosts={node.directory: ssh_host.format(node.host) for node in nodes})
+    found = {address.directory: address.host for address in client_addresses(nodes, outside)}
+    assert found == {node.directory: node.host for node in nodes}
+
+
+def test_servers_with_one_name_are_called_by_their_hosts():
+    twin = greets("node2:4222", "node3")
+    twin = replace(twin, greeting=Seen(replace(twin.greeting.get(), server_id="Nother"), "INFO"))
+    made = cluster(on_host("node1", "node1"), twin, greets("node3:4222", "node3"), credentials=False)
+    assert {node.name: node.client_url for node in made.nodes if node.peer_name == "node3"} == {
+        "node2": "node2:4222",
+        "node3": "node3:4222",
+    }
