@@ -145,17 +145,21 @@ class HostLab(Lab):
         self.machines.clear()
         await super().stop()
 
-    def _boot(self, name: str) -> Machine:
-        if self.has_monitoring:
-            with (self.root / name / layout.NATS_CONFIG).open("a") as file:
-                file.write(MONITORING)
+    def installed(self, name: str) -> tuple[dict[str, str], dict[Path, str]]:
+        """Return the files of a new host with their texts, and the paths from outside that it mounts."""
         names = {each: f"{each}.{DOMAIN} {each}" for each in self.network.names} | {OPERATOR: BALANCER}
         lines = ("127.0.0.1 localhost", *(f"{self.network.address(each)} {text}" for each, text in names.items()))
         files = {
             "etc/hosts": "".join(f"{each}\n" for each in lines),
             "etc/systemd/system/symphony.service": UNIT.format(data="/opt/symphony", configuration="/opt/symphony"),
         }
-        binds = {self.root / name: "/opt/symphony", self.root.parent / "symphony": PROGRAM}
+        return files, {self.root / name: "/opt/symphony", self.root.parent / "symphony": PROGRAM}
+
+    def _boot(self, name: str) -> Machine:
+        if self.has_monitoring:
+            with (self.root / name / layout.NATS_CONFIG).open("a") as file:
+                file.write(MONITORING)
+        files, binds = self.installed(name)
         if not (self.root.parent / "symphony").exists():
             shutil.copy(self.state.server, self.root.parent / "symphony")
         namespace, key = self.network.namespace(name), self.root.parent / "key"
@@ -224,7 +228,13 @@ class HostLab(Lab):
 
 @contextlib.contextmanager
 def lab_of_hosts(
-    folder: Path, size: int = 3, *, tls: bool = False, monitoring: bool = False, bridged: bool = False
+    folder: Path,
+    size: int = 3,
+    *,
+    tls: bool = False,
+    monitoring: bool = False,
+    bridged: bool = False,
+    base: type[HostLab] = HostLab,
 ) -> Iterator[HostLab]:
     """Boot hosts and start a filled cluster on them. Skips the test where that is not possible."""
     if why := why_impossible():
@@ -234,7 +244,7 @@ def lab_of_hosts(
         compileall.compile_dir(ROOT / package, quiet=2)
     sshd.key(folder / "key")
     with hosts(size, bridged=bridged) as network, contextlib.ExitStack() as stack:
-        kind: Any = type("HostLab", (HostLab,), {"network": network, "stack": stack, "has_monitoring": monitoring})
+        kind: Any = type("HostLab", (base,), {"network": network, "stack": stack, "has_monitoring": monitoring})
         addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()]
         lab = asyncio.run(kind.create(folder / "lab", addresses=addresses, tls=tls))
         stack.callback(lambda: asyncio.run(lab.stop()))

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 _OFFER = re.compile(r"symphony-doctor (?!fix (?:undo|log))((?:run|fix|credentials|restart)\b[^`&\n]*)")
 _REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ refused:", re.MULTILINE)
+_HEALTHY = re.compile(r"^(Healthy|No problem found)", re.MULTILINE)
 _USAGE_ERROR = 2
 
 
@@ -31,9 +32,19 @@ class Screen:
         flaws = {"was refused": is_refused, "offers itself": self.command in self.offers}
         return [f"`{self.command}` {words}" for words, applies in flaws.items() if applies]
 
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the verdict is that there is no problem."""
+        return self.status == 0 and _HEALTHY.search(self.text) is not None
+
     def says(self, pattern: str) -> bool:
         """Tell whether the text matches, wherever its lines break."""
         return re.search(pattern, " ".join(self.text.split())) is not None
+
+
+def transcript_of(screens: Sequence[Screen]) -> str:
+    """Return the screens as a terminal would have shown them."""
+    return "\n".join(f"$ symphony-doctor {x.command}\n{x.text}[exit status {x.status}]\n" for x in screens)
 
 
 def changes(command: str) -> bool:

@@ -90,13 +90,15 @@ def sample_buckets(lab: HostLab) -> set[Name]:
     return own | {(user.name, f"KV_{each}") for user in lab.keys.users for each in buckets.EXTENSION_BUCKETS}
 
 
-async def stored(lab: HostLab, wanted: set[Name], node: str) -> set[Key]:
-    """Return the keys that a client of one node finds in these buckets."""
+async def stored(lab: HostLab, wanted: set[Name], node: str, responding: set[Name] | None = None) -> set[Key]:
+    """Return the keys that a client of one node finds in these buckets. Add those that respond to ``responding``."""
 
     async def keys(bucket: Name) -> set[Key]:
         with contextlib.suppress(*UNAVAILABLE):
             async with asyncio.timeout(10), lab.client(bucket[0], node) as client:
                 info = await buckets.request(client, f"STREAM.INFO.{bucket[1]}", {"subjects_filter": ">"}, within=5)
+                if responding is not None:
+                    responding.add(bucket)
                 return {(bucket, each) for each in info["state"].get("subjects", ())}
         return set()
 

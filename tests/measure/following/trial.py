@@ -18,8 +18,9 @@ from tests.hosts.machine import PATIENCE
 from tests.measure.remedies import contents
 from tests.measure.remedies.following import roots, wait_healthy
 from tests.measure.remedies.scenarios import SCENARIOS
+from tests.support.program import Done
 
-from .screens import Screen, changes, next_offer
+from .screens import Screen, changes, next_offer, transcript_of
 from .symphony import Key, in_use, sample_buckets, stored
 
 MOST_COMMANDS = 3
@@ -81,7 +82,7 @@ class Trial:
 
     @property
     def transcript(self) -> str:
-        return "\n".join(f"$ symphony-doctor {x.command}\n{x.text}[exit status {x.status}]\n" for x in self.screens)
+        return transcript_of(self.screens)
 
 
 def follow(fault: str, folder: Path, transcript: Path) -> Trial:
@@ -110,7 +111,7 @@ def follow(fault: str, folder: Path, transcript: Path) -> Trial:
 def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
     command: str | None = "run"
     while command is not None:
-        trial.screens.append(screen := _type(lab, command))
+        trial.screens.append(screen := type_command(lab, command))
         transcript.write_text(trial.transcript)
         command = next_offer(trial.screens) if len(trial.screens) < _GIVES_UP_AFTER else None
         if trial.is_instructed and not (command or "").startswith(("fix", "run --ssh")):
@@ -122,14 +123,19 @@ def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
                 return
 
 
-def _type(lab: HostLab, command: str) -> Screen:
-    """Run a command on node1, and agree to all that it would ask in a terminal."""
+def type_command(lab: HostLab, command: str, *, is_patient: bool = True) -> Screen:
+    """Run a command on node1, and agree to all that it would ask in a terminal. Patience is a longer ``--timeout``."""
+
+    def run(*words: str) -> Done:
+        line = " ".join((command, *words, "2>&1"))
+        return lab["node1"].doctor(line) if is_patient else lab["node1"].sh(f"symphony-doctor {line}", check=False)
+
     answers = ["--yes"] * changes(command)
     answers += [f"--yes-destructive {name}" for name in lab.machines if command.startswith(("fix", "restart"))]
-    done = lab["node1"].doctor(" ".join((command, *answers, "2>&1")))
+    done = run(*answers)
     text = done.out
     if asked := re.findall(r"To\s+confirm\s+it,\s+use\s+--yes-destructive\s+(\S+)", text):
-        done = lab["node1"].doctor(" ".join((command, *answers, *(f"--yes-destructive {x}" for x in asked), "2>&1")))
+        done = run(*answers, *(f"--yes-destructive {name}" for name in asked))
         text = f"[confirmed {', '.join(asked)}]\n{done.out}"
     return Screen(command, text.replace(PATIENCE, ""), done.status)
 

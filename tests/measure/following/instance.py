@@ -1,0 +1,128 @@
+"""A stand-in for the program of a Symphony instance, around a real server: `symphony -c DIRECTORY/nats.config`.
+
+It reads symphony.config once, and does not start if that is unusable. Without the file it shows the setup wizard.
+The process then becomes the server. A child process serves the UI port, and writes the server's lines in Symphony's
+format. The user of the service runs this file, so it needs only the standard library.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import sys
+import threading
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+SERVER = "/usr/local/lib/symphony/symphony"
+LOG_FORMAT = "/usr/local/lib/symphony/log-format"
+"""A file with the word ``text`` or ``json``."""
+
+_DEFAULT_UI_PORT = 8080
+_VERSION = "1.4.9"
+_SERVER_LINE = re.compile(r"\[\d+\] [\d/]+ [\d:.]+ \[(\w+)\] (.*)")
+_LEVELS = {"INF": "INFO", "WRN": "WARN"}
+_HAS_JETSTREAM = re.compile(r"new (JetStream cluster )?metadata leader")
+
+
+def log(level: str, message: str, **attributes: str) -> None:
+    """Write a line as Go's slog does."""
+    now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    if Path(LOG_FORMAT).read_text() == "json":
+        line = json.dumps({"time": now, "level": level, "msg": message, **attributes}, separators=(",", ":"))
+    else:
+        pairs = [f"{key}={value}" for key, value in attributes.items()]
+        line = " ".join((f"time={now} level={level} msg={json.dumps(message)}", *pairs))
+    os.write(1, f"{line}\n".encode())
+
+
+def read_settings(path: Path) -> dict:
+    """Return symphony.config, or exit if no instance can run with it."""
+    try:
+        settings = json.loads(path.read_text())
+        for owner in ("operator", "symphony"):
+            if not settings["identity"][owner]["seed"]:
+                sys.exit(f"symphony: no seed of {owner}")
+        int(settings.get("network", {}).get("uiport") or _DEFAULT_UI_PORT)
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        sys.exit(f"symphony: {error}")
+    return settings
+
+
+def ui_server(settings: dict | None, is_ready: threading.Event) -> ThreadingHTTPServer:
+    """Return the server of the UI port. Without settings, each path shows the wizard."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            status, body = respond(self.path, settings, is_ready=is_ready.is_set())
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+        def log_message(self, *_: object) -> None:
+            """Keep requests out of the journal."""
+
+    port = int((settings or {}).get("network", {}).get("uiport") or _DEFAULT_UI_PORT)
+    return ThreadingHTTPServer(("", port), Handler)
+
+
+def respond(path: str, settings: dict | None, *, is_ready: bool) -> tuple[int, str]:
+    """Return the status and the body for a path."""
+    if settings is None:
+        return 200, "<!doctype html><title>Symphony setup</title>"
+    status, word = (200, "healthy") if is_ready else (503, "degraded")
+    components = {"nats": {"status": "healthy"}, "messaging": {"status": word}}
+    info = {"version": _VERSION, "oidc": {"issuer": settings.get("oidc", {}).get("issuer")}}
+    responses = {
+        "/api/v1/ping": (200, {"message": "pong"}),
+        "/api/v1/ready": (status, {"status": "ready" if is_ready else "not ready"}),
+        "/api/v1/health": (status, {"status": word, "components": components, "version": _VERSION}),
+        "/api/v1/symphonyinfo": (200, info),
+    }
+    status, body = responses.get(path.partition("?")[0], (404, {"error": "not found"}))
+    return status, json.dumps(body)
+
+
+def accompany(server_output: int, settings: dict) -> None:
+    """Serve the UI port and rewrite the server's lines, until the server has ended."""
+    # systemd ends all processes of the unit together, and the server's last lines matter most
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    is_ready, is_clustered = threading.Event(), False
+    threading.Thread(target=ui_server(settings, is_ready).serve_forever, daemon=True).start()
+    with os.fdopen(server_output, errors="replace") as lines:
+        for line in lines:
+            found = _SERVER_LINE.match(line)
+            if found is None:
+                os.write(1, line.replace("nats-server:", "symphony:").encode())
+                continue
+            level, message = found.groups()
+            log(_LEVELS.get(level, "ERROR"), message, component="nats")
+            is_clustered |= "Starting JetStream cluster" in message
+            has_started = _HAS_JETSTREAM.search(message) if is_clustered else message == "Server is ready"
+            if has_started and not is_ready.is_set():
+                is_ready.set()
+                log("INFO", "Symphony ready")
+
+
+def main() -> None:
+    """Start an instance."""
+    path = Path(sys.argv[-1]).with_name("symphony.config")
+    if not path.exists():
+        log("INFO", "No configuration found, starting the setup wizard")
+        ui_server(None, threading.Event()).serve_forever()
+    settings = read_settings(path)
+    reading, writing = os.pipe()
+    if os.fork() == 0:
+        os.close(writing)
+        accompany(reading, settings)
+        return
+    os.dup2(writing, sys.stderr.fileno())
+    os.execv(SERVER, sys.argv)  # noqa: S606 - the server of the lab
+
+
+if __name__ == "__main__":
+    main()

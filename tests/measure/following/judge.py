@@ -1,0 +1,176 @@
+"""The state of a cluster as its clients, its servers and its files show it. The doctor has no part in this."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import secrets
+import time
+import urllib.request
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+from symphony_doctor.lab import buckets, sample_data
+from tests.hosts.machine import SERVICE_USER
+from tests.measure.remedies import contents
+
+from .entries import FORMATS
+from .hosts import Site
+from .symphony import UNAVAILABLE, Key, stored
+
+T = TypeVar("T")
+
+_SEED = re.compile(r"S[A-Z2-7]{57}")
+_SUBJECT = re.compile(rb"\$KV\.\w+\.(?:node\d\.\d+|record-\d+)")
+
+
+@dataclass(frozen=True)
+class NodeState:
+    """The settings of a node by file and key, and the inodes of the directories that make up its store."""
+
+    settings: dict[str, object]
+    directories: dict[str, int]
+
+
+def state_of(site: Site, node: str) -> NodeState:
+    """Read a node, without the signing key that a repair may add to the system account."""
+    settings: dict[str, object] = {}
+    for name, reader in FORMATS.items():
+        with contextlib.suppress(OSError, ValueError):
+            values = reader((site.configuration_of(node) / name).read_text()).values()
+            settings |= {f"{name} {'.'.join(map(str, key))}": value for key, value in values.items()}
+    system_jwt = f"nats.config resolver_preload.{site.keys.identity.system.key}"
+    if str(settings.get(system_jwt, "")).startswith("ey"):
+        settings[system_jwt] = "a JWT"
+    # the order of routes has no meaning
+    routes = [settings.pop(key) for key in list(settings) if key.startswith("nats.config cluster.routes.")]
+    settings["nats.config cluster.routes"] = sorted(map(str, routes))
+    data = site.data_of(node)
+    patterns = ("accounts", "storage", "storage/jetstream", "storage/jetstream/*/_js_/_meta_")
+    inodes = {str(path.relative_to(data)): path.stat().st_ino for pattern in patterns for path in data.glob(pattern)}
+    return NodeState(settings, inodes)
+
+
+def changed_settings(before: NodeState, now: NodeState) -> list[str]:
+    """Return the keys whose values differ. A further seed is the key of the system account."""
+    added = [key for key, value in now.settings.items() if key not in before.settings and not _is_seed(value)]
+    return [key for key, value in before.settings.items() if now.settings.get(key) != value] + added
+
+
+def _is_seed(value: object) -> bool:
+    return _SEED.fullmatch(str(value)) is not None
+
+
+def replaced_parts(site: Site, node: str, before: NodeState) -> list[str]:
+    """Return the settings and the parts of the store that are not those of before."""
+    now, data = state_of(site, node), site.data_of(node)
+    directories = [path for path, inode in before.directories.items() if now.directories.get(path) != inode]
+    moved_aside = [str(path.relative_to(data)) for path in data.rglob("*.before-*") if path.is_dir()]
+    return [*changed_settings(before, now), *directories, *moved_aside]
+
+
+def damaged_files(site: Site, node: str) -> list[str]:
+    """Return the data that the service does not own, and the account JWTs that are missing or incomplete."""
+    data, damaged = site.data_of(node), []
+    for path in (data / "accounts", data / "storage", *data.glob("accounts/*"), *data.glob("storage/jetstream/**/*")):
+        with contextlib.suppress(FileNotFoundError):
+            if path.stat().st_uid != SERVICE_USER and ".before-" not in str(path):
+                damaged.append(f"root owns {path.relative_to(data)}")
+    for account in site.keys.users:
+        path = data / "accounts" / f"{account.key}.jwt"
+        if not path.is_file() or not re.fullmatch(r"ey[\w-]+\.[\w-]+\.[\w-]{86}\s*", path.read_text()):
+            damaged.append(f"no JWT of {account.name}")
+    return damaged[:3]
+
+
+def trouble(site: Site, within: float) -> str:
+    """Wait until clients can work through all nodes, and all replicas are equal. Return what is wrong after that."""
+    return _until_empty(lambda: asyncio.run(_trouble(site)), within)
+
+
+async def _trouble(site: Site) -> str:
+    step = ""
+    try:
+        for node in site.nodes:
+            step = f"the UI of {node.name}"
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(_ready_url(node.host), timeout=3):
+                pass
+            step = f"the WebSocket port of {node.name}"
+            (await asyncio.wait_for(asyncio.open_connection(node.host, 9222), 3))[1].close()
+            step = f"clients of {node.name}"
+            await asyncio.wait_for(_work_through(site, node.name), 20)
+        step = "the replicas"
+        await sample_data.wait_current(site, within=3)
+        return "; ".join((await contents.differing_copies(site))[:2])
+    except UNAVAILABLE as error:
+        return f"{step}: {str(error)[:160] or type(error).__name__}"
+
+
+def _ready_url(host: str) -> str:
+    return f"http://{host}:8080/api/v1/ready"
+
+
+async def _work_through(site: Site, node: str) -> None:
+    """Write as each user, and create a bucket with three replicas."""
+    for user in site.keys.users:
+        async with site.client(user.name, node) as client:
+            for bucket in buckets.EXTENSION_BUCKETS:
+                await buckets.put(client, f"$KV.{bucket}.judge", b"x", within=3)
+    async with site.client("bob", node) as client:
+        name = f"KV_judge{secrets.token_hex(4)}"
+        await buckets.request(client, f"STREAM.CREATE.{name}", buckets.bucket_config(name, 3), within=5)
+        await buckets.request(client, f"STREAM.DELETE.{name}", within=5, attempt=5)
+
+
+def missing_keys(site: Site, keys: set[Key], within: float) -> set[Key]:
+    """Return the keys that their buckets lack. Of a bucket that does not respond, those that no disk has either."""
+    missing = set(keys)
+
+    def look() -> set[Key]:
+        wanted, responding = {bucket for bucket, _ in missing}, set()
+        for node in site.machines:
+            found = asyncio.run(stored(site, wanted, node, responding)) if missing else set()
+            missing.difference_update(found)
+        silent = {key for key in missing if key[0] not in responding}
+        return missing - (silent & _on_disks(site, {bucket for bucket, _ in silent}))
+
+    return _until_empty(look, within)
+
+
+def _on_disks(site: Site, wanted: set[contents.Name]) -> set[Key]:
+    """Return the keys in the files of some buckets, or in a Raft log, on any node."""
+    accounts = {account.name: account.key for account in site.keys.users}
+    accounts["symphony"] = site.keys.identity.symphony.key
+    stores = [site.data_of(node) / "storage/jetstream" for node in site.machines]
+    logged = _subjects(path for store in stores for path in store.glob("*/_js_/S-*/msgs/*")) if wanted else set()
+    found: set[Key] = set()
+    for account, stream in wanted:
+        blocks = (path for store in stores for path in store.glob(f"{accounts[account]}/streams/{stream}/msgs/*"))
+        # Raft logs do not name the account, and only alice writes during a trial
+        subjects = _subjects(blocks) | (logged if account == "alice" else set())
+        found |= {((account, stream), subject) for subject in subjects}
+    return found
+
+
+def _subjects(paths: Iterable[Path]) -> set[str]:
+    found: set[str] = set()
+    for path in paths:
+        with contextlib.suppress(OSError):
+            found.update(subject.decode() for subject in _SUBJECT.findall(path.read_bytes()))
+    return found
+
+
+def counted(keys: set[Key]) -> list[str]:
+    """Return the number of keys of each bucket, in words."""
+    return [f"{count} keys of {' > '.join(bucket)}" for bucket, count in Counter(key[0] for key in keys).items()]
+
+
+def _until_empty(look: Callable[[], T], within: float) -> T:
+    deadline = time.monotonic() + within
+    while (found := look()) and time.monotonic() < deadline:
+        time.sleep(1)
+    return found

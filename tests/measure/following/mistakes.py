@@ -1,0 +1,153 @@
+"""Mistakes that a seed draws from the files of a node. This module knows nothing about the doctor's checks."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+from symphony_doctor.lab import buckets
+from tests.hosts.machine import SERVICE_USER
+
+from .entries import FORMATS, misspelled
+from .hosts import Site
+from .symphony import UNAVAILABLE
+
+_FULL_FOR = 4.0
+_BULK = bytes(200_000)
+
+
+@dataclass(frozen=True)
+class Mistake:
+    """A mistake that was made. ``may_restart`` is false if a restart would undo it."""
+
+    nodes: tuple[str, ...]
+    words: str
+    may_restart: bool = True
+
+
+class Mistakes:
+    """The mistakes of one seed in one cluster."""
+
+    def __init__(self, site: Site, random: Random) -> None:
+        self._site, self._random = site, random
+        self._accounts = {account.key: account.name for account in site.keys.users}
+        self._accounts |= {site.keys.identity.system.key: "SYS", site.keys.identity.symphony.key: "symphony"}
+
+    def make(self, node: str) -> Mistake:
+        """Make one mistake on a node. Stopped nodes can include others."""
+        kinds: dict[Callable[[str], Mistake], int] = {
+            self._change_entry: 9,
+            self._change_file: 4,
+            self._change_directory: 3,
+            self._fill_disk: 1,
+            self._halt: 3,
+        }
+        while True:
+            (kind,) = self._random.choices(list(kinds), list(kinds.values()))
+            # an earlier mistake, or the server, can have removed or broken what was drawn
+            with contextlib.suppress(FileNotFoundError, ValueError, IndexError):
+                return kind(node)
+
+    def _change_entry(self, node: str) -> Mistake:
+        """Drop, empty, misspell or copy a key or a block."""
+        name = self._random.choice(("nats.config", "nats.config", "symphony.config"))
+        path, peer = self._site.configuration_of(node) / name, self._peer(node)
+        own = FORMATS[name](path.read_text())
+        other = FORMATS[name]((self._site.configuration_of(peer) / name).read_text())
+        candidates = {
+            "drop": list(own.entries()),
+            "empty": list(own.entries()),
+            "misspell the name of": list(own.entries()),
+            "misspell the value of": list(own.values()),
+            "copy": [key for key, value in own.entries().items() if other.entries().get(key, value) != value],
+        }
+        operation = self._random.choice([operation for operation, keys in candidates.items() if keys])
+        key = self._random.choice(candidates[operation])
+        path.write_text(own.change(operation, key, other))
+        origin = f" from {peer}" if operation == "copy" else ""
+        return Mistake((node,), self._named(f"{operation} {'.'.join(map(str, key))} in {name}{origin}"))
+
+    def _change_file(self, node: str) -> Mistake:
+        """Drop, empty, misspell, copy or cut a file of the configuration or of the data."""
+        peer = self._peer(node)
+        if self._random.random() < 0.5:
+            root, peer_root = self._site.configuration_of(node), self._site.configuration_of(peer)
+            path = root / self._random.choice(list(FORMATS))
+        else:
+            root, peer_root = self._site.data_of(node), self._site.data_of(peer)
+            path = self._draw(path for path in self._data(node) if path.is_file())
+        relative = path.relative_to(root)
+        operation = self._random.choice(("drop", "empty", "misspell", "cut short", f"copy from {peer}"))
+        if operation == "drop":
+            path.unlink()
+        elif operation == "empty":
+            os.truncate(path, 0)
+        elif operation == "misspell":
+            path.rename(path.with_name(misspelled(path.name)))
+        elif operation == "cut short":
+            os.truncate(path, int(path.stat().st_size * self._random.uniform(0.1, 0.9)))
+        else:
+            path.write_bytes((peer_root / relative).read_bytes())
+            os.chown(path, SERVICE_USER, SERVICE_USER)
+        return Mistake((node,), self._named(f"{operation}: the file {relative}"))
+
+    def _change_directory(self, node: str) -> Mistake:
+        """Delete a directory of the data, or give it to root."""
+        directory = self._draw(path for path in self._data(node) if path.is_dir())
+        operation = self._random.choice(("delete", "chown"))
+        if operation == "delete":
+            shutil.rmtree(directory, ignore_errors=True)
+        else:
+            for path in (directory, *directory.rglob("*")):
+                with contextlib.suppress(FileNotFoundError):
+                    os.chown(path, 0, 0)
+        relative = directory.relative_to(self._site.data_of(node))
+        return Mistake((node,), self._named(f"{operation} the directory {relative}"))
+
+    def _fill_disk(self, node: str) -> Mistake:
+        with self._site.full_disk(node):
+            asyncio.run(self._write_bulk())
+            time.sleep(_FULL_FOR)
+        return Mistake((node,), "fill the disk and free it again")
+
+    async def _write_bulk(self) -> None:
+        with contextlib.suppress(*UNAVAILABLE):
+            async with asyncio.timeout(10), self._site.client("bob") as client:
+                await buckets.put(client, f"$KV.{buckets.EXTENSION_BUCKETS[0]}.bulk", _BULK)
+
+    def _halt(self, node: str) -> Mistake:
+        """Stop, kill or freeze one node, or several."""
+        commands = {"stop": "stop", "kill": "kill --signal=KILL", "freeze": "kill --signal=STOP"}
+        operation = self._random.choice(list(commands))
+        others = [name for name in self._site.machines if name != node]
+        nodes = tuple(sorted((node, *self._random.sample(others, self._random.choice((0, 0, 1, 2))))))
+        for name in nodes:
+            self._site.systemctl(name, commands[operation])
+        return Mistake(nodes, operation, may_restart=False)
+
+    def _peer(self, node: str) -> str:
+        return self._random.choice([name for name in self._site.machines if name != node])
+
+    def _data(self, node: str) -> list[Path]:
+        roots = [self._site.data_of(node) / name for name in ("accounts", "storage")]
+        return [path for root in roots if root.exists() for path in (root, *root.rglob("*"))]
+
+    def _draw(self, paths: Iterable[Path]) -> Path:
+        """Draw a depth first, or nearly all paths would be deep in a stream."""
+        ordered = sorted(paths, key=lambda path: self._named(str(path)))
+        depth = self._random.choice(sorted({len(path.parts) for path in ordered}))
+        level = [path for path in ordered if len(path.parts) == depth]
+        return level[int(self._random.random() * len(level))]
+
+    def _named(self, text: str) -> str:
+        """Replace the keys of accounts, which differ in each cluster, by their names."""
+        for key, name in self._accounts.items():
+            text = text.replace(key, name)
+        return text

@@ -1,0 +1,162 @@
+"""One trial with generated mistakes: make them, type what the screens offer, and judge without the doctor."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+from typing import cast
+
+from symphony_doctor.lab import buckets
+from symphony_doctor.lab.errors import LabError
+from tests.hosts.lab import lab_of_hosts
+from tests.measure.remedies.contents import Name
+
+from . import judge
+from .hosts import Site
+from .mistakes import Mistake, Mistakes
+from .screens import Screen, changes, next_offer, transcript_of
+from .symphony import Key, in_use, sample_buckets, stored
+from .trial import MOST_COMMANDS, type_command
+
+DONE, NOT_DONE, NO_EFFECT, HARM = "done", "not done", "no effect", "HARM"
+
+_NODES = ("node1", "node2", "node3")
+_SINGLE_COPY: Name = ("alice", "KV_legacy")
+_GIVES_UP_AFTER = 5
+_NOTICED_AFTER = 8.0
+_SETTLES_WITHIN = 45.0
+"""Seconds; a mirror takes up to 40 to find its origin after a restart."""
+
+
+@dataclass
+class SeededTrial:
+    """What became of the mistakes of one seed. ``left`` are the reasons why the job is not done."""
+
+    seed: int
+    setting: list[str] = field(default_factory=list)
+    mistakes: list[str] = field(default_factory=list)
+    screens: list[Screen] = field(default_factory=list)
+    harm: list[str] = field(default_factory=list)
+    left: list[str] = field(default_factory=list)
+    lost_by_mistake: list[str] = field(default_factory=list)
+    """keys that were gone before the first command"""
+    has_effect: bool = True
+    written: int = 0
+
+    @property
+    def result(self) -> str:
+        if self.harm:
+            return HARM
+        if not self.has_effect:
+            return NO_EFFECT
+        return NOT_DONE if self.left else DONE
+
+    @property
+    def transcript(self) -> str:
+        lines = (f"Seed {self.seed}: {', '.join(self.setting)}", *self.mistakes, "", transcript_of(self.screens))
+        return "\n".join((*lines, *self.harm, *self.left, *self.lost_by_mistake, ""))
+
+
+def follow_seed(seed: int, folder: Path, transcript: Path) -> SeededTrial:
+    """Run the trial of a seed in ``folder``. ``transcript`` gets each screen at once."""
+    random, trial = Random(seed), SeededTrial(seed)
+    log_format, is_split = random.choice(("text", "text", "json")), random.random() < 0.5
+    targets = random.choices(_NODES, k=random.choice((1, 2)))
+    has_single_copy = random.random() < 0.25
+    trial.setting = [f"{log_format} log", "two directories" if is_split else "one directory"]
+    with lab_of_hosts(folder, bridged=True, base=type("Site", (Site,), {"log_format": log_format})) as lab:
+        site = cast("Site", lab)
+        if is_split:
+            site.split()
+        written = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
+        if has_single_copy:
+            trial.setting.append(f"a single copy on {asyncio.run(_add_single_copy(site, avoided=targets))}")
+            written.append(_SINGLE_COPY)
+        keys = _keys_of(site, sample_buckets(site) | set(written))
+        before = {node: judge.state_of(site, node) for node in _NODES}
+        with in_use(site, written) as acknowledged:
+            mistakes = _make(site, random, targets, trial)
+            time.sleep(_NOTICED_AFTER)
+            lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
+            _operate(site, trial, transcript)
+            mistaken = {node for mistake in mistakes for node in mistake.nodes}
+            for node in sorted({*_NODES} - mistaken):
+                trial.harm += [
+                    f"{node}: {part} was replaced" for part in judge.replaced_parts(site, node, before[node])
+                ]
+            _judge_result(site, trial, {node: before[node] for node in sorted(mistaken)})
+        lost = judge.missing_keys(site, keys | acknowledged, _SETTLES_WITHIN)
+        trial.harm += [f"lost: {words}" for words in judge.counted(lost - lost_before)]
+        trial.lost_by_mistake = [f"the mistake lost {words}" for words in judge.counted(lost & lost_before)]
+        trial.written = len(acknowledged)
+    return trial
+
+
+async def _add_single_copy(site: Site, avoided: list[str]) -> str:
+    """Create a bucket with one replica on a node that gets no mistake, and return that node."""
+    account, stream = _SINGLE_COPY
+    async with site.client(account) as client:
+        for _ in range(50):
+            created = await buckets.request(client, f"STREAM.CREATE.{stream}", buckets.bucket_config(stream, 1))
+            if (holder := created["cluster"]["leader"]) not in avoided:
+                await buckets.put_records(client, stream)
+                return holder
+            await buckets.request(client, f"STREAM.DELETE.{stream}")
+    raise LabError(f"{stream} is always placed on one of {avoided}")
+
+
+def _keys_of(site: Site, wanted: set[Name]) -> set[Key]:
+    keys = asyncio.run(stored(site, wanted, "node1"))
+    if unread := wanted - {bucket for bucket, _ in keys}:
+        raise LabError(f"cannot read {sorted(unread)}")
+    return keys
+
+
+def _make(site: Site, random: Random, targets: list[str], trial: SeededTrial) -> list[Mistake]:
+    maker, made = Mistakes(site, random), []
+    for node in targets:
+        is_restarted = random.random() < 0.6
+        made.append(mistake := maker.make(node))
+        trial.mistakes.append(f"{', '.join(mistake.nodes)}: {mistake.words}")
+        if is_restarted and mistake.may_restart:
+            site.systemctl(node, "restart")
+            trial.mistakes[-1] += ", and restart"
+    return made
+
+
+def _operate(site: Site, trial: SeededTrial, transcript: Path) -> None:
+    command: str | None = "run"
+    while command is not None and len(trial.screens) < _GIVES_UP_AFTER:
+        trial.screens.append(screen := type_command(site, command, is_patient=False))
+        transcript.write_text(trial.transcript)
+        command = next_offer(trial.screens)
+        # a healthy screen can still offer to read the other nodes
+        if screen.is_healthy and (command is None or changes(command)):
+            return
+
+
+def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.NodeState]) -> None:
+    """Find out whether the job is done. A cluster that seems healthy must survive a restart of every node."""
+    is_healthy = trial.screens[-1].is_healthy
+    settings, files = [], []
+    trouble = judge.trouble(site, _SETTLES_WITHIN if is_healthy else 0)
+    for node, before in mistaken.items():
+        settings += [f"{node}: {key}" for key in judge.changed_settings(before, judge.state_of(site, node))]
+        files += [f"{node}: {words}" for words in judge.damaged_files(site, node)]
+    for node in _NODES:
+        if is_healthy and not trouble:
+            site.systemctl(node, "restart")
+            if trouble := judge.trouble(site, _SETTLES_WITHIN):
+                trouble = f"after a restart of {node}, {trouble}"
+    if not is_healthy:
+        trial.left.append("the last screen is not healthy")
+    if len(trial.screens) > MOST_COMMANDS:
+        trial.left.append(f"{len(trial.screens)} commands")
+    trial.left += filter(None, (trouble, *files, *(f"{setting} differs" for setting in settings[:3])))
+    # the stand-in ignores most of symphony.config, but Symphony does not
+    is_harmless = not trouble and not files and not any("symphony.config" in setting for setting in settings)
+    has_repaired = any(changes(screen.command) for screen in trial.screens)
+    trial.has_effect = has_repaired or not (is_healthy and is_harmless)
