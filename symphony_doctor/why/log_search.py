@@ -8,6 +8,7 @@ from functools import cache
 from pathlib import Path
 
 from symphony_doctor.formats.logs.complaints import CLIENT_DATA, read_complaint
+from symphony_doctor.formats.logs.wrappers import unwrap
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.lookup import by_key, items_of
@@ -20,7 +21,8 @@ _WITHOUT_NUMBERS = str.maketrans("", "", '0123456789\\"')
 @cache
 def _wanted(error: str) -> str:
     """Return the longest part of an error: each program adds its own prefix, time and numbers."""
-    parts = re.split(r": |\] |\n", (read_complaint(error) or ("", error))[1])
+    message = unwrap(error)
+    parts = re.split(r": |\] |\n", (read_complaint(message) or ("", message))[1])
     return max(
         (each.lower().translate(_WITHOUT_NUMBERS).strip(" …") for each in parts),
         key=lambda it: sum(map(str.isalpha, it)),

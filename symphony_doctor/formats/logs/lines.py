@@ -2,7 +2,7 @@
 
 It reads nats-server's own lines, all forms of `journalctl` and syslog, the prefixes of `docker compose logs`, `docker
 service logs`, `kubectl logs --prefix` and `stern`, Docker's json-file, lines in JSON of common loggers and collectors,
-and anything with an ISO or epoch time near its start.
+and anything with an ISO or epoch time near its start. The message loses the wrapper of its logger: see ``wrappers``.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from symphony_doctor.formats.json_places import json_or_none
+from symphony_doctor.formats.logs.wrappers import TIME_KEYS, join_fields, unwrap
 from symphony_doctor.formats.patterns import lazy_pattern
 
 MAX_LINE: Final = 64 * 1024
@@ -107,20 +108,19 @@ def read_line(raw: bytes, clock: Clock) -> Line:
             return Line(service or entry.service, host or entry.host, entry.at, entry.message)
     at: float | None = None
     if logged := _SYSLOG.match(text):
-        return Line(service, logged[6], _syslog_time(logged, clock), text[logged.end() :])
+        return Line(service, logged[6], _syslog_time(logged, clock), unwrap(text[logged.end() :]))
     if (stamp := _TIME.search(text, 0, _TIME_WITHIN)) is not None:
         at = _time(stamp, clock)
     elif epoch := _EPOCH.match(text):
-        return Line(service, epoch["host"] or host, _epoch(epoch[1]), text[epoch.end() :])
+        return Line(service, epoch["host"] or host, _epoch(epoch[1]), unwrap(text[epoch.end() :]))
     if not host and _PAIRS.match(text) and (named := _PAIR_HOST.search(text)):
         host = named[1]
     if logged := _ISO_SYSLOG.match(text) or _NUMBERED_SYSLOG.match(text):
         host, text = logged["host"], text[logged.end() :]
-    return Line(service, host, at, text)
+    return Line(service, host, at, unwrap(text))
 
 
 _MESSAGE_KEYS: Final = ("MESSAGE", "message", "short_message", "msg", "log", "textPayload", "body", "line")
-_TIME_KEYS: Final = ("__REALTIME_TIMESTAMP", "time", "timestamp", "@timestamp", "ts", "t", "date")
 _SERVICE_KEYS: Final = ("podName", "pod_name", "pod", "compose_service", "container_name", "tag")
 _HOST_KEYS: Final = ("_HOSTNAME", "hostname", "host", "server_name", "nodeName", "instance")
 _INNER_KEYS: Final = ("kubernetes", "labels", "resource", "host", "attrs", "stream")
@@ -134,13 +134,12 @@ def _json_entry(text: str, clock: Clock) -> Line | None:
     if key is None:
         return None
     message = _COLOUR.sub("", _journal_text(entry[key])).rstrip("\r\n")
-    more = [f"{name}={value}" for name, value in entry.items() if key == "msg" and isinstance(value, str | int)]
     at = _json_time(entry, clock)
     if at is None and (stamp := _TIME.search(message, 0, _TIME_WITHIN)):
         at = _time(stamp, clock)
-    return Line(
-        _named(entry, _SERVICE_KEYS).removeprefix("/"), _named(entry, _HOST_KEYS), at, " ".join((message, *more))
-    )
+    # a logger has the key "msg"; under the other keys, a collector has stored a whole line
+    message = join_fields({**entry, "msg": message}) if key == "msg" else unwrap(message)
+    return Line(_named(entry, _SERVICE_KEYS).removeprefix("/"), _named(entry, _HOST_KEYS), at, message)
 
 
 def _named(entry: dict[str, Any], keys: tuple[str, ...]) -> str:
@@ -154,7 +153,7 @@ def _named(entry: dict[str, Any], keys: tuple[str, ...]) -> str:
 
 
 def _json_time(entry: dict[str, Any], clock: Clock) -> float | None:
-    for key in _TIME_KEYS:
+    for key in TIME_KEYS:
         value = entry.get(key)
         text = str(value) if isinstance(value, str | int | float) and not isinstance(value, bool) else ""
         if key == "__REALTIME_TIMESTAMP":

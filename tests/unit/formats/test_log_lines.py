@@ -25,7 +25,7 @@ KEY = "A" + "B" * 55
         ("[12] 2026/11/25 22:23:14.123456 [INF] Server is ready", "", "", AT + 0.123456, "Server is ready"),
         ("[12] 2026/11/25 22:23:14 [INF] Server is ready", "", "", AT, "Server is ready"),
         ("2026/11/25 22:23:14 INFO Cluster ready routes=2", "", "", AT, "Cluster ready"),
-        ("time=2026-11-25T22:23:14.5Z level=INFO msg=ready", "", "", AT + 0.5, "msg=ready"),
+        ("time=2026-11-25T22:23:14.5Z level=INFO msg=ready", "", "", AT + 0.5, "[INF] ready"),
         ("2026-11-25T23:23:14+01:00 node1 symphony[1]: x", "", "node1", AT, "x"),
         ("2026-11-25 22:23:14 INFO server: x", "", "", AT, "x"),
         ("2026-11-25T22:23:14.000Z stderr F [1] 2026/11/25 22:23:14 [INF] x", "", "", AT, "x"),
