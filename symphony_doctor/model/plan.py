@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from enum import StrEnum
+from typing import Final
 
 from msgspec import Struct
 
 from symphony_doctor.model.action import Step
+from symphony_doctor.model.steps import Aside
+
+UNNUMBERED: Final = "STEP"
+"""The mark in the name of a backup while its step has no id. Steps are compared, so their text cannot contain it."""
 
 
 class Permit(StrEnum):
@@ -54,6 +59,12 @@ class PlannedStep(Struct, frozen=True):
     problem: str
     step: Step
     cause: str | None = None
+
+    @property
+    def changes(self) -> tuple[str, ...]:
+        """Return the changes of the step, with the names that its backups will have."""
+        unnumbered, numbered = Aside("").marked(UNNUMBERED), Aside("").marked(self.id)
+        return tuple(change.replace(unnumbered, numbered) for change in self.step.changes)
 
 
 class DeclinedStep(Struct, frozen=True):

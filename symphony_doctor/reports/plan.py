@@ -139,7 +139,8 @@ def _step(planned: PlannedStep, same: str) -> list[str]:
     step = planned.step
     lines = [_heading(planned), f"    for:   {planned.code} {one_line(planned.problem)}"]
     lines.append(f"    where: {one_line(step.where)}")
-    lines += [f"    then:  the same as {same}"] if same else [f"    then:  {one_line(each)}" for each in step.changes]
+    changes = (f"the same as {same}",) if same else planned.changes
+    lines += [f"    then:  {one_line(change)}" for change in changes]
     if planned.cause is not None:
         lines.append("    only if the finding remains after its cause is repaired")
     if step.risk is Risk.DESTRUCTIVE:

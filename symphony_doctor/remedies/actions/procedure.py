@@ -21,6 +21,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.action import PROCEDURE, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.plan import UNNUMBERED
 from symphony_doctor.model.steps import (
     AnyStep,
     Aside,
@@ -154,7 +155,7 @@ def _changes_part_of_store(step: _Executable) -> bool:
     return isinstance(step, Move) and any(_IN_STORE.search(_marked(each)) for each in (step.path, step.target))
 
 
-def _marked(path: str | Aside, mark: str = "STEP") -> str:
+def _marked(path: str | Aside, mark: str = UNNUMBERED) -> str:
     return path.marked(mark) if isinstance(path, Aside) else path
 
 

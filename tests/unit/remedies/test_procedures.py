@@ -18,11 +18,13 @@ from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, Step
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.plan import Plan, PlannedStep
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, OkToStop
 from symphony_doctor.remedies.actions import procedure as actions
 from symphony_doctor.remedies.actions.procedure import is_procedure, parameters_of, procedure
 from symphony_doctor.remedies.step_io import StepIO
+from symphony_doctor.reports.plan import plan_text
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import healthy
@@ -103,6 +105,14 @@ def test_a_directory_that_is_made_only_to_be_moved_does_not_come_back(path: str,
     run(procedure.apply(step, nodes.step_io))
     run(procedure.undo(step, nodes.before, nodes.step_io))
     assert sorted(each.name for each in (tmp_path / "node2").iterdir()) == ["nats.config", "storage"]
+
+
+def test_the_plan_names_the_backup_that_the_step_makes(tmp_path: Path) -> None:
+    nodes, step = Nodes(tmp_path, "true"), planned(*MOVE_STORE)
+    plan = Plan("s", (PlannedStep("s-1", "JS013-1", "JS013", "The store is elsewhere", step),), ())
+    run(procedure.apply(step, nodes.step_io))
+    assert "node2: move storage to storage.before-s-1\n" in plan_text(plan, render=lambda _: ())
+    assert (tmp_path / "node2" / "storage.before-s-1").is_dir()
 
 
 def test_a_procedure_is_carried_out_and_put_back_exactly(tmp_path: Path) -> None:
