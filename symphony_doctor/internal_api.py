@@ -35,6 +35,7 @@ from symphony_doctor.model.lookup import (
     routes_between,
 )
 from symphony_doctor.model.names import format_address
+from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.safety.node_store import assignments_in, held_by, meta_logs
@@ -131,6 +132,7 @@ __all__ = [
     "one_sample",
     "overlap",
     "own_subjects",
+    "plain_issuer",
     "read_at",
     "reported_at",
     "reported_streams",

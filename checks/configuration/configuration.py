@@ -49,6 +49,7 @@ from ..common.terminating import terminating
 from ..common.unread import read_first
 from ..remedies.commands import RESTART, copy_key, edit, restart, set_key
 from ..remedies.starting import lacks_store_key
+from .symphony_not_loaded import symphony_not_loaded
 
 _PLACE = re.compile(r"(?::\d+){1,2}$")
 """Line and column behind the path of a file."""
@@ -341,12 +342,12 @@ _NEEDS_START = "not supported"
     "CF011",
     name="config-not-loaded",
     severity=Severity.WARNING,
-    needs=(Kind.NATS_CONFIG, Kind.SERVER, Kind.LOG),
+    needs=(Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG, Kind.SERVER, Kind.LOG),
     explained_by=(*DIVIDED, *on_same_node(*_FILE_CHECKS)),
     repairs_start=True,
 )
 def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """A server runs with a former nats.config: the file has changed since, or the server refused to reload it.
+    """A node runs with a former nats.config or symphony.config: the file has changed since, or a reload was refused.
 
     What it means: the change has no effect yet. The next start loads it. A server that refuses one setting refuses the
     whole reload, including renewed certificates.
@@ -354,6 +355,10 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: the log shows that the last reload was refused. Servers from 2.11 also report a digest of the
     configuration that they loaded (config_digest). If it differs, and the file was written after the server loaded its
     configuration, the change is not loaded. If it matches the file, there is no finding.
+    For symphony.config, the doctor compares the time of the file with the start of the process, on the same host. A
+    newer file is a warning if /api/v1/symphonyinfo announces another OIDC issuer. Otherwise it is only information,
+    because the content may be the same. It is not reported if another node has had the same settings since before that
+    start, unless `fix` has edited the file.
 
     What else it could be: an administrator is editing the file, and will restart the node soon.
 
@@ -361,6 +366,7 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no CF011.
     """
+    yield from symphony_not_loaded(cluster)
     for node in cluster.nodes:
         if node.is_down or terminating(node) is not None:
             continue

@@ -23,6 +23,7 @@ _LONGEST: Final = 2048
 
 _VERSION: Final = lazy_pattern(r"v?([0-9]{1,6}\.[0-9]{1,6}(?:\.[0-9]{1,8})?(?:[-+][0-9A-Za-z.+-]{1,48})?)")
 _OWN_VERSION: Final = lazy_pattern(r"(?:symphony|app|product|build|release)?version|release")
+_ISSUER: Final = lazy_pattern(r"(?:oidc|openid|auth)(?:provider|config|configuration)?issuer(?:url)?|issuer")
 _HOST: Final = lazy_pattern(r"(?=.{1,253}$)[a-z0-9_-]{1,63}(?:\.[a-z0-9_-]{1,63})*")
 _OTHER_PORT: Final = lazy_pattern(r"ws(?!erver)|websocket|route|cluster|monitor|leaf|gateway|http|listen|bind")
 _DOMAIN: Final = lazy_pattern(
@@ -58,6 +59,17 @@ def nats_addresses(body: bytes) -> tuple[tuple[str, int], ...]:
             if (place := _place(rest)) and (scheme in {"nats", "tls"} or (not scheme and "nats" in key and place[1])):
                 found[place[0], place[1] or DEFAULT_CLIENT_PORT] = None
     return tuple(found)[:MOST_ADDRESSES]
+
+
+def issuer(body: bytes) -> str:
+    """Return the OIDC issuer in a response: the one text under a key such as ``issuer``. It is not masked."""
+    found = {
+        text
+        for path, text in _leaves(json_or_none(body))
+        if path and _ISSUER.fullmatch(re.sub(r"[-_]", "", "".join(path).removeprefix("data")))
+    }
+    text = found.pop() if len(found) == 1 else ""
+    return text if _place(text.rpartition("://")[2]) else ""
 
 
 def host_names(jwt: str) -> tuple[str, ...]:

@@ -57,6 +57,10 @@ class SymphonyConfig(Struct, frozen=True):
     """``None`` if unknown, and inside a container"""
     host_names: tuple[Located[str], ...] = ()
     """the hosts in the claims of its account JWTs; one of them is the external host name"""
+    written_at: float | None = None
+    """when the file was last written, in Unix seconds by the clock of its host"""
+    was_repaired: bool = False
+    """`fix` has kept a former file next to it; looked for only if the file is newer than the instance"""
 
     @property
     def has_identity(self) -> bool:

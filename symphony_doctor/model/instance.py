@@ -17,3 +17,5 @@ class Instance(Struct, frozen=True):
     is_running: bool | None = None
     has_own_network: bool = False
     """its process is in another network namespace than the doctor, so loopback does not lead to it"""
+    started_at: float | None = None
+    """when its process started, in Unix seconds by the clock of its host; up to a second too early"""

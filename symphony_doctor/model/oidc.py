@@ -9,6 +9,11 @@ from msgspec import Struct
 from symphony_doctor.model.identity import Located
 
 
+def plain_issuer(issuer: str) -> str:
+    """Return an issuer in the spelling for comparisons: in lower case, without a scheme or a final slash."""
+    return issuer.rpartition("://")[2].strip().rstrip("/").lower()
+
+
 class Oidc(Struct, frozen=True):
     """The ``oidc`` block. A value is ``None`` if it is not set, is masked, or has another type than documented."""
 

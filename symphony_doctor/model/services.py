@@ -48,6 +48,8 @@ class Ui(Struct, frozen=True):
     """of Symphony; empty if unknown"""
     advertised: tuple[AdvertisedAddress, ...] = ()
     """the NATS addresses in ``/api/v1/symphonyinfo``; empty if unknown"""
+    issuer: str = ""
+    """the OIDC issuer in ``/api/v1/symphonyinfo``, masked like that in symphony.config; empty if unknown"""
 
 
 class ClusterInfo(Struct, frozen=True):

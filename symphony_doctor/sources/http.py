@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from symphony_doctor.formats import symphony_info
 from symphony_doctor.formats.nats.health import complaints
+from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.services import Ui, UiAnswer
 from symphony_doctor.sources.advertised import KnownGreeting, greet_advertised
@@ -60,7 +61,8 @@ async def ask(
     advertised = await asyncio.gather(
         *(greet_advertised(Address(*each), address, known, deadline) for each in symphony_info.nats_addresses(body))
     )
-    ui = Ui(address.text, refused=False, answers=answers, version=version, advertised=tuple(advertised))
+    issuer, _ = harmless.shown(harmless.Shape.ADDRESS, symphony_info.issuer(body), fingerprint)
+    ui = Ui(address.text, refused=False, answers=answers, version=version, advertised=tuple(advertised), issuer=issuer)
     return Seen(ui, address.text, read_at=time.time())
 
 

@@ -6,6 +6,7 @@ import asyncio
 import compileall
 import contextlib
 import json
+import os
 import shutil
 import subprocess
 import threading
@@ -179,7 +180,9 @@ class HostLab(Lab):
             if document.get("identity", {}).get("operator", {}).get("seed") == identity.operator_seed:
                 document["identity"].pop("system", None)
                 document["identity"] |= {"system": {"seed": identity.system.seed}} if is_there else {}
+                written = path.stat().st_mtime
                 path.write_text(json.dumps(document, indent=2) + "\n")
+                os.utime(path, (written, written))  # as if the node had started with this file
 
     def set_monitoring(self, *, is_open: bool) -> None:
         """Open or close the monitoring ports. A change of nats.config would be a finding."""

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.command_line import program_of
+from symphony_doctor.formats.services.process_start import start_time_in
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.discovery.search import FILES, Search, directories_in
@@ -102,7 +103,20 @@ def local_instance(node: NodeDirectory, servers: LocalServers) -> Instance | Non
     unit = _unit_of(node.directory, servers.search, servers.units())
     name = next((each for server in own if (each := _unit_in(server.process))), "")
     found = _instance(unit, working, has_process=bool(own), sees_all=os.geteuid() == 0, unit_name=name)
-    return found and replace(found, has_own_network=any(_has_own_network(each.process) for each in own))
+    if found is None:
+        return None
+    has_own_network = any(_has_own_network(server.process) for server in own)
+    return replace(found, has_own_network=has_own_network, started_at=_latest(_start_of(one.process) for one in own))
+
+
+def _start_of(process: Path) -> float | None:
+    machine, own = (text_of(read_file(folder / "stat", _LIMIT)) or "" for folder in (process.parent, process))
+    return start_time_in(machine, own)
+
+
+def _latest(starts: Iterable[float | None]) -> float | None:
+    """Return the last start among the processes of a node. A wrapper is older than the server that it restarts."""
+    return max((start for start in starts if start is not None), default=None)
 
 
 def _has_own_network(process: Path) -> bool:
@@ -120,7 +134,8 @@ def remote_instance(node: NodeDirectory, files: RemoteFiles) -> Instance | None:
     # the process of a unit need not name its directory
     is_listed = bool(own) or (unit is not None and any(map(_is_server, files.processes())))
     working = {each.directory for each in own if each.directory}
-    return _instance(unit, working, has_process=bool(own), sees_all=files.by_root and not is_listed)
+    found = _instance(unit, working, has_process=bool(own), sees_all=files.by_root and not is_listed)
+    return found and replace(found, started_at=_latest(process.started_at for process in own))
 
 
 def _instance(

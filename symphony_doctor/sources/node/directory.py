@@ -55,6 +55,7 @@ FindEnvironment = Callable[[], Mapping[str, str]]
 FindInstance = Callable[[], Instance | None]
 """Returns the unit and the process of the node."""
 
+_MOST_ENTRIES = 10_000
 _NO_INSTANCE = Missing.of(Reason.LACKS, detail="unit or process of the node", name="the host")
 
 
@@ -152,6 +153,8 @@ class NodeReader:
         await asyncio.gather(self._settle(self._read_symphony_config, deadline), self._read_from_nats_config(deadline))
         if self._may_be_public:
             await self._settle(self._read_access, deadline)
+        if self._is_newer_than_instance():
+            await self._settle(self._find_kept_copy, deadline)
         return self.found()
 
     async def _read_from_nats_config(self, deadline: Deadline) -> None:
@@ -255,6 +258,19 @@ class NodeReader:
             access = read_access(self.node.symphony_config, store, self.files)
             self._symphony = replace(self._symphony, value=replace(self._symphony.value, access=access))
 
+    def _is_newer_than_instance(self) -> bool:
+        written = self._symphony.value.written_at if isinstance(self._symphony, Seen) else None
+        started = self._instance.value.started_at if isinstance(self._instance, Seen) else None
+        return written is not None and started is not None and written > started
+
+    def _find_kept_copy(self) -> None:
+        """Note whether `fix` has replaced symphony.config, and kept the former file."""
+        path = self.node.symphony_config
+        names = self.files.list_directory(path.parent, _MOST_ENTRIES)
+        if isinstance(self._symphony, Seen) and isinstance(names, Seen):
+            was_repaired = any(name.startswith(f"{path.name}.before-") for name in names.value)
+            self._symphony = replace(self._symphony, value=replace(self._symphony.value, was_repaired=was_repaired))
+
     def _storage_location(self) -> str:
         """Return the data directory that symphony.config names; nothing if it names none."""
         found = self.files.read_file(self.node.symphony_config, CONFIG_LIMIT)
@@ -330,6 +346,7 @@ class NodeReader:
                 tokens=tuple(Located(token_of(each.value), each.where) for each in references),
                 seeds=parsed.seeds,
                 ui_port=port,
+                written_at=self.files.written_at(path),
                 host_names=tuple(
                     Located(name, each.where)
                     for each in parsed.accounts

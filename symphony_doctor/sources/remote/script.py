@@ -13,7 +13,7 @@ queries ends with a line that has only a dot. The answers come in the same order
     N           the ports on which something listens, in hexadecimal digits
     G bytes     the total byte limit for the logs that follow, newest first
     g path      the status of a log, its inode, size and mtime, and the end of its content
-    V           the server processes as for W, but immediately, and without threads and limits
+    V           the server processes as for W, but at once, without threads and limits, and with their start
     J unit      the newest entries of the unit in the journal, a line of JSON each
     T unit      the same, ten times as many
     K           the same for the errors of the kernel
@@ -43,6 +43,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from symphony_doctor.formats.logs import journal
+from symphony_doctor.formats.services.process_start import start_time
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
 from symphony_doctor.sources.files.links import Entry
@@ -172,8 +173,10 @@ running() {
 }
 working() { d=$(ls -ld /proc/"$1"/cwd); case $d in *' -> '*) d=${d#*' -> '};; *) d=;; esac; }
 listed() {
+  boot=$(sed -n 's/^btime //p' /proc/stat)
   running | while IFS= read -r words; do
-    working "${words%% *}"; printf '%s 0 0\n\n%s\n%.1000s\n' "${words%% *}" "$d" "${words#* "$x"}"
+    p=${words%% *}; working "$p"; g=; IFS= read -r g </proc/"$p"/stat; set -- ${g##*) }
+    printf '%s 0 0 %s %s\n\n%s\n%.1000s\n' "$p" "$boot" "${20}" "$d" "${words#* "$x"}"
   done
 }
 servers() {
@@ -264,6 +267,7 @@ class ServerProcess(Struct, frozen=True):
     limits: list[str]
     directory: str
     words: list[str]
+    started_at: float | None = None
 
 
 class HostFacts(Struct):
@@ -346,10 +350,12 @@ def server_processes(report: bytes) -> tuple[ServerProcess, ...]:
     lines = os.fsdecode(report).split("\n")
     found = []
     for first, *rest in zip(*(lines[at::4] for at in range(4)), strict=False):
-        if re.fullmatch(r"\d{1,10}(?: \d{1,16}){2}", first):
-            number, threads, waiting = map(int, first.split())
+        if figures := re.fullmatch(r"(\d{1,10}) (\d{1,16}) (\d{1,16})(?: (\d*) (\d*))?", first):
+            number, threads, waiting = map(int, figures.group(1, 2, 3))
+            started = start_time(figures[4] or "", figures[5] or "")
             limits, directory, words = (each.rstrip("\2") for each in rest)
-            found.append(ServerProcess(number, threads, waiting, limits.split("\2"), directory, words.split("\2")))
+            arguments = words.split("\2")
+            found.append(ServerProcess(number, threads, waiting, limits.split("\2"), directory, arguments, started))
     return tuple(found)
 
 

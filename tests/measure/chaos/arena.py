@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shutil
 import subprocess
 import sys
@@ -81,3 +82,4 @@ async def grow_old(built: Arena) -> None:
         await control.push_account(system, common.user(lab, name).jwt, expect=len(lab.nodes))
     for node in lab.nodes:
         common.edit_symphony_config(lab, node.name, "rbac.admin_group", "admins-of-today")
+        os.utime(node.directory / "symphony.config", (0, 0))  # as if the node had started with this file
