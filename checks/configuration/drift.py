@@ -30,6 +30,7 @@ from ..common.terminating import require_staying, terminating
 from ..common.unread import if_outvoted
 from ..common.wording import Settings, comparable_secrets, listing
 from ..remedies.commands import edit
+from .deliberate import first_lacking, with_directions
 
 
 @check(
@@ -49,7 +50,9 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: the doctor compares symphony.config key by key, and secret values by fingerprint. The secrets in
     bundles can be compared only if the nodes share the operator's seed. A pod that terminates is not compared.
 
-    What else it could be: a change that was not copied to the other nodes yet.
+    What else it could be: a change that was not copied to the other nodes yet. If the file with the odd value is the
+    newer one and its node works, you choose: the report has one command that reverts the change, and one that copies it
+    to the other nodes. Keys and the salt are never copied that way. A missing or empty value is not such a change.
 
     By hand: copy the correct value from another node, keep network.uiport, and restart the instance.
 
@@ -63,7 +66,10 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     settings = yield from comparable_secrets(settings, {node: seen.value.fingerprints for node, seen in values.items()})
     paths = {node: seen.where for node, seen in values.items()}
     for difference in differences(settings, ignore=lambda path: path == ("network", "uiport")):
-        yield _differs(cluster, "symphony.config", difference, paths, _align("symphony.config", difference, settings))
+        finding = _differs(
+            cluster, "symphony.config", difference, paths, _align("symphony.config", difference, settings)
+        )
+        yield with_directions(cluster, "symphony.config", finding, difference, settings)
 
 
 # aliases, such as monitor_port and system, are read under the names that stand here
@@ -128,7 +134,8 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     are compared relative to it. A key that is not set has the server's default. If files are missing, the doctor
     compares the limits and timeouts that the servers report (VARZ). A pod that terminates is not compared.
 
-    What else it could be: a node with less memory or disk that has lower limits on purpose.
+    What else it could be: a node with less memory or disk that has lower limits on purpose. If the file with the odd
+    value is the newer one and its node works, you choose between the two values, as for CF008.
 
     By hand: set the same value on all nodes and restart them one at a time.
 
@@ -147,7 +154,8 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
         written = {shown for shown, where in difference.values.values() if where}
         if written == {_DEFAULTS.get(difference.path)}:
             continue
-        yield _differs(cluster, "nats.config", difference, paths, _align("nats.config", difference, settings))
+        finding = _differs(cluster, "nats.config", difference, paths, _align("nats.config", difference, settings))
+        yield with_directions(cluster, "nats.config", finding, difference, settings)
     if len(values) < len(cluster.nodes):
         compared = frozenset(each.path for found in settings.values() for each in found)
         yield from _running_drift(cluster, compared)
@@ -218,20 +226,14 @@ def _align(file: str, difference: Difference, settings: Settings) -> Remedy:
     usual = {each.path for each in settings[model]}
     # a list is copied or removed as a whole
     path = tuple(takewhile(lambda name: not name.isdecimal(), difference.path))
-    if lacking := _first_lacking(path, usual):
+    if lacking := first_lacking(path, usual):
         # a part of a block can be worse than none: with half of a tls block no server starts
         key = ".".join(lacking)
         change = f"remove {key}" if lacking == path else f"remove the {key} block"
         return edit(file, odd, change, setting=SettingChange(key, "unset"))
     if file == "nats.config":
-        path = min((_first_lacking(path, {each.path for each in settings[node]}) or path for node in odd), key=len)
+        path = min((first_lacking(path, {each.path for each in settings[node]}) or path for node in odd), key=len)
     key = ".".join(path)
     setting = SettingChange(key, "copy", model)
     is_choice = "tls" in path or path != difference.path
     return edit(file, odd, f"set {key} to the value of {model}", setting=setting, is_choice=is_choice)
-
-
-def _first_lacking(path: tuple[str, ...], paths: set[tuple[str, ...]]) -> tuple[str, ...]:
-    """Return the outermost block or key of a path that a file lacks; empty if it has the key."""
-    starts = (path[: at + 1] for at in range(len(path)))
-    return next((start for start in starts if all(each[: len(start)] != start for each in paths)), ())

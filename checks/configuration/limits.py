@@ -20,7 +20,7 @@ from symphony_doctor.api import (
     groups,
     size_words,
 )
-from symphony_doctor.internal_api import node_finding, one_sample, require
+from symphony_doctor.internal_api import by_key, node_finding, node_of, one_sample, require
 
 from ..common.causes import IDENTITY, of_subject_on_node, on_same_node
 from ..common.streams import largest_reservations
@@ -28,6 +28,7 @@ from ..common.terminating import require_staying
 from ..common.unread import find_out
 from ..common.wording import differing, listing, side_by_side, size_setting
 from ..remedies.commands import copy_key, edit
+from ..remedies.directions import as_choice, changed_on_purpose, has_loaded, spread
 from ..remedies.settings import raise_limit
 
 _LIMITS = ("max_mem", "max_file")
@@ -59,7 +60,8 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
     that each server reports (JSZ). Without nats.config, the doctor reports a server whose limit is less than half of
     another's. A max_file above the size of the disk is information only.
 
-    What else it could be: nodes with less memory or disk than the others, limited on purpose.
+    What else it could be: nodes with less memory or disk than the others, limited on purpose. If the lower limit is in
+    the newer file and its node works, you choose between the two values, as for CF008.
 
     By hand: set both limits to the same values on all nodes, above the stored size. Then restart one node at a time.
 
@@ -89,7 +91,7 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
         # a limit that is too small is one problem, also where it is another than the other nodes': it is no model
         held = {node: seen for node, seen in limits.items() if node not in unset and (limit, node) not in small}
         if odd := differing(groups(held, lambda size: size)):
-            yield _unequal(limit, odd, held)
+            yield _with_directions(cluster, limit, _unequal(limit, odd, held), held)
         if not blocks and (lower := _much_lower(live, at)):
             yield _unequal(limit, *lower) if len(lower[0]) < cluster.majority else _higher(cluster, limit, *lower)
     yield from small.values()
@@ -190,6 +192,36 @@ def _unequal(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
             model=next((name for name, seen in sizes.items() if seen.value == largest), None),
         ),
     )
+
+
+def _with_directions(cluster: Cluster, limit: str, finding: Finding, sizes: _Sizes) -> Finding:
+    """Leave the repair to the operator if a limit may have been lowered on purpose."""
+    usual = sorted(sizes.keys() - set(finding.nodes))
+    if not usual or any((seen.value or 0) > (sizes[usual[0]].value or 0) for seen in sizes.values()):
+        return finding
+    changed = changed_on_purpose(cluster, "nats.config", (name for name in finding.nodes if sizes[name].value), usual)
+    onward = []
+    for size, sources in by_key((sizes[name].value or 0, name) for name in changed).items():
+        targets = [name for name, seen in sizes.items() if seen.value != size]
+        if all(_fits(cluster, limit, size, target, sources[0]) for target in targets):
+            onward.append(spread(cluster, "nats.config", f"jetstream.{limit}", sources, targets))
+    return as_choice(finding, changed, usual, *onward) if changed else finding
+
+
+def _fits(cluster: Cluster, limit: str, size: int, target: str, source: str) -> bool:
+    """Tell whether the streams of the ``target`` are known to fit into the limit of the ``source``."""
+    node, model = node_of(cluster, target), node_of(cluster, source)
+    if isinstance(node.jetstream, Seen):
+        live = node.jetstream.value
+        needs = (live.storage, live.reserved_storage) if limit == "max_file" else (live.memory, live.reserved_memory)
+        return max(needs) <= size
+    # without the servers' figures: the source runs with this limit, and has every stream on its disk too
+    own, other = node.stream_directories, model.stream_directories
+    if limit != "max_file" or not isinstance(own, Seen) or not isinstance(other, Seen) or own.lacking is not None:
+        return False
+    held = {(stream.account, stream.name) for stream in other.value}
+    has_all = all((stream.account, stream.name) in held for stream in own.value)
+    return has_all and has_loaded(cluster, model, "nats.config")
 
 
 _OVERSHOOT = 1.05

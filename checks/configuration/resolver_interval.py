@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from symphony_doctor.api import Cluster, Finding, Gap, Iterator, Kind, Seen, Severity, Subject, check, groups
-from symphony_doctor.internal_api import node_finding, timing
+from symphony_doctor.internal_api import by_key, node_finding, node_of, timing
 
 from ..common.causes import on_same_node
+from ..common.settings import setting_of
 from ..common.terminating import require_staying
 from ..common.unread import if_outvoted
 from ..common.wording import differing, listing, side_by_side
 from ..remedies.commands import set_key
+from ..remedies.directions import as_choice, changed_on_purpose, spread
+
+_KEY = "resolver.interval"
 
 
 @check(
@@ -48,10 +52,10 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
     others = {seen.value for node, seen in intervals.items() if node not in nodes}
     # the interval of the others, or the longest that is right where all are concerned
     value = _words(others.pop() if len(others) == 1 else most_seconds)
-    remedy = set_key(nodes, "resolver.interval", value, f'set interval: "{value}" in the resolver block')
+    remedy = set_key(nodes, _KEY, value, f'set interval: "{value}" in the resolver block')
     shown = {node: _words(seen.value) for node, seen in intervals.items()}
     what = f"is above {_words(most_seconds)}" if long else "differs from the other nodes"
-    yield node_finding(
+    finding = node_finding(
         title=f"The resolver interval on {listing(long or odd)} {what}",
         detail="A new account may take this long to reach the other nodes.",
         subject=Subject("setting", "nats.config/resolver.interval"),
@@ -59,6 +63,14 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
         evidence=side_by_side(intervals, shown, f"the same on all nodes, at most {_words(most_seconds)}"),
         remedies=if_outvoted(cluster, Kind.NATS_CONFIG, odd, remedy),
     )
+    usual = sorted(intervals.keys() - set(nodes))
+    chosen = [name for name in odd if setting_of(node_of(cluster, name), _KEY) is not None]
+    changed = () if long else changed_on_purpose(cluster, "nats.config", chosen, usual)
+    onward = (
+        spread(cluster, "nats.config", _KEY, sources, [name for name in shown if shown[name] != shown[sources[0]]])
+        for sources in by_key((shown[name], name) for name in changed).values()
+    )
+    yield as_choice(finding, changed, usual, *onward) if changed else finding
 
 
 def _words(seconds: float) -> str:

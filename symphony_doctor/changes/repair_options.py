@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.sources.nats.credentials import Credentials
 
 DEFAULT_SERVICE: Final = "systemctl {action} symphony"
@@ -38,11 +38,28 @@ class RepairOptions(Struct, frozen=True):
     """the arguments of this call, which a refusal repeats with more options"""
     lasting_keys: bool = False
     """the keys that ``temporary_keys`` allows are not removed"""
+    value_of: str = ""
+    """the node whose values the other nodes get, where the operator must choose"""
 
     @property
     def parameters(self) -> dict[str, str]:
         """Return the parameters that every action gets."""
-        return {"lost": ",".join(self.lost)} if self.lost else {}
+        given = {"lost": ",".join(self.lost), "value_of": self.value_of}
+        return {name: value for name, value in given.items() if value}
+
+    def chooses(self, found: ReportedFinding) -> bool:
+        """Tell whether the options make the decision that the repair of a finding needs."""
+        if self.value_of:
+            # a misspelt name must not select the opposite direction
+            return any(self.value_of in remedy.values_of for remedy in found.finding.remedies)
+        return found.id in self.findings
+
+    @property
+    def why_not_chosen(self) -> str:
+        """Return why the plan omits a repair that needs a decision."""
+        if self.value_of:
+            return f"the repair is your decision, and the doctor cannot use the value of {self.value_of} for it"
+        return "the repair is your decision. To apply it, select the ID of the finding"
 
     @property
     def service_options(self) -> tuple[str, ...]:

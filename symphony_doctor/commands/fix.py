@@ -9,6 +9,7 @@ import click
 from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.option_groups import GroupedGroup, hide_options
 from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, JOURNAL, LOST, SERVICE, YES, change_options
@@ -28,6 +29,13 @@ from symphony_doctor.workflows.diagnose import new_secrets
 @WATCH
 @REPAIRS.plus(
     LOST,
+    Option(
+        "--value-of",
+        metavar="NODE",
+        default="",
+        shell_complete=complete_nodes,
+        help="Copy the settings that were changed on NODE to the other nodes.",
+    ),
     Option(
         "--report",
         "saved",

@@ -92,6 +92,8 @@ class Remedy(Struct, frozen=True):
     """the checks that find more to repair once this remedy is applied; its command of `fix` selects them too"""
     alone: Remedy | None = None
     """the remedy with only its own restarts, if several findings share theirs"""
+    values_of: tuple[str, ...] = ()
+    """the nodes whose value this remedy gives to the others, if the operator chooses it with ``fix --value-of``"""
 
     @property
     def fix_command(self) -> str:

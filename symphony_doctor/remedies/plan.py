@@ -113,9 +113,11 @@ def first_remedy(found: ReportedFinding) -> Remedy | None:
     return next((each.alone or each for each in found.finding.remedies), None)
 
 
-def proposals(found: ReportedFinding) -> list[Remedy]:
+def proposals(found: ReportedFinding, value_of: str = "") -> list[Remedy]:
     """Return the remedies to try in turn: the first one if it is a procedure, the first action, and safe actions."""
     remedies = [each.alone or each for each in found.finding.remedies]
+    if chosen := [remedy for remedy in remedies if value_of in remedy.values_of]:
+        return chosen
     actions = [each for each in remedies if each.action or each.refused_action]
     procedures = [each for each in remedies[:1] if each not in actions and is_procedure(each)]
     every = [*procedures, *actions[:1], *(each for each in actions[1:] if each.risk is Risk.SAFE)]
@@ -139,7 +141,7 @@ def repair_of(
 ) -> tuple[Step, ...] | DeclinedStep:
     """Return the steps of the first remedy that is accepted, else the refusal of the first action."""
     refusals: list[tuple[str, str]] = []
-    for remedy in proposals(found):
+    for remedy in proposals(found, extra.get("value_of", "")):
         if remedy.refused_action is not None:
             refusals.append((remedy.refused_action, remedy.title))
             break

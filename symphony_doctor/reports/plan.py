@@ -108,6 +108,9 @@ def next_text(report: Report, diagnosis: str) -> str:
     problems = [each for each in report.roots if each.severity > Severity.INFO]
     offers = ((each, it.fix_command) for each in problems for it in each.finding.remedies if it.fix_command)
     if offer := next(offers, None):
+        if directions := [remedy for remedy in offer[0].finding.remedies if remedy.values_of and remedy.fix_command]:
+            ways = (f"To use the value of {one_line(way.values_of[0])}:\n  {way.fix_command}\n" for way in directions)
+            return f"{offer[0].code} needs your decision. {one_line(offer[0].finding.detail)}\n{''.join(ways)}"
         return f"To repair {offer[0].code}:\n  {offer[1]}\n"
     if problems:
         return f"{left_text(report)}To see the steps:\n  {diagnosis}\n"

@@ -69,12 +69,13 @@ def for_people(
     report = with_next_command(report, cluster, request)
     if request.bundles or not any(each.finding.remedies for each in report.roots):
         return report
+    from symphony_doctor.workflows.fix_directions import with_direction_commands
     from symphony_doctor.workflows.fix_offers import with_fix_commands
 
-    services = services_in(cluster, request)
-    return with_fix_commands(
-        report, cluster, request, options_of(request, cluster), services, given=given, attempted=attempted
-    )
+    services, options = services_in(cluster, request), options_of(request, cluster)
+    given = given and replace(given, value_of="")
+    report = with_fix_commands(report, cluster, request, options, services, given=given, attempted=attempted)
+    return with_direction_commands(report, cluster, request, options, services, given)
 
 
 async def diagnose_with_snapshot(

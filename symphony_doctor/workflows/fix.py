@@ -241,7 +241,7 @@ class Repair:
         choices = [
             each
             for each in report.findings
-            if each.id not in others and each.id not in options.findings and is_choice(each)
+            if each.id not in others and not options.chooses(each) and is_choice(each)
             if not frame.dialogue.can_ask or each.severity <= Severity.INFO
         ]
         others |= {each.id for each in choices}
@@ -264,7 +264,7 @@ class Repair:
         for each in (it for it in left if it.id in causes and restarts_for(it)):
             whole = declining(whole, (each,), f"its cause is {causes[each.id].partition('-')[0]}. Repair that first")
         problems = (each for each in choices if each.severity > Severity.INFO and each.cause is None)
-        whole = declining(whole, problems, "the repair is your decision. To apply it, select the ID of the finding")
+        whole = declining(whole, problems, options.why_not_chosen)
         return replace(whole, plan=replace(whole.plan, declined=(*whole.plan.declined, *further)))
 
     def _show(self, whole: WholePlan) -> None:

@@ -199,7 +199,8 @@ class Planner:
                 operations[name] = Operation.START if operations.get(name) is Operation.START else operation
                 findings.setdefault(name, []).append(found.id)
             # such an action only prepares the restart, which the next diagnosis demands
-            remedies = (each for each in proposals(found) if each.action == actions.get(found.id, ""))
+            proposed = proposals(found, self._options.value_of)
+            remedies = (each for each in proposed if each.action == actions.get(found.id, ""))
             later |= {
                 it.node for each in remedies for it in each.procedure if it.operation is Operation.RESTART if it.node
             }

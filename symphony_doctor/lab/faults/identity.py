@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 
 from msgspec.structs import replace
@@ -37,8 +38,11 @@ async def wizard_per_node(lab: LabServers, node: str) -> MadeFault:
 
 
 async def config_drift(lab: LabServers, name: str, *, key: str = "oidc.issuer", value: str | None = None) -> MadeFault:
-    """Change one key of symphony.config on one node."""
+    """Give one key of symphony.config on one node an outdated value, as if the node had missed a change."""
+    path = lab.node(name).directory / layout.SYMPHONY_CONFIG
+    yesterday = path.stat().st_mtime - 24 * 3600
     common.edit_symphony_config(lab, name, key, value)
+    os.utime(path, (yesterday, yesterday))
     return MadeFault(f"{key} of symphony.config differs on {name}", nodes=(name,), key=key)
 
 

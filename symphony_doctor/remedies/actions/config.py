@@ -67,6 +67,11 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
         for name, each in changes
         if (each.key, each.operation) == ("cluster.authorization", "copy")
     ]
+    kept = parameters.get("value_of")
+    if any(name == kept and change.operation in {"copy", "unset"} for name, change in changes):
+        return Refusal(f"the repair changes {parameters['key']} on {kept}. The doctor does not copy this value from it")
+    # the node that has the new value may not have loaded it either
+    restarts = tuple(Restart(node=name) for name in parameters.get("restart", "").split(",") if name)
     steps = []
     for name, change in dict.fromkeys(changes):
         if (change.key.partition(".")[0] in IDENTITY) != (action == COPY_IDENTITY and change.operation == "copy"):
@@ -79,7 +84,7 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
         step = one(change, cluster, node)
         if isinstance(step, Refusal):
             return step
-        steps.append(replace(step, action=action))
+        steps.append(replace(step, action=action, afterwards=(*step.afterwards, *restarts)))
     return tuple(steps) or Refusal(f"nats.config does not set {parameters['key']}")
 
 
