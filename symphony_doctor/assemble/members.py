@@ -88,16 +88,32 @@ def _name_by_servers(members: list[NodeDraft]) -> None:
 
 
 def _name_by_hosts(members: list[NodeDraft]) -> None:
-    """Call servers that have the same name by their hosts, so that no remedy sends the operator to the wrong one."""
+    """Call servers without a unique name by their hosts, so that no remedy sends the operator to the wrong one."""
+    peers = stored_peers(member.node for member in members)[1]
     claims = by_key((member.server_name, index) for index, member in enumerate(members) if member.server_name)
-    for indexes in (indexes for indexes in claims.values() if len(indexes) > 1):
-        hosts = {index: _host_of(members[index]) for index in indexes}
+    twins = [indexes for indexes in claims.values() if len(indexes) > 1]
+    nameless = [[index] for index, member in enumerate(members) if _is_nameless(member)]
+    for indexes in (*twins, *nameless):
+        hosts = {index: _as_peer(_host_of(members[index]), peers) for index in indexes}
         other_names = {member.node.name for index, member in enumerate(members) if index not in hosts}
         are_distinct = len(set(hosts.values())) == len(hosts) and other_names.isdisjoint(hosts.values())
         if not are_distinct or not all(hosts.values()):
             continue
         for index, host in hosts.items():
             members[index] = replace(members[index], node=replace(members[index].node, name=host))
+
+
+def _is_nameless(member: NodeDraft) -> bool:
+    """Tell whether a node's server runs under its id, or its readable nats.config sets no name."""
+    if member.server_name is None:
+        return isinstance(member.node.nats_config, Seen)
+    return member.server_name == member.server_id
+
+
+def _as_peer(host: str, peers: frozenset[str]) -> str:
+    """Return a host name without its domain if the meta group has a peer of that name, else the whole name."""
+    label = host.partition(".")[0]
+    return label if peer_id(label) in peers else host
 
 
 def _host_of(member: NodeDraft) -> str:
@@ -361,8 +377,10 @@ def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
     if member.server_id is not None or member.directory is None or member.directory != answered.directory:
         return False
     if isinstance(answered.jetstream, Missing):
-        # the node's own process would have ended if another server had its port
-        return member.node.has_process
+        instance = member.node.instance
+        is_stopped = isinstance(instance, Seen) and instance.value.is_running is False
+        # the node's own process would have ended if another server had its port; so would a second node on its host
+        return member.node.has_process or (bool(member.host) and not is_stopped)
     store = member.node.store
     return isinstance(store, Seen) and _is_path_of(answered.jetstream.value.store_dir, store.value.path)
 
@@ -375,7 +393,8 @@ def _is_path_of(used: str, path: str) -> bool:
 def _give(members: list[NodeDraft], at: int, answered: ServerAnswers, name: str) -> None:
     member = members[at]
     node = _with(member.node, answered)
-    if node.name == member.server_name and all(name != each.node.name for each in members):
+    has_name = name != answered.server_id
+    if has_name and node.name == member.server_name and all(name != each.node.name for each in members):
         node = replace(node, name=name)  # until the next start the node has the name that it runs with
     members[at] = replace(member, node=node, server_name=name, server_id=answered.server_id)
 

@@ -77,7 +77,10 @@ def test_of_two_servers_with_one_name_the_renamed_one_is_edited(view: str) -> No
 
 
 def test_without_a_sign_of_the_renamed_server_the_other_nodes_are_read() -> None:
-    cluster = changed(seen("duplicate-server-name", "symphony-seed-its-node"), "node1", log=NOT_ASKED)
+    cluster = changed(seen("duplicate-server-name", "symphony-seed-its-node"), "node2", log=NOT_ASKED)
+    # the name of its host would be a sign
+    nodes = (replace(node, name="host-b") if node.name == "node2" else node for node in cluster.nodes)
+    cluster = replace(cluster, nodes=tuple(nodes))
     (finding,) = judge("RT004", cluster).findings
     assert [each.procedure for each in finding.remedies] == [(Doctor("run", ("--ssh",)),)]
 
