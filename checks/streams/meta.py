@@ -33,6 +33,7 @@ from ..common.causes import DIVIDED, ISOLATED, LESS_REDUNDANT, anywhere, on_same
 from ..common.clocks import electing, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
 from ..common.streams import running_meta_stores
+from ..common.unread import read_first
 from ..common.wording import listing, verb
 from ..remedies.commands import CHECK_SERVERS, lost_peers, remove_peer, rescue
 from ..remedies.replacing import form_again, has_no_stream
@@ -230,6 +231,8 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     needed = meta.size // 2 + 1
     up = sum(not node.is_down for node in cluster.nodes)
     is_tight = bool(strangers) and up <= needed
+    # the routes of one node can lack a peer by mistake
+    reading = () if values else read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
     for replica in strangers:
         label = replica.label if replica.has_name else name_of_peer(_id(replica), at_home_names) or replica.label
         yield node_finding(
@@ -244,7 +247,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
             nodes=(replica.label,),
             evidence=EvidenceEntry(leader, f"{where}, meta_cluster", "the nodes of the cluster", _state(replica)),
             # of two servers with one name, one needs this peer back
-            remedies=remove_peer(label, _id(replica), replica.label) if are_distinct else CHECK_SERVERS,
+            remedies=reading or (remove_peer(label, _id(replica), replica.label) if are_distinct else CHECK_SERVERS),
             severity=Severity.ERROR if is_tight else None,
         )
 

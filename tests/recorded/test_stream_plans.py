@@ -51,10 +51,15 @@ def test_a_leader_that_was_asked_did_not_respond() -> None:
 def test_the_meta_log_gives_the_same_removal_as_the_leader() -> None:
     stored, reported = (
         meta.remove_peer.plan(parameters("JS007", cluster), cluster)
-        for cluster in (seen("ghost-peer"), seen("ghost-peer", "system-account-ssh"))
+        for cluster in (seen("ghost-peer", "symphony-seed-ssh"), seen("ghost-peer", "system-account-ssh"))
     )
     assert not isinstance(stored, Refusal)
     assert stored == reported
+
+
+def test_no_peer_is_removed_because_of_the_routes_of_one_node() -> None:
+    (finding,) = judge("JS007", seen("ghost-peer")).findings
+    assert [remedy.lines for remedy in finding.remedies] == [("symphony-doctor run --ssh",)]
 
 
 def test_a_store_that_was_not_read_may_have_the_files() -> None:
