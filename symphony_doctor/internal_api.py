@@ -38,6 +38,7 @@ from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
+from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_store import assignments_in, held_by, meta_logs
 
 T = TypeVar("T")
@@ -141,6 +142,7 @@ __all__ = [
     "route_addresses",
     "routes_between",
     "selects_all",
+    "store_in_use",
     "stored_subjects",
     "texts",
     "timing",

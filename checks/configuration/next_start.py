@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from posixpath import normpath
+
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -22,6 +24,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_of, node_finding, one_sample
 
 from ..common.causes import DIVIDED, on_same_node
+from ..common.settings import setting_of
 from ..common.wording import listing, short_key, verb
 from ..remedies.settings import restore_in_file, restore_setting
 
@@ -33,6 +36,7 @@ _CONSEQUENCES = {
     "cluster.name": "The other nodes refuse routes from a server with a different cluster name, and existing streams "
     "can get no further replicas.",
     "cluster.tls": "Servers with TLS and servers without TLS refuse each other's routes.",
+    "jetstream.store_dir": "Without store_dir it starts with an empty store in a temporary directory.",
     "operator": _OTHER_IDENTITY,
     "system_account": _OTHER_IDENTITY,
 }
@@ -54,7 +58,8 @@ def next_start_separates(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: server_name, cluster.name, cluster.tls, operator or system_account in nats.config differs from VARZ
     of the running server. The file was written after the server loaded its configuration. A change of TLS or of the
-    identity is reported if the files of other nodes still have the former value.
+    identity is reported if the files of other nodes still have the former value. So is a store_dir that
+    was removed from the file, while the server or its log shows that it is in use.
 
     What else it could be: you are changing the value on all nodes. The names of a cluster and of its servers must never
     change.
@@ -91,6 +96,8 @@ def _finding(cluster: Cluster, node: Node, changed: tuple[SeparatingSetting, ...
 
 def _restore(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy:
     """Restore the former value, which the server still uses."""
+    if changed.key == "jetstream.store_dir":
+        return _restore_store_dir(cluster, node, changed.running)
     if changed.key not in {*_IDENTITY, "cluster.tls"}:
         return restore_setting(node, changed.key, changed.running)
     others = [each for each in cluster.nodes if each is not node and isinstance(each.nats_config, Seen)]
@@ -100,3 +107,12 @@ def _restore(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy
         return restore_in_file(node, "operator, system_account and resolver_preload", former)
     change = SettingChange(changed.key, "copy", model) if model else None
     return restore_in_file(node, changed.key, f"the value of {model}" if model else "the former value", change)
+
+
+def _restore_store_dir(cluster: Cluster, node: Node, used: str) -> Remedy:
+    """Copy store_dir from a node that has the very value in use. Any other value would hide the data."""
+    key = "jetstream.store_dir"
+    settings = {other.name: setting_of(other, key) for other in cluster.nodes}
+    paths = {name: normpath(setting.shown.strip('"')) for name, setting in settings.items() if setting}
+    models = [name for name, path in paths.items() if path == normpath(used)]
+    return restore_in_file(node, key, used, SettingChange(key, "copy", models[0]) if models else None)

@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     LogKind,
     Node,
     NodePath,
+    ReadLog,
     Remedy,
     Risk,
     Seen,
@@ -31,7 +32,16 @@ from symphony_doctor.api import (
     on_each,
     store_reason,
 )
-from symphony_doctor.internal_api import gaps_in, items_of, node_finding, node_of, one_sample, reported_streams, require
+from symphony_doctor.internal_api import (
+    gaps_in,
+    items_of,
+    node_finding,
+    node_of,
+    one_sample,
+    reported_streams,
+    require,
+    store_in_use,
+)
 
 from ..common.causes import DIVIDED, FULL_DISK, on_same_node
 from ..common.ongoing_complaints import events_of
@@ -317,6 +327,7 @@ def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
 
 
+_SYSTEM_TEMPORARY = "the temporary directory of the system"
 _TEMPORARY = re.compile(r"/(?:dev/shm|run)/.*|/tmp/(?:[^/]+/)?jetstream")
 """Directories that a reboot empties. Deeper ones are those of tests."""
 
@@ -327,7 +338,7 @@ _TEMPORARY = re.compile(r"/(?:dev/shm|run)/.*|/tmp/(?:[^/]+/)?jetstream")
     name="store-temporary",
     severity=Severity.WARNING,
     needs=(Kind.JETSTREAM,),
-    explained_by=on_same_node("JS013", "JS014"),
+    explained_by=on_same_node("JS013", "JS014", "CF014"),
 )
 def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     """JetStream stores its data in a temporary directory: it is lost at the next reboot.
@@ -354,6 +365,7 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not found:
         return
     names = tuple(sorted(found))
+    unknown = [name for name in names if found[name][0] == _SYSTEM_TEMPORARY]
     yield node_finding(
         title=f"{listing(names)} {verb(len(names), 'stores', 'store')} all data in a temporary directory",
         detail=f"A reboot deletes {listing(dict.fromkeys(used for used, _ in found.values()))}.",
@@ -364,6 +376,12 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         remedies=move_store(
             ((name, found[name][0], f"{_lasting(node_of(cluster, name))}/jetstream") for name in names), is_set=True
+        )
+        if not unknown
+        else Remedy(
+            f"Find the store of {listing(unknown)} in its log. Stop the node, move that directory to a permanent "
+            "place, set store_dir to it, and start the node",
+            on_each(unknown, ReadLog(grep=("Store Directory",))),
         ),
     )
 
@@ -374,7 +392,7 @@ def _temporary_store(node: Node, seen: Seen[JetStream] | None) -> tuple[str, str
     block = config.value.jetstream if isinstance(config, Seen) else None
     reported = seen.value.store_dir if seen is not None and seen.value.enabled else ""
     if block is not None and block.enabled and block.store_dir is None:
-        return reported or "the temporary directory of the system", block.where
+        return store_in_use(node) or _SYSTEM_TEMPORARY, block.where
     return (reported, "JSZ") if _TEMPORARY.fullmatch(reported) else None
 
 

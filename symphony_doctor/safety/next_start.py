@@ -20,6 +20,10 @@ CLUSTER_NAME: Final = "cluster.name"
 ROUTE_TLS: Final = "cluster.tls"
 OPERATOR: Final = "operator"
 SYSTEM_ACCOUNT: Final = "system_account"
+STORE_DIR: Final = "jetstream.store_dir"
+_DEFAULT_STORE: Final = "/nats/jetstream"
+"""The end of the store's path without store_dir; the temporary directory of the system precedes it."""
+
 _UNCHANGEABLE: Final = frozenset({SERVER_NAME, CLUSTER_NAME})
 
 
@@ -82,6 +86,31 @@ def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting
     Changes in the files of all nodes are omitted, because they apply to the whole cluster. The exceptions are the
     cluster name and the server names: after they change, existing streams cannot be scaled (nats-server, PR 7418).
     """
+    return (*_changed_settings(cluster, node), *_dropped_store_dir(cluster, node))
+
+
+def store_in_use(node: Node) -> str:
+    """Return the store of a running server, as it reports or has last logged it; empty if unknown."""
+    if isinstance(node.jetstream, Seen):
+        return node.jetstream.value.store_dir if node.jetstream.value.enabled else ""
+    logged = [log.store_directories[-1] for log in items_of(node.log) if log.store_directories]
+    return logged[0] if node.is_up and len(set(logged)) == 1 else ""
+
+
+def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:
+    """Yield store_dir if the server runs with one, the other nodes set one, and the node's nats.config does not."""
+    config = node.configured(STORE_DIR, "store_dir")
+    block = config.value.jetstream if isinstance(config, Seen) else None
+    if block is None or not block.enabled or block.store_dir is not None:
+        return
+    blocks = (each.nats_config.value.jetstream for each in cluster.nodes if isinstance(each.nats_config, Seen))
+    used = store_in_use(node)
+    if used and not used.endswith(_DEFAULT_STORE) and any(other and other.store_dir for other in blocks):
+        yield SeparatingSetting(STORE_DIR, used.removesuffix("/jetstream"), "not set", block.where)
+
+
+def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, ...]:
+    """Return the names, the identity and the TLS of routes, if nats.config differs from the server in them."""
     config, server = node.nats_config, node.server
     if cluster.size == 1 or not node.is_up or not isinstance(config, Seen):
         return ()
