@@ -46,9 +46,9 @@ def state_of(site: Site, node: str) -> NodeState:
     system_jwt = f"nats.config resolver_preload.{site.keys.identity.system.key}"
     if str(settings.get(system_jwt, "")).startswith("ey"):
         settings[system_jwt] = "a JWT"
-    # the order of routes has no meaning
+    # neither the order of routes nor a route to the node itself has an effect
     routes = [settings.pop(key) for key in list(settings) if key.startswith("nats.config cluster.routes.")]
-    settings["nats.config cluster.routes"] = sorted(map(str, routes))
+    settings["nats.config cluster.routes"] = sorted({str(route) for route in routes if f"//{node}." not in str(route)})
     data = site.data_of(node)
     patterns = ("accounts", "storage", "storage/jetstream", "storage/jetstream/*/_js_/_meta_")
     inodes = {str(path.relative_to(data)): path.stat().st_ino for pattern in patterns for path in data.glob(pattern)}

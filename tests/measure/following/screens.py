@@ -51,11 +51,14 @@ def changes(command: str) -> bool:
     return not command.startswith("run")
 
 
-def next_offer(screens: Sequence[Screen]) -> str | None:
-    """Return the first command of the last screen that is new. After a change, a diagnosis is new again."""
+def next_offer(screens: Sequence[Screen], only: str = "") -> str | None:
+    """Return the first command of the last screen that is new, and begins with ``only``.
+
+    After a change, a diagnosis is new again.
+    """
     typed: set[str] = set()
     for each in screens:
         if changes(each.command) and not each.flaws:
             typed = set(filter(changes, typed))
         typed.add(each.command)
-    return next((each for each in screens[-1].offers if each not in typed), None)
+    return next((each for each in screens[-1].offers if each not in typed and each.startswith(only)), None)

@@ -133,9 +133,9 @@ def _operate(site: Site, trial: SeededTrial, transcript: Path) -> None:
         trial.screens.append(screen := type_command(site, command, is_patient=False))
         transcript.write_text(trial.transcript)
         command = next_offer(trial.screens)
-        # a healthy screen can still offer to read the other nodes
-        if screen.is_healthy and (command is None or changes(command)):
-            return
+        if screen.is_healthy:
+            # its notes need no repair, but it can offer to read the other nodes
+            command = next_offer(trial.screens, only="run")
 
 
 def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.NodeState]) -> None:
