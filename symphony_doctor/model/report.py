@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.access import UsedAccess
+from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Finding, Gap, Remedy, Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.overview import EMPTY, Overview
@@ -204,6 +205,29 @@ class Report(Struct, frozen=True):
     """the arguments of the command that gets the missing system account, if a node may restart for it now"""
     is_narrowed: bool = False
     """only some checks ran, because of --select or --ignore"""
+    repair_arguments: tuple[str, ...] = ()
+    """the command that applies all offered repairs but the choices, and continues with the faults found afterwards"""
+
+    def command_for(self, found: ReportedFinding, remedy: Remedy) -> tuple[str, ...]:
+        """Return the command that a person is offered for a remedy; empty if the doctor cannot apply it."""
+        is_choice = any(each.is_choice for each in found.finding.remedies if each.fix_arguments)
+        # the one command runs all checks, and the user has asked for some
+        is_separate = is_choice or self.is_narrowed or found.severity <= Severity.INFO
+        if remedy.fix_arguments and self.repair_arguments and not is_separate:
+            return self.repair_arguments
+        return remedy.fix_arguments
+
+    def with_one_repair(self) -> Report:
+        """Return the report in which each remedy has the command of ``command_for``."""
+        if not self.repair_arguments:
+            return self
+        findings = []
+        for found in self.findings:
+            remedies = found.finding.remedies
+            findings.append(
+                found.with_remedies(_with_command(remedy, self.command_for(found, remedy)) for remedy in remedies)
+            )
+        return replace(self, findings=tuple(findings))
 
     @property
     def applicable(self) -> tuple[CheckResult, ...]:
@@ -250,3 +274,11 @@ class Report(Struct, frozen=True):
     def results_of(self, status: Status) -> tuple[CheckResult, ...]:
         """Return the results with that status."""
         return tuple(result for result in self.results if result.status is status)
+
+
+def _with_command(remedy: Remedy, arguments: tuple[str, ...]) -> Remedy:
+    """Replace the doctor's command of a remedy, also where it stands for the steps by hand."""
+    if arguments == remedy.fix_arguments:
+        return remedy
+    has_steps = remedy.commands != (Command(remedy.fix_arguments),)
+    return replace(remedy, fix_arguments=arguments, commands=remedy.commands if has_steps else (Command(arguments),))

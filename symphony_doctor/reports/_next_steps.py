@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.areas import down_nodes
@@ -47,20 +48,28 @@ def _without_diagnosis(report: Report) -> str:
 
 
 def first_command(report: Report) -> tuple[str, str] | None:
-    """Return a sentence and a command that go before a way by hand: reading more nodes, else any offered repair."""
+    """Return a sentence and a command that go before the first remedy: reading more nodes, else any offered repair."""
     if report.next_reads_nodes:
-        words = f"First read {_unread(report) or 'all files'}. The doctor may then offer to do the repair:"
+        unread = _unread(report) or "all files"
+        words = f"First read {unread}. The doctor may then offer to do the repair:"
+        if _first_offer(report):
+            words = f"First read {unread}, so that one repair covers all nodes:"
         return words, shell_line(*report.next_command)
     offer = _first_offer(report)
     return offer and (f"The next remedy is manual. The doctor has one for {offer[0]}, further below:", offer[1])
 
 
 def _first_offer(report: Report) -> tuple[str, str] | None:
-    """Return the code and the command of the first problem that `fix` repairs."""
-    problems = (each for each in report.roots if each.severity > Severity.INFO)
-    offers = ((each.code, it) for each in problems for it in each.finding.remedies if it.fix_arguments)
-    # a choice is offered only together with its explanation
-    return next(((one_line(code), it.fix_command) for code, it in offers if not it.is_choice), None)
+    """Return the first command of `fix`, after the codes of the problems that it repairs."""
+    problems = (found for found in report.with_one_repair().roots if found.severity > Severity.INFO)
+    codes_by_command = by_key(
+        (remedy.fix_command, found.code)
+        for found in problems
+        for remedy in found.finding.remedies
+        # a choice is offered only together with its explanation
+        if remedy.fix_arguments and not remedy.is_choice
+    )
+    return next(((listing(dict.fromkeys(codes), 3), command) for command, codes in codes_by_command.items()), None)
 
 
 def _unread(report: Report) -> str:

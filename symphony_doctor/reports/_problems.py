@@ -105,7 +105,12 @@ class Problem(Struct, frozen=True):
 
 
 def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
-    """Return the problems in the order of the report; ``verbose`` keeps every finding by itself and in full."""
+    """Return the problems in the order of the report; ``verbose`` keeps every finding by itself and in full.
+
+    Each finding then has the command that repairs only that finding.
+    """
+    if not verbose:
+        report = report.with_one_repair()
     by_id = {item.id: item for item in report.findings}
     # a finding whose cause is not there is a root, so none is lost
     trees = by_key((root_id(item, by_id), item) for item in report.findings)

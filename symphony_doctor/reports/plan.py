@@ -105,7 +105,7 @@ def left_text(report: Report, *, is_shown: bool = False) -> str:
 
 def next_text(report: Report, diagnosis: str) -> str:
     """Return the problems that a repair has left, and the first offer for one, else the command ``diagnosis``."""
-    problems = [each for each in report.roots if each.severity > Severity.INFO]
+    problems = [each for each in report.with_one_repair().roots if each.severity > Severity.INFO]
     offers = ((each, it.fix_command) for each in problems for it in each.finding.remedies if it.fix_command)
     if offer := next(offers, None):
         if directions := [remedy for remedy in offer[0].finding.remedies if remedy.values_of and remedy.fix_command]:

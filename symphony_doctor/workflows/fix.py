@@ -27,7 +27,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation, shell_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import DeclinedStep, Outcome, Permit, Verdict
+from symphony_doctor.model.plan import DeclinedStep, Outcome, Permit, PlannedRestart, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.model.words import join_names
@@ -52,6 +52,7 @@ from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_o
 from symphony_doctor.workflows.fix_agreement import Agreement
 from symphony_doctor.workflows.fix_planner import Planner, WholePlan, declining, permits_of, with_permits
 from symphony_doctor.workflows.fix_restarts import applied, restart_nodes, restarts_for, with_new_files
+from symphony_doctor.workflows.fix_together import roll_back_partial_edits
 from symphony_doctor.workflows.join import join_for_fix
 
 _UNTOUCHED = frozenset({Verdict.REFUSED, Verdict.NOT_NEEDED, Verdict.LEFT_OUT})
@@ -141,6 +142,7 @@ class Repair:
         self._known: set[str] = set()
         self._shown: set[str] = set()
         self._former_servers: dict[str, str] = {}
+        self._confirmed_restarts: list[PlannedRestart] = []
         self._has_restarted = False
 
     def has_settled(self, report: Report) -> bool:
@@ -150,7 +152,7 @@ class Repair:
     def for_people(self, report: Report) -> Report:
         """Return a report with what only this repair knows, and with the next commands."""
         frame, command = self._frame, tuple[str, ...]()
-        if pending := sorted(name for name, it in self._former_servers.items() if still_runs(frame.cluster, name, it)):
+        if pending := self._pending_nodes():
             planner = self._planner()
             needed = {it for name in pending for it in planner.restart(name, Operation.RESTART, [*Permit]).permits}
             flags = (*Permit.options(needed - {Permit.RESTART}), *frame.options.service_options)
@@ -219,7 +221,9 @@ class Repair:
             restarted = frozenset[str]()
             if self.restarts:
                 ignored = {*unchosen, *frame.options.others(frame.report)}
-                restarted = await restart_nodes(frame, fresh, self._tried, ignored, whole.restarts)
+                self._confirmed_restarts += whole.restarts
+                edits = (*self._edits_without_restart(), *fresh)
+                restarted = await restart_nodes(frame, edits, self._tried, ignored, self._confirmed_restarts)
         self._has_restarted |= bool(restarted)
         self.has_changed |= bool(restarted)
         self._tried |= {(found.id, node) for found in report.roots for node in restarted}
@@ -227,6 +231,17 @@ class Repair:
         final = applied(fresh) if restarted else [each.planned for each in fresh]
         self._tried |= {(each.finding, each.step.action) for each in final}
         return self.restarts and bool(fresh or restarted)
+
+    def _pending_nodes(self) -> list[str]:
+        """Return the nodes that still run with files which this repair has replaced."""
+        cluster = self._frame.cluster
+        return sorted(name for name, server in self._former_servers.items() if still_runs(cluster, name, server))
+
+    def _edits_without_restart(self) -> list[Outcome]:
+        """Return the edits that still wait. The gate can agree to their restart once another node is repaired."""
+        pending = set(self._pending_nodes())
+        waiting = (outcome for outcome in self.outcomes if with_new_files(applied([outcome])))
+        return [outcome for outcome in waiting if with_new_files([outcome.planned]) <= pending]
 
     def _planner(self) -> Planner:
         cluster, request = self._frame.cluster, self._frame.request
@@ -295,7 +310,8 @@ class Repair:
             # a join takes its consent from the options
             stack.callback(setattr, frame, "options", frame.options)
             frame.options = with_permits(frame.options, whole.permits)
-            outcomes = await executor_of(change, access, self._actions).carry_out(plan)
+            executor = executor_of(change, access, self._actions)
+            outcomes = await roll_back_partial_edits(executor, await executor.carry_out(plan))
         self.outcomes += outcomes
         self.has_changed |= any(each.verdict not in _UNTOUCHED for each in outcomes)
         self._former_servers |= {name: server_id(cluster, name) for name in with_new_files(applied(outcomes))}

@@ -1,4 +1,4 @@
-"""The command of `fix` for each finding whose repair the planner accepts, with the options that the plan uses."""
+"""The command of `fix` for each finding whose repair the planner accepts, and the one command for all of them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Remedy
+from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.model.report import Report, ReportedFinding
@@ -47,6 +47,8 @@ def with_fix_commands(
 ) -> Report:
     """Return the report with ``fix_arguments`` in each remedy of a root finding that `fix` would apply.
 
+    ``repair_arguments`` is the one command for all of them.
+
     ``options`` reach the cluster, and ``services`` are the commands that control its nodes, by directory. After a
     repair with the ``given`` options, an ``attempted`` finding gets a command only if that permits more.
     """
@@ -56,6 +58,7 @@ def with_fix_commands(
     options = (*_verified(cluster, request), *given.service_options, *lost, *options)
     most = max(_ALIKE, min(_MOST_PLANNED, _PLANNED_STREAMS // max(1, len(cluster.streams))))
     offered: dict[str, ReportedFinding] = {}
+    usual_plans: list[WholePlan] = []
     for selection, findings in _selections(report, most):
         sample = _sample(findings, most)
         try:
@@ -66,7 +69,9 @@ def with_fix_commands(
         repaired = whole.repaired
         if whole.permits <= permits_of(given):
             repaired = repaired.difference(attempted)
-        flags = (*Permit.options(whole.permits), *_credentials(whole, request))
+        if any(found.id in repaired and found.severity > Severity.INFO and not is_choice(found) for found in sample):
+            usual_plans.append(whole)
+        flags = (*Permit.options(whole.permits), *_credentials([whole], request))
         selected = ",".join((selection, *sorted({it for each in sample for it in each.finding.remedies[0].brings})))
         command = ("symphony-doctor", "fix", "--select", selected, *flags, *options)
         actions = {each.finding: each.step.action for each in whole.plan.steps}
@@ -80,7 +85,31 @@ def with_fix_commands(
                 offered[found.id] = found.with_remedies(
                     _refused(it, reasons[found.id]) for it in found.finding.remedies
                 )
-    return replace(report, findings=tuple(offered.get(each.id, each) for each in report.findings))
+    report = replace(report, findings=tuple(offered.get(each.id, each) for each in report.findings))
+    if not usual_plans or request.verification is not None:
+        return report
+    permits = _permits_for_all(report, usual_plans, planner)
+    is_selected = any(word.startswith(("--select", "--ignore")) for word in given.typed)
+    if attempted and permits <= permits_of(given) and not is_selected:
+        # this very command has just run
+        return report
+    flags = (*Permit.options(permits), *_credentials(usual_plans, request))
+    return replace(report, repair_arguments=("symphony-doctor", "fix", *flags, *options))
+
+
+def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planner) -> frozenset[Permit]:
+    """Return the permits of some plans. If their repairs can reveal or unblock others, add the permits for those."""
+    permits = frozenset(permit for whole in plans for permit in whole.permits)
+    repaired = {finding for whole in plans for finding in whole.repaired}
+    problems = [found for found in report.roots if found.severity > Severity.INFO]
+    has_blocked_repair = any(found.id not in repaired and not is_choice(found) for found in problems)
+    # a broken node explains its symptoms, and some of them can have a second cause
+    has_symptoms = any(found.cause in repaired for found in report.findings)
+    has_node_down = any(node.is_down for node in planner.cluster.nodes)
+    has_restart = Permit.RESTART in permits or any(step.step.waits for whole in plans for step in whole.plan.steps)
+    if has_restart and (has_blocked_repair or has_symptoms or has_node_down):
+        return permits | planner.later_permits
+    return permits
 
 
 def _selections(report: Report, most: int) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
@@ -136,8 +165,9 @@ def _verified(cluster: Cluster, request: Request) -> Iterator[str]:
         yield from ("--rate", str(request.verification.rate))
 
 
-def _credentials(whole: WholePlan, request: Request) -> Iterator[str]:
-    accounts = {each.step.access.account for each in whole.plan.steps if each.step.access is not None}
+def _credentials(plans: Sequence[WholePlan], request: Request) -> Iterator[str]:
+    steps = (planned.step for whole in plans for planned in whole.plan.steps)
+    accounts = {step.access.account for step in steps if step.access is not None}
     for account, each in by_account(request.repair_credentials).items():
         if account in accounts and each.creds_file is not None:
             yield from ("--repair-creds", str(each.creds_file.absolute()))

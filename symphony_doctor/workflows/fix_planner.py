@@ -28,6 +28,7 @@ from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix_restarts import restarts_for, with_new_files
+from symphony_doctor.workflows.fix_together import without_partial_edits
 
 _ACCESS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 
@@ -127,6 +128,16 @@ class Planner:
         less = replace(less, plan=replace(less.plan, declined=whole.plan.declined))
         return declining(less, (each for each in report.roots if each.id in left), key.reason)
 
+    @property
+    def later_permits(self) -> frozenset[Permit]:
+        """Return the permits for repairs that only a later diagnosis can plan. A pause is never among them."""
+        permits = {Permit.RESTART} if self._shells else set()
+        if self._shells and self._can_get_system:
+            permits.add(Permit.SYSTEM_KEY)
+        if self._access.uses_seeds and has_system_key(self.cluster, or_operator=True):
+            permits.add(Permit.TEMPORARY_KEYS)
+        return frozenset(permits)
+
     @cached_property
     def _can_get_system(self) -> bool:
         is_lacking = lacks_system_account(self.cluster, self._access)
@@ -160,6 +171,7 @@ class Planner:
         skipped = {each.id for each in deferred}
         report = replace(report, findings=tuple(it for it in report.findings if skipped.isdisjoint((it.id, it.cause))))
         plan = make_plan(name, report, self.cluster, self._actions.values(), access, extra=self._options.parameters)
+        plan = without_partial_edits(plan, report)
         plan = replace(plan, steps=tuple(it for it in plan.steps if (it.finding, it.step.action) not in tried))
         logins = {each.id: each.step.access.account for each in plan.steps if each.step.access is not None}
         keyless = {account for account in set(logins.values()) if not access.has_key(account, self.cluster)}

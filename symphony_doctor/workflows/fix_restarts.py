@@ -101,10 +101,16 @@ async def restart_nodes(
         return frozenset()
     restarted: set[str] = set()
 
+    def is_revival(name: str, operation: Operation) -> bool:
+        node = frame.cluster.node(name)
+        # a server that hangs needs a restart, not a start
+        return operation is Operation.START or (node is not None and node.is_down)
+
     def still_due() -> dict[str, Operation]:
         # after the first start, another check reports the nodes that are still down
-        starts = (each for each in due(frame.report, (), failed_restarts).items() if each[1] is Operation.START)
-        return dict(starts) | due(frame.report, outcomes, failed_restarts, ignored)
+        every = due(frame.report, (), failed_restarts)
+        revivals = {name: operation for name, operation in every.items() if is_revival(name, operation)}
+        return revivals | due(frame.report, outcomes, failed_restarts, ignored)
 
     # a lock that cannot be written must not keep a node down
     async with frame.change("", nodes=None if Operation.RESTART in wanted.values() else ()) as change:
@@ -113,10 +119,11 @@ async def restart_nodes(
             left.remove(name)
             pauses = frame.options.allow_pause or any(each.costs for each in confirmed if each.node == name)
             restarter = Restarter(change, Consent(pauses=pauses))
+            was_down = is_revival(name, operation)
             try:
                 before = await restarter.control(shells[name], operation)
                 # a started node reveals findings about the stopped ones, which must not prevent their start
-                await restarter.recover(name, before, is_up_enough=operation is Operation.START, is_repair=True)
+                await restarter.recover(name, before, is_up_enough=was_down, is_repair=True)
             except GateRefused as error:
                 tell(str(error))
                 continue

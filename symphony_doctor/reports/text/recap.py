@@ -53,7 +53,7 @@ def _next_step(problem: Problem, report: Report, width: int) -> Page:
     head, commands = Page(width), Page(width)
     head.blank()
     first = None if problem.code.startswith(DATA_AT_RISK) else first_command(report)
-    if first and report.next_reads_nodes and not (repair and repair.fix_commands):
+    if first and report.next_reads_nodes:
         head.wrap([("Next: ", "bold green"), (first[0], "")], hanging=2)
         head.add(("  ", ""), (first[1], "cyan"))
         return head

@@ -70,6 +70,7 @@ def to_screen(
 def _fill(page: ReportPage, report: Report, verbosity: int, changes: Sequence[str]) -> None:
     verbose = verbosity > 0
     page.first_command = first_command(report)
+    page.has_unread_nodes = report.next_reads_nodes
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
     if words := access_words(report):
         page.wrap([(f"Access: {words}", "dim")], hanging=8)
@@ -143,6 +144,8 @@ class ReportPage(Page):
     """the line in which the first problem begins"""
     first_command: tuple[str, str] | None = None
     """a sentence and a command, which no other command of the doctor may precede but an offered repair"""
+    has_unread_nodes = False
+    """``first_command`` reads more nodes, and then precedes an offered repair too"""
 
     def begin_problem(self) -> None:
         """Add the empty line before a problem."""
@@ -228,9 +231,10 @@ class ReportPage(Page):
             self.wrap([(f"and the same for {plural(left, 'more finding')} (-v lists them)", "")], indent=2)
 
     def _lead_in(self, repairs: Sequence[Repair]) -> None:
-        """Add ``first_command`` once, unless the first remedy begins with it or with an offer."""
+        """Add ``first_command`` once, unless the first remedy begins with it, or has an offer and all was read."""
         first, self.first_command = self.first_command, None
-        if first and not any(each.fix_commands or each.begins_with(first[1]) for each in repairs[:1]):
+        is_offer_first = not self.has_unread_nodes and any(repair.fix_commands for repair in repairs[:1])
+        if first and not is_offer_first and not any(repair.begins_with(first[1]) for repair in repairs[:1]):
             self.blank()
             self.wrap([(first[0], "bold")], indent=2)
             self.add(("    ", ""), (first[1], "cyan"))
