@@ -21,7 +21,7 @@ from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severi
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
-from symphony_doctor.model.log import SLOW_CLIENT
+from symphony_doctor.model.log import QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.logins import NEW_CREDENTIALS, login_fault
 from symphony_doctor.model.lookup import (
@@ -104,6 +104,8 @@ __all__ = [
     "DEFAULT_UI_PORT",
     "NEW_CREDENTIALS",
     "OWN_NAME",
+    "QUOTA",
+    "ROUTE_ENDED",
     "SLOW_CLIENT",
     "ClientLoad",
     "CopySamples",
@@ -115,6 +117,7 @@ __all__ = [
     "by_key",
     "cluster_finding",
     "covers",
+    "failed_path",
     "format_address",
     "gaps_in",
     "gaps_of",

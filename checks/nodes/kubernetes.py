@@ -31,9 +31,9 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_in, gaps_of, items_of, node_finding, node_of, one_sample, require
 
 from ..common.causes import anywhere, on_same_node
+from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
 from ..remedies.commands import container_name, describe_container, report
-from ..remedies.starting import fatal_line
 
 
 def _kind(pod: Pod) -> str:

@@ -28,12 +28,13 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import items_of, node_finding, node_of, require
 
 from ..common.causes import AT_RISK, anywhere, on_same_node
+from ..common.failure_causes import fatal_line, outdated_fatal_line
 from ..common.route_targets import host_of
 from ..common.wording import listing, verb
 from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
 from ..remedies.network import dial_failure
 from ..remedies.replacing import form_again, has_no_stream
-from ..remedies.starting import bring_up, fatal_line, list_loading
+from ..remedies.starting import bring_up, list_loading
 
 _CANNOT_START = on_same_node("CF006", "CF007", "CF001", "ID005", "RT004", "K8001", "SV008")
 """A node whose configuration or pod keeps its server from starting."""
@@ -61,7 +62,8 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     client port nor its route port responds, while another server of the cluster does. Servers still list a route for
     minutes after a host stops responding, so a node that does not respond through that route is down. If no server
     responds, a node is down if its ports are closed and its log ends with a stop. On another host, closed ports are
-    enough. If the log of a node ends with a fatal line, that line is the reason. Fix it before the start.
+    enough. If the log of a node ends with a fatal line, that line is the reason. Fix it before the start. Only the
+    start is left if the disk has room again, or if the owner, file, setting or port in that line has changed since.
 
     What else it could be: a network fault between the doctor and the nodes. Or a server that is still loading its
     streams, as the log shows: that can take minutes, and begins again if you restart it.
@@ -218,6 +220,10 @@ def _finding(
     logs = {name: items_of(node_of(cluster, name).log) for name in down if name not in ends}
     stopped = [name for name, own in logs.items() if own and all(log.stopped for log in own)]
     words = [f"The log of {node} ends with: {fatal.text}." for node, fatal in ends.items()]
+    outdated = {name: outdated_fatal_line(node_of(cluster, name)) for name in logs}
+    words += (
+        f"{name} stopped with: {line.text}. The cause seems to be gone." for name, line in outdated.items() if line
+    )
     quorum = quorum_of(cluster)
     if quorum.votes(quorum.members - {*down}) >= quorum.needed and (
         lacking := Prediction(cluster).unavailable_without(down)

@@ -24,9 +24,10 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import node_finding, require
 
 from ..common.causes import on_same_node
+from ..common.failure_causes import fatal_line
 from ..common.wording import minute_words
 from ..remedies.commands import read_log
-from ..remedies.starting import fatal_line, list_loading
+from ..remedies.starting import list_loading
 
 
 @check(

@@ -27,6 +27,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import items_of
 
+from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
 from .commands import CHECK_CONFIGURATION, START, open_file, read_log, restart, together
 from .replacing import copy_meta_state
@@ -96,27 +97,6 @@ def start(nodes: Iterable[str]) -> Remedy:
         f"Start Symphony on {listing(every, len(every))} and check {verb(len(every), 'its log', 'their logs')}",
         on_each(every, START, ReadLog(200)),
     )
-
-
-def fatal_line(node: Node) -> FatalLine | None:
-    """Return the fatal line that the log of a node ends with, unless the node shows that it is about the past."""
-    hangs = isinstance(node.running, Seen) and node.running.value.hangs
-    found = [log.fatal for log in items_of(node.log) if log.fatal is not None]
-    last = max(found, key=lambda each: each.at or 0.0, default=None)
-    if last is None or (hangs and last.is_starting):
-        return None
-    # what hangs is then another process; where nothing listens, the port is free again
-    if last.reason is FatalReason.ADDRESS_IN_USE and not hangs and _probed_port(node, last):
-        return None
-    return last
-
-
-def _probed_port(node: Node, fatal: FatalLine) -> bool:
-    """Return whether a fatal line names the client port or the route port, which the doctor has tried."""
-    config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
-    listens = (config.client, config.cluster.listen if config.cluster else None) if config is not None else ()
-    is_tried = isinstance(node.running, Seen) and isinstance(node.greeting, Missing) and not node.greeting.is_absence
-    return is_tried and fatal.port is not None and any(each is not None and each.port == fatal.port for each in listens)
 
 
 def start_after_repair(node: Node, fatal: FatalLine) -> Remedy:

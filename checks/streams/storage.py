@@ -29,13 +29,13 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_of, node_finding, node_of, require, retention
 
 from ..common.causes import of_same_subject, on_same_node
+from ..common.failure_causes import NEARLY_FULL, fatal_line
 from ..common.streams import largest_reservations, subject_of
 from ..common.wording import account_words, login
 from ..remedies.commands import REPORT_JETSTREAM, push_commands, report
 from ..remedies.requests import with_request
 from ..remedies.scaling import edit_stream
 from ..remedies.settings import raise_limit
-from ..remedies.starting import fatal_line
 
 
 @check(
@@ -48,7 +48,7 @@ from ..remedies.starting import fatal_line
 def storage_nearly_full(
     cluster: Cluster,
     *,
-    most_percent: float = 90.0,
+    most_percent: float = NEARLY_FULL,
     full_percent: float = 97.0,
     least_free_bytes: int = 20 * 2**30,
     least_free_files: int = 10_000,

@@ -44,11 +44,12 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.causes import DIVIDED, FULL_DISK, on_same_node
+from ..common.failure_causes import is_store_usable
 from ..common.ongoing_complaints import events_of
 from ..common.streams import logged_stream
 from ..common.unread import read_first
 from ..common.wording import listing, verb
-from ..remedies.commands import LIST_SERVERS, RESTART, open_file, together
+from ..remedies.commands import LIST_SERVERS, RESTART, open_file, restart, together
 from ..remedies.starting import preparation
 from ..remedies.stores import mount_volume, move_store, use_own_store
 
@@ -86,6 +87,7 @@ def store_failure(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: a temporary problem. A server that is healthy again is not reported.
 
     By hand: fix the cause first, then restart the node. A replica that failed to write stays disabled until then.
+    If the disk has room again, or the owners in the store are corrected, only the restart is left.
 
     Verify: `nats server request jetstream-health` returns ok for the node.
     """
@@ -117,6 +119,14 @@ def _failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[EvidenceEn
 
 
 def _cannot_use(node: Node, reason: FatalReason, entries: list[EvidenceEntry]) -> Finding:
+    if is_store_usable(node, reason, entries[-1].actual):
+        return node_finding(
+            title=f"{node.name} has not used its JetStream store since an error: {_WORDS[reason]}",
+            detail="The cause seems to be gone. Replicas that the server failed to write stay disabled until it "
+            "restarts.",
+            evidence=entries[:10],
+            remedies=restart((node.name,), "the server then uses its store again"),
+        )
     step, commands = preparation(node, FatalLine(reason, entries[-1].actual, entries[-1].where, None))
     return node_finding(
         title=f"{node.name} cannot use its JetStream store: {_WORDS[reason]}",

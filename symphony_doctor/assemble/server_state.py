@@ -122,7 +122,8 @@ def still_loading(node: Node) -> Seen[Running] | None:
         return None
     if not isinstance(node.log, Seen) or not isinstance(node.disk_waits, Seen):
         return None
-    logs = [log for log in node.log.value if log.loading and not log.stopped and log.fatal is None]
+    running = (log for log in node.log.value if not log.stopped and (log.fatal is None or log.fatal.is_starting))
+    logs = [log for log in running if log.loading]
     last = max(logs, key=lambda log: log.started_at or 0.0, default=None)
     # the restore of a backup logs the same line, but a server has routes only after it has loaded its store
     if last is None or (last.routed_at or 0.0) > (last.started_at or 0.0):

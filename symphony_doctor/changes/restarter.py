@@ -273,8 +273,7 @@ class _Recovery:
         report, cluster = seen
         node, now = cluster.node(self._name), polling.now()
         is_same = still_runs(cluster, self._name, self._former)
-        fatal = _fatal(node) if node is not None and not node.is_up else None
-        is_hopeless = is_same or (fatal is not None and fatal != _fatal(self._before[1].node(self._name)))
+        is_hopeless = is_same or _has_failed_again(self._before[1].node(self._name), node)
         is_hopeless |= node is not None and node.is_up and bool(self.failed_node(cluster))
         self._hopeless_since = (self._hopeless_since or now) if is_hopeless else None
         if is_same:
@@ -357,6 +356,16 @@ def _wrong_service(shell: NodeShell, action: str) -> str:
 def _fatal(node: Node | None) -> FatalLine | None:
     logs = node.log.value if node is not None and isinstance(node.log, Seen) else ()
     return next((each.fatal for each in logs if each.fatal is not None), None)
+
+
+def _has_failed_again(before: Node | None, now: Node | None) -> bool:
+    """Tell whether a node that is not up has logged a new fatal line. A slow start still shows the former one."""
+    former, fatal = _fatal(before), _fatal(now)
+    if now is None or now.is_up or fatal is None:
+        return False
+    if former is None or fatal.at is None:
+        return former is None or fatal.where != former.where
+    return fatal.at != former.at
 
 
 def _causes(seen: Diagnosis, name: str) -> Iterator[str]:

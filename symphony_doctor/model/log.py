@@ -34,7 +34,7 @@ class LogKind(StrEnum):
     itself, else its user.
     resolver: the server cannot store or read the JWT of an account, by its key; ``peer`` is the directory, empty where
     the resolver is full.
-    store: the server cannot read or write its store, by a ``FatalReason``.
+    store: the server cannot read or write its store, by a ``FatalReason``; ``peer`` is ``QUOTA`` if one is exceeded.
     unsupported: the server is too old for a stream, by account and name.
     other: any other problem, by its name in the table of messages; ``peer`` is the value that the
     table takes from the line.
@@ -62,6 +62,8 @@ class LogKind(StrEnum):
 
 NEW_META_GROUP: Final = "new meta group"
 SLOW_CLIENT: Final = "client consumer"  # words that --anonymize keeps; its ``peer`` is HOST,ACCOUNT,NAME
+QUOTA: Final = "quota"
+ROUTE_ENDED: Final = "route closed"  # its ``peer`` is the server that closed the route, as at its shutdown
 
 _REFUSALS: Final = {
     "name already in use": "name",
@@ -94,10 +96,17 @@ class FatalReason(StrEnum):
     OTHER = "other"
 
 
+def failed_path(text: str) -> str:
+    """Return the path on which an operation failed, as a line has it; empty if the line names none."""
+    found = re.search(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) ([^\s:]{0,255}/.{1,4095}?): ", text)
+    return found[1] if found else ""
+
+
 class FatalLine(Struct, frozen=True):
     """The fatal line that a log ends with. ``text`` is its message, masked and truncated; ``at`` is in Unix seconds.
 
-    With ``is_starting``, the server was started again after this line, and is not ready yet.
+    With ``is_starting``, the server was started again after this line, and is not ready yet. With ``is_corrected``, the
+    owner, file, setting or port that the line is about has changed since, so that a start can succeed.
     """
 
     reason: FatalReason
@@ -105,6 +114,7 @@ class FatalLine(Struct, frozen=True):
     where: str
     at: float | None
     is_starting: bool = False
+    is_corrected: bool = False
 
     @property
     def port(self) -> int | None:
@@ -115,8 +125,8 @@ class FatalLine(Struct, frozen=True):
     @property
     def path(self) -> str:
         """The absolute path on which an operation failed; empty if the line names none."""
-        found = re.search(r"\b(?:open|write|mkdir|rename|create|remove|lstat|stat) (/.{1,4095}?): ", self.text)
-        return found[1] if found else ""
+        path = failed_path(self.text)
+        return path if path.startswith("/") else ""
 
     @property
     def is_about_listening(self) -> bool:
@@ -135,7 +145,9 @@ class LogEvent(Struct, frozen=True):
     ``count``, ``first_at`` and ``last_at`` (Unix seconds, ``None`` without timestamps) describe the last episode. An
     episode begins after quorum is reached, after a long pause, or after the routes reconnect. ``count`` is 0 if no line
     came since then; ``total`` counts all lines read. ``text`` is the last line, masked and truncated, and ``where`` its
-    location. ``routes_since`` counts the routes that opened after the last line and are still open.
+    location. ``routes_since`` counts the routes that opened after the last line and are still open. ``times`` are
+    those of the last 20 lost routes, and empty for other kinds. With ``is_corrected``, the server could not use its
+    store, and the owners and modes there have been corrected since.
     """
 
     kind: LogKind
@@ -148,6 +160,8 @@ class LogEvent(Struct, frozen=True):
     text: str
     where: str
     routes_since: int = 0
+    times: tuple[float, ...] = ()
+    is_corrected: bool = False
 
     @property
     def error(self) -> str:

@@ -53,6 +53,7 @@ _MOST_LOADING: Final = 16
 _MOST_STORES: Final = 8
 _MOST_NAMES: Final = 8
 _MOST_STARTS: Final = 50
+_MOST_LOSSES: Final = 20
 _LONG_HISTORY: Final = 10_000
 _IDENTIFYING: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
 _REPEATS: Final = 3
@@ -81,6 +82,7 @@ class _Event(Struct):
     text: str = ""
     where: str = ""
     order: int = 0
+    times: tuple[float, ...] = ()
 
 
 class _Service(Struct):
@@ -361,13 +363,15 @@ class LogDigest:
             event.count = 0
         # mixed sources are not quite in the order of their times
         if event.count == 0:
-            event.first_at, event.last_at = at, at
+            event.first_at, event.last_at, event.times = at, at, ()
         elif at is not None:
             event.first_at = at if event.first_at is None else min(event.first_at, at)
             event.last_at = at if event.last_at is None else max(event.last_at, at)
         if key[0] is not LogKind.ROUTE_LOST or event.count == 0 or since > _AT_ONCE:
             event.count += 1
             event.total += 1
+            if key[0] is LogKind.ROUTE_LOST and at is not None:
+                event.times = (*event.times, at)[-_MOST_LOSSES:]
         event.text, event.where, event.order = text, where, self._order
 
     def _stood(self, service: _Service, event: _Event, at: float | None) -> int:
@@ -403,6 +407,7 @@ class LogDigest:
                     text=self._shown(event.text),
                     where=event.where,
                     routes_since=sum(order > event.order for order, _ in service.routes.values()),
+                    times=event.times,
                 )
                 for key, event in sorted(service.events.items())
                 if event.text

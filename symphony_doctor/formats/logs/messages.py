@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from symphony_doctor.formats.logs.complaints import LEVEL_FRAGMENTS
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.log import SLOW_CLIENT, FatalReason, LogEvent, LogKind
+from symphony_doctor.model.log import QUOTA, ROUTE_ENDED, SLOW_CLIENT, FatalReason, LogEvent, LogKind
 from symphony_doctor.model.log_history import EntryKind
 
 
@@ -222,7 +222,7 @@ STORE_REASONS: Final = frozenset(
     }
 )
 """Reasons why a server that runs cannot use its store."""
-_OF_STORE: Final = lazy_pattern(r"JetStream|RAFT \[|[Ff]ilestore|_js_|/jetstream/")
+_OF_STORE: Final = lazy_pattern(r"JetStream|RAFT \[|[Ff]ilestore|_js_|/jetstream/|(?:Stream|Consumer) create failed")
 
 
 def is_refused_login(event: LogEvent) -> bool:
@@ -338,7 +338,9 @@ def _cluster_ready(message: str) -> Statement | None:
 def _failed_store(message: str) -> Statement | None:
     # a JWT is in the resolver's directory, and open files are missing for connections too
     reason = None if ".jwt: " in message else store_reason(message)
-    return None if reason is None or reason is FatalReason.OPEN_FILES else Statement(LogKind.STORE, reason)
+    if reason is None or reason is FatalReason.OPEN_FILES:
+        return None
+    return Statement(LogKind.STORE, reason, QUOTA if "disk quota exceeded" in message else "")
 
 
 def _refused_reload(message: str) -> Statement:
@@ -417,7 +419,8 @@ def _fatal_fact(message: str) -> Fact | None:
 
 
 def _full_disk(message: str) -> Fact | None:
-    return Fact(EntryKind.DISK_FULL) if _failed_store(message) == Statement(LogKind.STORE, FatalReason.DISK) else None
+    failure = _failed_store(message)
+    return Fact(EntryKind.DISK_FULL) if failure is not None and failure.about == FatalReason.DISK else None
 
 
 def _reload_fact(message: str) -> Fact:
@@ -437,6 +440,7 @@ MESSAGES: Final = (
          "connection closed: Slow Consumer"),
         on_routes=True,
     ),
+    Message(ROUTE_ENDED, ("Client Closed - Remote: ",), r"Client Closed - Remote: (\S{1,255})", on_routes=True),
     Message(_of_tls_client, ("TLS handshake error",), is_final=True),
     Message(_slow_client, ("Slow Consumer Detected",)),
     Message(_denied, ("Publish Violation", "Subscription Violation")),

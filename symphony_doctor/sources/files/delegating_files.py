@@ -65,6 +65,10 @@ class DelegatingFiles(FileSystem):
         """Return the type, mode and owner at a path."""
         return self.files.entry(path)
 
+    def changed_at(self, path: Path) -> float | None:
+        """Return when the content, the owner or the mode at a path last changed."""
+        return self.files.changed_at(path)
+
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on."""
         return self.files.disk(path)

@@ -144,6 +144,10 @@ class FileSystem(ABC):
     def entry(self, path: Path) -> Entry | None:
         """Return the type, mode and owner at a path, without following a link; ``None`` if they are unknown."""
 
+    def changed_at(self, path: Path) -> float | None:  # noqa: ARG002 - optional
+        """Return when the content, the owner or the mode at a path last changed, in Unix seconds, if that is known."""
+        return None
+
     @abstractmethod
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on; ``None`` if it is unknown."""
@@ -263,6 +267,13 @@ class LocalFiles(FileSystem):
     def entry(self, path: Path) -> Entry | None:
         """Return the type, mode and owner at a path."""
         return local_entry(str(path))
+
+    def changed_at(self, path: Path) -> float | None:
+        """Return when the content, the owner or the mode at a path last changed."""
+        try:
+            return path.stat().st_ctime
+        except (OSError, ValueError):
+            return None
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on."""

@@ -14,6 +14,7 @@ from symphony_doctor.model.log import Log
 from symphony_doctor.model.log_history import EntryKind, History
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.logs import files as log_files
+from symphony_doctor.sources.logs.corrections import with_corrections
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -44,8 +45,14 @@ async def with_logs(
         ),
         asyncio.gather(*(log_files.collect_given(each, mask, deadline, since=past) for each in request.logs)),
     )
+    marked = await asyncio.gather(
+        *(
+            with_corrections(log, node, node_files, hosts, Deadline.after(request.seconds))
+            for node, node_files, (log, _) in zip(nodes, files, own, strict=True)
+        )
+    )
     since = request.logs_since
-    read = [replace(each, log=_recent(log, since)) for each, (log, _) in zip(files, own, strict=True)]
+    read = [replace(each, log=_recent(log, since)) for each, log in zip(files, marked, strict=True)]
     if request.keep_log is not None:
         for (_, outputs), node, each in zip(own, nodes, read, strict=True):
             for log in each.log.value if isinstance(each.log, Seen) else ():

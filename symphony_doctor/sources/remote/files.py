@@ -157,6 +157,10 @@ class RemoteFiles(FileSystem):
         """Return the type, mode and owner at a path."""
         return self._fact("O", self._key(path), self.facts.entries)
 
+    def changed_at(self, path: Path) -> float | None:
+        """Return when the content, the owner or the mode at a path last changed, by the clock of its host."""
+        return self._fact("M", self._key(path), self.facts.changed)
+
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on, as df reports it on the host."""
         return self._fact("D", self._key(path), self.facts.disks)

@@ -8,6 +8,7 @@ queries ends with a line that has only a dot. The answers come in the same order
     L path      the status, and the name and type of each directory entry
     C path      the path without links
     O path      its line of ls: type, permissions, owner, and the content of a link
+    M path      its ctime: in seconds, and as a date with their fraction
     S path      its size in bytes
     D path      the line of df for its disk, its total and free inodes, the type of its file system; its inode and ctime
     N           the ports on which something listens, in hexadecimal digits
@@ -120,6 +121,7 @@ answer() {
   L) what "$2"; [ -x "$2" ] || r=-; echo "$k$r$h" >&3; [ "$k$r" != dr ] || names "$2" >&3; echo >&3;;
   C) line "$(real "$2" 2>/dev/null)" >&3;;
   O) line "$(QUOTING_STYLE=literal ls -ldn "$2" 2>/dev/null)" >&3;;
+  M) line "$(stat -Lc '%Z %z' "$2" 2>/dev/null || stat -Lf %c "$2" 2>/dev/null)" >&3;;
   S) set -- $(ls -Lldn "$2" 2>/dev/null); line "$5" >&3;;
   D) line "$(df -Pk "$2" 2>/dev/null | tail -n 1) $(stat -f -c '%c %d %T' "$2" 2>/dev/null)|$(
     stat -Lc '%i %Z %z' "$2" 2>/dev/null)" >&3;;
@@ -277,6 +279,7 @@ class HostFacts(Struct):
     names: dict[str, tuple[tuple[str, str], ...]] = field(default_factory=dict)
     real: dict[str, str] = field(default_factory=dict)
     entries: dict[str, Entry | None] = field(default_factory=dict)
+    changed: dict[str, float | None] = field(default_factory=dict)
     sizes: dict[str, int | None] = field(default_factory=dict)
     disks: dict[str, Disk | None] = field(default_factory=dict)
     ports: frozenset[int] | None = None
@@ -330,6 +333,9 @@ def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # no
             facts.real[ask.path] = _line(reader)
         case "O":
             facts.entries[ask.path] = _entry(_line(reader), ask.path)
+        case "M":
+            time = re.match(r"(\d{1,20})(?: [-\d]+ [:\d]+(\.\d{1,9}))?", _line(reader))
+            facts.changed[ask.path] = float(time.expand(r"\1\2")) if time else None
         case "S":
             size = _line(reader)
             facts.sizes[ask.path] = int(size) if re.fullmatch(r"[0-9]{1,18}", size) else None

@@ -1,0 +1,87 @@
+"""Whether the cause of a failure in a log is still there. If it is gone, only a start or a restart is left."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import FatalLine, FatalReason, LogKind, Missing, Node, Seen
+from symphony_doctor.internal_api import QUOTA, failed_path, items_of
+
+from .ongoing_complaints import events_of
+
+NEARLY_FULL = 90.0
+"""Percent from which on a disk or a limit is nearly full."""
+
+_ENOUGH_BYTES = 2**30
+_ENOUGH_FILES = 10_000
+
+
+def fatal_line(node: Node) -> FatalLine | None:
+    """Return the fatal line that the log of a node ends with, unless the node shows that it is about the past."""
+    last = _last_fatal_line(node)
+    return None if last is None or _is_outdated(node, last) else last
+
+
+def outdated_fatal_line(node: Node) -> FatalLine | None:
+    """Return the fatal line that the log of a node ends with, if its cause is gone."""
+    last = _last_fatal_line(node)
+    return last if last is not None and _is_outdated(node, last) else None
+
+
+def is_store_usable(node: Node, reason: FatalReason, text: str) -> bool:
+    """Tell whether the reason is gone for which a running server could not use its store. ``text`` is its error."""
+    events = [event for event in events_of(items_of(node.log), LogKind.STORE) if event.about == reason]
+    if reason is FatalReason.DISK:
+        # a long line is truncated before its reason
+        return _has_room_again(node, text) and all(event.peer != QUOTA for event in events)
+    return bool(events) and all(event.is_corrected for event in events)
+
+
+def _last_fatal_line(node: Node) -> FatalLine | None:
+    found = [log.fatal for log in items_of(node.log) if log.fatal is not None]
+    last = max(found, key=lambda fatal: fatal.at or 0.0, default=None)
+    # the process that was started after the line still runs
+    return None if last is not None and last.is_starting and (_hangs(node) or node.loading) else last
+
+
+def _is_outdated(node: Node, fatal: FatalLine) -> bool:
+    if fatal.is_corrected:
+        return True
+    if fatal.reason is FatalReason.DISK:
+        return _has_room_again(node, fatal.text)
+    # what hangs is another process; where nothing listens, the port is free again
+    return fatal.reason is FatalReason.ADDRESS_IN_USE and not _hangs(node) and _probed_port(node, fatal)
+
+
+def _hangs(node: Node) -> bool:
+    return isinstance(node.running, Seen) and node.running.value.hangs
+
+
+def _probed_port(node: Node, fatal: FatalLine) -> bool:
+    """Return whether a fatal line names the client port or the route port, which the doctor has tried."""
+    config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
+    listens = (config.client, config.cluster.listen if config.cluster else None) if config is not None else ()
+    is_tried = isinstance(node.running, Seen) and isinstance(node.greeting, Missing) and not node.greeting.is_absence
+    return is_tried and fatal.port is not None and any(each is not None and each.port == fatal.port for each in listens)
+
+
+def _has_room_again(node: Node, error: str) -> bool:
+    """Tell whether the disk that an error calls full has free space and free inodes now."""
+    store = node.store.value if isinstance(node.store, Seen) else None
+    # df shows no quota, and the disk of a copied directory is another one
+    if store is None or store.disk is None or QUOTA in error or not _is_on_its_host(node):
+        return False
+    path, disk = failed_path(error), store.disk
+    if (
+        path.startswith("/")
+        and not path.startswith(store.path.removesuffix("/jetstream"))
+        and "/jetstream/" not in path
+    ):
+        return False
+    has_bytes = disk.used_percent < NEARLY_FULL or disk.free >= _ENOUGH_BYTES
+    has_files = disk.used_files_percent < NEARLY_FULL or disk.free_files >= _ENOUGH_FILES
+    return has_bytes and has_files
+
+
+def _is_on_its_host(node: Node) -> bool:
+    """Tell whether the files of a node were read where its server runs."""
+    is_remote = "://" in (node.directory or "")
+    return is_remote or isinstance(node.instance, Seen) or any(log.is_original for log in items_of(node.log))

@@ -1,0 +1,217 @@
+"""Finds the failures in a log whose cause has been corrected since: an owner, a file, a setting or a port.
+
+A server does not log that a cause is gone. So the files that a line is about are compared with the time of the line.
+If the correction is not enough, the next start writes a newer line, which counts again.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from symphony_doctor.model.evidence import Evidence, Missing, Seen
+from symphony_doctor.model.log import FatalLine, FatalReason, Log, LogEvent, LogKind, failed_path
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem, UnreachedError
+from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.node_hosts import NodeHosts
+from symphony_doctor.sources.observation import NodeFiles
+from symphony_doctor.sources.remote.container_host import ContainerHost
+
+_MOST_DIRECTORIES: Final = 100
+"""Directories of each level of a store whose owners are compared."""
+
+_LEVELS: Final = 3
+"""Levels below ``jetstream``: accounts; their ``streams`` and ``_js_``; streams and Raft groups."""
+
+_ZONE_STEP: Final = 900.0
+_READ: Final = stat.S_IROTH
+_SEARCH: Final = stat.S_IXOTH
+_READ_WRITE: Final = stat.S_IROTH | stat.S_IWOTH
+
+_SET_IN_CONFIGURATION: Final = frozenset(
+    {
+        FatalReason.CONFIGURATION,
+        FatalReason.ADDRESS_IN_USE,
+        FatalReason.FOREIGN_ADDRESS,
+        FatalReason.ENCRYPTION,
+        FatalReason.MEMORY,
+        FatalReason.OTHER,
+    }
+)
+"""Reasons that an edit of nats.config can remove."""
+
+
+async def with_corrections(
+    logs: Evidence[tuple[Log, ...]], node: NodeDirectory, read: NodeFiles, hosts: NodeHosts, deadline: Deadline
+) -> Evidence[tuple[Log, ...]]:
+    """Return the logs of a node with ``is_corrected`` in each failure whose cause is gone.
+
+    The times of a copied directory mean nothing, and those in a container are unknown.
+    """
+    if isinstance(logs, Missing) or isinstance(node.host, ContainerHost) or not any(map(_has_failure, logs.value)):
+        return logs
+    files, found = hosts.files(node), logs.value
+    ports: frozenset[int] | None = None
+
+    def mark() -> tuple[Log, ...]:
+        host = Corrections(node, read, files, ports)
+        return tuple(host.mark(log) if _has_failure(log) else log for log in found)
+
+    try:
+        if any(log.fatal is not None and log.fatal.reason is FatalReason.ADDRESS_IN_USE for log in found):
+            remote = hosts.remote(node, node.host) if node.host is not None else None
+            ports = await remote.listening_ports(deadline) if remote is not None else _local_ports()
+        return replace(logs, value=await files.settle(mark, deadline))
+    except (UnreachedError, TimeoutError):
+        return logs
+
+
+def _has_failure(log: Log) -> bool:
+    return log.is_original and (log.fatal is not None or any(map(_is_denial, log.events)))
+
+
+def _is_denial(event: LogEvent) -> bool:
+    return event.kind is LogKind.STORE and event.about == FatalReason.PERMISSION
+
+
+def _local_ports() -> frozenset[int]:
+    """Return the TCP ports on which something listens on this machine; none if they are unknown."""
+    ports: set[int] = set()
+    for name in ("tcp", "tcp6"):
+        try:
+            table = Path("/proc/net", name).read_text(encoding="ascii", errors="replace")
+        except OSError:
+            continue
+        ports.update(int(port, 16) for port in re.findall(r"(?m)^ *\d+: \w+:([0-9A-F]{4}) \S+ 0A ", table))
+    return frozenset(ports)
+
+
+class Corrections:
+    """Compares the failures in the log of a node with its files. ``ports`` are those in use on its host.
+
+    Its methods query all paths before they judge, so that a remote host is asked for them in one round.
+    """
+
+    def __init__(self, node: NodeDirectory, read: NodeFiles, files: FileSystem, ports: frozenset[int] | None) -> None:
+        self._node, self._files, self._ports = node, files, ports
+        self._config = read.nats_config.value if isinstance(read.nats_config, Seen) else None
+        self._store = Path(read.store.value.path) if isinstance(read.store, Seen) else None
+        working = read.instance.value.working_directory if isinstance(read.instance, Seen) else ""
+        self._base = Path(working or node.directory)
+
+    def mark(self, log: Log) -> Log:
+        """Return a log with ``is_corrected`` in its fatal line and in its complaints about permissions."""
+        offset, fatal = self._zone_offset(log), log.fatal
+        if fatal is not None and fatal.at is not None:
+            fatal = replace(fatal, is_corrected=self._is_corrected(fatal, _end_of(fatal.at) + offset))
+        events = []
+        for event in log.events:
+            if _is_denial(event) and event.first_at is not None:
+                # a running server repeats the error of a replica that it has given up
+                is_corrected = self._is_permitted(event.text, _end_of(event.first_at) + offset)
+                events.append(replace(event, is_corrected=is_corrected))
+            else:
+                events.append(event)
+        return replace(log, fatal=fatal, events=tuple(events))
+
+    def _zone_offset(self, log: Log) -> float:
+        """Return the seconds by which the times in a log file were misread, because they name no zone."""
+        written_at = log.history.written_at if log.history is not None else None
+        if written_at is None or log.last_at is None or self._files.kind(log.path) != "file":
+            return 0.0
+        return round((written_at - log.last_at) / _ZONE_STEP) * _ZONE_STEP
+
+    def _is_corrected(self, fatal: FatalLine, since: float) -> bool:
+        if fatal.reason is FatalReason.PERMISSION and not fatal.is_about_listening:
+            return self._is_permitted(fatal.text, since)
+        if fatal.reason is FatalReason.SNAPSHOT:
+            return self._has_changed(self._snapshots(), since)
+        if fatal.reason is FatalReason.ADDRESS_IN_USE and self._ports and fatal.port not in {None, *self._ports}:
+            return True
+        if fatal.reason not in _SET_IN_CONFIGURATION and not fatal.is_about_listening:
+            return False
+        return self._has_changed([self._node.nats_config, *self._named(fatal.text)[:1]], since)
+
+    def _snapshots(self) -> list[Path]:
+        """Return the snapshots of the meta group and their directory, else the nearest existing parent."""
+        account = self._config.system_account if self._config is not None else None
+        if self._store is None or account is None:
+            return []
+        directory = self._store / account.value / "_js_" / "_meta_" / "snapshots"
+        return [*self._existing(directory)[:1], *self._children([directory])]
+
+    def _is_permitted(self, text: str, since: float) -> bool:
+        """Tell whether the server's user can use its store and the path in a line, and whether that is new.
+
+        That user owns the store, because the server makes it. A read-only file system can cause the same line with
+        the right owners, so something must also have changed.
+        """
+        store = self._store
+        if store is None:
+            return False
+        above, named = self._existing(store), self._named(text)
+        inside = [*above[:1], *self._directories, *(path for path in named if path.is_relative_to(store))]
+        rights = dict.fromkeys((*above, *named), _SEARCH)
+        rights |= dict.fromkeys(named[:1], _READ) | dict.fromkeys(inside, _READ_WRITE)
+        entries = {path: self._files.entry(self._files.resolve(path)) for path in rights}
+        has_changed = self._has_changed([*inside, *above[1:2], *named[:2]], since)
+        owner = entries[above[0]] if above else None
+        if owner is None or owner.user == 0:
+            return False
+        # an entry without a description was deleted meanwhile
+        return has_changed and all(_permits(entry, owner, rights[path]) for path, entry in entries.items() if entry)
+
+    @cached_property
+    def _directories(self) -> list[Path]:
+        """The upper levels of the store. Most lines about a wrong owner do not name the directory."""
+        found: list[Path] = []
+        level = [self._store] if self._store is not None else []
+        for _ in range(_LEVELS):
+            level = [path for path in self._children(level) if self._files.kind(path) == "directory"]
+            found += level
+        return found
+
+    def _children(self, directories: Iterable[Path]) -> list[Path]:
+        def every() -> Iterator[Path]:
+            for directory in directories:
+                names = items_of(self._files.list_directory(directory, MOST_ENTRIES))
+                yield from (directory / name for name in names if name != "lost+found")
+
+        return list(islice(every(), _MOST_DIRECTORIES))
+
+    def _named(self, text: str) -> list[Path]:
+        """Return the existing parts of the path in a line, the deepest first."""
+        path = failed_path(text)
+        return self._existing(Path(os.path.normpath(self._base / path))) if path else []
+
+    def _existing(self, path: Path) -> list[Path]:
+        """Return a path and the directories above it, the deepest first, as far as they exist."""
+        return [part for part in (path, *path.parents) if self._files.exists(part)]
+
+    def _has_changed(self, paths: Iterable[Path], since: float) -> bool:
+        # the lock of a repair changes the directory of the node
+        times = [self._files.changed_at(path) for path in paths if path != self._node.directory]
+        return any(time is not None and time > since for time in times)
+
+
+def _end_of(time: float) -> float:
+    """Return the latest moment that the time of a line can stand for."""
+    return time + (0.001 if time % 1 else 1.0)
+
+
+def _permits(entry: Entry, owner: Entry, rights: int) -> bool:
+    """Tell whether the owner of the store has some rights, given as the bits for other users."""
+    wanted = rights | _SEARCH if stat.S_ISDIR(entry.mode) else rights & ~_SEARCH
+    shift = 6 if entry.user == owner.user else 3 if entry.group == owner.group else 0
+    return (entry.mode >> shift) & wanted == wanted
