@@ -22,6 +22,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import read_at, timing
 
+from .clocks import last_start
 from .wording import time_words
 
 FEWEST = 3
@@ -29,6 +30,9 @@ FEWEST = 3
 
 REPEATED = 5
 """Lines that do so where the log has no times."""
+
+AFTER_START = 10.0
+"""Seconds after the start of a server in which the others still complain that it was away."""
 
 UNREACHABLE = "unreachable"
 _SHORTEST_SILENCE = 30.0
@@ -117,9 +121,21 @@ def ongoing_complaints(
     silent_seconds: float,
 ) -> Iterator[Complaint]:
     """Give the complaints of one kind that still go on, node by node."""
+    starts = [last_start(node) for node in cluster.nodes if node.is_up]
     for each, end in _complaints(cluster, logs, kind):
-        if _goes_on(each.log, each.event, end, lasts_seconds, silent_seconds):
+        goes_on = _goes_on(each.log, each.event, end, lasts_seconds, silent_seconds)
+        if goes_on and not _precedes_start(each, end, starts):
             yield each
+
+
+def _precedes_start(complaint: Complaint, end: float | None, starts: Iterable[float]) -> bool:
+    """Tell whether another node has started since the last line. If that was no repair, more lines follow."""
+    last_at, own_start = complaint.event.last_at, complaint.log.started_at or 0.0
+    if last_at is None or end is None:
+        return False
+    earliest = max(last_at - AFTER_START, own_start + AFTER_START)
+    # a start after the end of the log says nothing about a copy
+    return any(earliest < start <= end + timing.SAME_START for start in starts)
 
 
 def complaints_of_missing_routes(cluster: Cluster) -> Iterator[Complaint]:

@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     Unit,
     check,
 )
-from symphony_doctor.internal_api import node_finding, require
+from symphony_doctor.internal_api import EntryKind, node_finding, require
 
 from ..common.causes import on_same_node
 from ..common.failure_causes import fatal_line
@@ -46,10 +46,11 @@ def server_crashing(
     move. The usual causes are too little memory and a watchdog or probe that kills the server.
 
     How it is seen: within recent_seconds, the log contains at least most_restarts starts without a preceding shutdown.
-    There is no finding if the server has since run three times as long as between its crashes. If the server runs, and
-    the log ends with 'address already in use', a second process of the node fails to start. This happens when a former
-    process still runs, or when both a container and a service use one nats.config. If the server was stopped at least
-    twice while it was loading streams, it does not get enough time to start.
+    There is no finding if the server has since run three times as long as before its crashes, or was restarted in
+    order. Starts that failed do not count after one has succeeded. If the server runs, and the log ends with 'address
+    already in use', a second process of the node fails to start. This happens when a former process still runs, or when
+    both a container and a service use one nats.config. If the server was stopped at least twice while it was loading
+    streams, it does not get enough time to start.
 
     What else it could be: a test of failures that kills the server on purpose.
 
@@ -73,8 +74,12 @@ def server_crashing(
             # in a log of several servers, one start follows another without a shutdown
             if {*log.former_names} - {log.server_name}:
                 continue
-            crashes = [at for at in log.crashes if cluster.observed_at - at <= recent_seconds]
-            if len(crashes) >= most_restarts and _goes_on(log, crashes, cluster.observed_at):
+            if log.fatal is not None and not is_second:
+                continue  # the cause of that line is gone, and the next start shows whether another one is left
+            every = log.crashes if is_second else _without_failed_starts(log)
+            crashes = [at for at in every if cluster.observed_at - at <= recent_seconds]
+            is_running = node.is_up and not is_second
+            if len(crashes) >= most_restarts and _goes_on(log, crashes, cluster.observed_at, is_running=is_running):
                 yield (
                     _started_twice(node.name, fatal, len(crashes))
                     if fatal is not None
@@ -85,6 +90,9 @@ def server_crashing(
 
 _INTERRUPTED = 2
 """Interrupted starts from which on there is a finding. A single one can be a canceled upgrade."""
+
+_SHORTEST_RUN, _SHORTEST_FATAL_RUN = 60.0, 3.0
+"""Seconds that a run counts at least. A kill can come at any time; a server that fails at its start does so again."""
 
 
 def _interrupted(node: Node, log: Log, times: int) -> Finding:
@@ -107,10 +115,48 @@ def _interrupted(node: Node, log: Log, times: int) -> Finding:
     )
 
 
-def _goes_on(log: Log, crashes: list[float], now: float) -> bool:
-    """Return whether the server could still crash: it has not run for much longer than the times before."""
-    longest = max(later - earlier for earlier, later in pairwise(crashes))
-    return not log.stopped and now - crashes[-1] <= 3 * max(longest, 60)
+def _times(log: Log, kind: EntryKind) -> list[float]:
+    entries = log.history.entries if log.history is not None else ()
+    return [entry.at for entry in entries if entry.kind is kind]
+
+
+def _start_before(log: Log, restart: float) -> float:
+    """Return when the run began that ended before a start; 0 if the log does not contain it."""
+    return max((start for start in log.starts if start < restart), default=0.0)
+
+
+def _without_failed_starts(log: Log) -> list[float]:
+    """Return the starts after crashes, but not those after a run that never got ready, if a later run did."""
+    ready, found = _times(log, EntryKind.READY), []
+    for restart in log.crashes:
+        began = _start_before(log, restart)
+        next_ready = min((time for time in ready if time >= began), default=None)
+        if next_ready is None or next_ready < restart:
+            found.append(restart)
+    return found
+
+
+def _goes_on(log: Log, crashes: list[float], now: float, *, is_running: bool) -> bool:
+    """Return whether the server could still crash: nobody has stopped it, and it has not outlasted its former runs."""
+    if log.stopped or (log.starts and log.starts[-1] not in log.crashes):
+        return False
+    longest = max([_SHORTEST_RUN, *(later - earlier for earlier, later in pairwise(crashes))])
+    if is_running and (lasted := _longest_fatal_run(log, crashes)) is not None:
+        longest = max(lasted, _SHORTEST_FATAL_RUN)
+    return now - log.crashes[-1] <= 3 * longest
+
+
+def _longest_fatal_run(log: Log, crashes: list[float]) -> float | None:
+    """Return the most seconds from a start to its fatal line; ``None`` if a run has ended without such a line."""
+    fatal, lengths = _times(log, EntryKind.FATAL), []
+    # the first crash can be what did the damage, such as a power failure
+    for restart in crashes[1:]:
+        began = _start_before(log, restart)
+        ended = max((time for time in fatal if began <= time < restart), default=None)
+        if ended is None:
+            return None
+        lengths.append(ended - began)
+    return max(lengths, default=None)
 
 
 def _crashing(node: str, log: Log, crashes: list[float], now: float) -> Finding:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     Finding,
@@ -17,18 +18,15 @@ from symphony_doctor.api import (
     check,
     is_address,
 )
-from symphony_doctor.internal_api import items_of, node_finding, read_at, require
+from symphony_doctor.internal_api import ROUTE_ENDED, items_of, node_finding, read_at, require
 
 from ..common.causes import SLOW_SERVER, anywhere, on_same_node
 from ..common.clocks import last_start
-from ..common.ongoing_complaints import logged_lines, recent_events
+from ..common.ongoing_complaints import AFTER_START, events_of, logged_lines, recent_events
 from ..common.route_targets import host_of
 from ..common.wording import by_server_name, listing, minute_words
 from ..remedies.commands import LIST_SERVERS
 from ..remedies.network import pings
-
-_RESTARTED = 10.0
-"""Seconds after the start of a server within which others notice that it had been away."""
 
 _LOG_PRECISION = 1.0
 """Seconds by which a line can seem later than the connection that followed it."""
@@ -51,7 +49,8 @@ def route_unstable(
 
     How it is seen: the log contains 'Router connection closed' with 'Read Error', 'Write Error', 'Stale Connection' or
     'Slow Consumer' at least least_losses times for one server, with less than an hour between them, the last time
-    within recent_seconds. Losses before the last start of the other server do not count.
+    within recent_seconds. Losses before the last start of the other server do not count. If that start is unknown,
+    the last time that this server closed a route itself stands for it.
     A health check of the route port causes the same line, with only an address. So an address counts only if a route
     to it was reconnected after the line (ROUTEZ), or else if it is in the routes of nats.config.
 
@@ -66,12 +65,17 @@ def route_unstable(
     lost: dict[tuple[str, ...], list[tuple[str, LogEvent]]] = {}
     for name, event in recent_events(cluster, logs, LogKind.ROUTE_LOST, recent_seconds):
         node = cluster.node(name)
-        peer = _peer(cluster, node, event) if node is not None and event.count >= least_losses else None
+        if node is None or node.is_down or event.count < least_losses:
+            continue
+        peer = _peer(cluster, node, event)
         other = servers.get(peer or "")
         # a route to its own name was one to a second server with that name: see RT004
-        if peer is not None and (other is None or other.name != name) and not _is_restart(node, other, event):
+        if peer is None or (other is not None and (other.name == name or other.is_down)):
+            continue
+        losses = _losses_after(event, _last_restart(node, peer, other) + AFTER_START)
+        if losses.count >= least_losses:
             pair = tuple(sorted({name, other.name if other else peer}))
-            lost.setdefault(pair, []).append((name, event))
+            lost.setdefault(pair, []).append((name, losses))
     if lost:
         yield _unstable(cluster, lost)
 
@@ -97,11 +101,23 @@ def _configured_at(cluster: Cluster, node: Node, host: str) -> str | None:
     return other.peer_name if other is not None else None
 
 
-def _is_restart(node: Node | None, other: Node | None, event: LogEvent) -> bool:
-    """Tell whether one of the two servers is down, or was started after the last loss."""
-    if node is None or node.is_down or (other is not None and other.is_down):
-        return True
-    return other is not None and (event.last_at or 0.0) < last_start(other) + _RESTARTED
+def _last_restart(node: Node, peer: str, other: Node | None) -> float:
+    """Return when the other server last started, else when the log of a node shows its shutdown; 0 if unknown."""
+    if other is not None and (started_at := last_start(other)):
+        return started_at
+    events = events_of(items_of(node.log), LogKind.OTHER)
+    ends = (event.last_at or 0.0 for event in events if event.about == ROUTE_ENDED and event.peer == peer)
+    return max(ends, default=0.0)
+
+
+def _losses_after(event: LogEvent, time: float) -> LogEvent:
+    """Return an event without the losses before a time. Older bundles have only the time of the last one."""
+    if (event.last_at or 0.0) < time:
+        return replace(event, count=0)
+    later = tuple(lost_at for lost_at in event.times if lost_at >= time)
+    if later == event.times:
+        return event
+    return replace(event, count=len(later), first_at=min(later, default=None), times=later)
 
 
 def _unstable(cluster: Cluster, lost: dict[tuple[str, ...], list[tuple[str, LogEvent]]]) -> Finding:

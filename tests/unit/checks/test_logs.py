@@ -227,3 +227,13 @@ def test_the_digest_is_frozen() -> None:
 def test_refused_routes_explain_a_missing_quorum_only_on_their_node(refused: str, cause: str) -> None:
     cluster = changed(logged("LG001", event("LG001")), refused, route_tls=Seen(value=True, where="VARZ"))
     assert causes(cluster, "LG001", "RT007") == {"quorum in the log": cause}
+
+
+@pytest.mark.parametrize("code", KINDS)
+def test_the_start_of_another_node_ends_a_complaint_until_it_is_repeated(code: str) -> None:
+    def with_start(ago: float) -> Cluster:
+        cluster = logged(code, event(code, ago=2.0))
+        return changed(cluster, "node3", server=Seen(replace(cluster.nodes[2].server.get(), started_at=NOW - ago), ""))
+
+    assert passes(code, with_start(3.0))
+    assert_found(code, with_start(20.0))

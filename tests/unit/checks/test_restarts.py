@@ -128,3 +128,34 @@ def test_sv008_near_miss_one_log_of_several_servers() -> None:
     names = (("node1", 400), ("node2", 390), ("node3", 380), ("node1", 200), ("node2", 190), ("node3", 180))
     lines = ((ago, line) for name, ago in names for line in (START, f"[INF]   Name:     {name}", READY))
     assert silent("SV008", logged(*lines))
+
+
+def failing(*ago: float, after: tuple[str, ...] = ()) -> tuple[tuple[float, str], ...]:
+    """Return the lines of starts that each ended with a fatal line, ``after`` some other lines."""
+    return tuple((begin, line) for begin in ago for line in (START, *after, "[FTL] panic: runtime error"))
+
+
+def test_sv008_near_miss_starts_that_failed_before_a_repair() -> None:
+    """After a power failure the service tried four times. The start after the repair has worked."""
+    assert silent("SV008", logged(*runs(900), *failing(60, 50, 40, 30), *runs(2)))
+
+
+def test_sv008_near_miss_it_outlasts_the_runs_that_ended_with_a_fatal_line() -> None:
+    """Each run panicked right after it was ready. The present one counts as good only when it has lasted longer."""
+    panics = (*runs(900), *failing(90, 70, 50, after=(READY,)))
+    assert silent("SV008", logged(*panics, *runs(15)))
+    assert only("SV008", logged(*panics, *runs(2))).title.startswith("node2 crashed or was killed 4 times")
+
+
+def test_sv008_near_miss_restarted_in_order_until_it_crashes_again() -> None:
+    """A restart for a new setting ends the crashes. One more crash shows that it has not helped."""
+    repaired = (*runs(1230, 930, 630), *runs(330, end=SHUTDOWN), *runs(100))
+    assert silent("SV008", logged(*repaired))
+    assert only("SV008", logged(*repaired, *runs(30))).title.startswith("node2 crashed or was killed 4 times")
+
+
+def test_sv008_fault_killed_in_each_start() -> None:
+    """No start has worked since, and none has named a reason."""
+    cluster = logged(*runs(900), *((ago, START) for ago in (60, 45, 30, 15)))
+    down = changed(cluster, "node2", running=Seen(Running(up=False, how="connection refused"), "INFO"))
+    assert only("SV008", down).title.startswith("node2 crashed or was killed 4 times")

@@ -5,7 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Running, Seen
-from symphony_doctor.testing import NOW, changed, healthy
+from symphony_doctor.model.evidence import NOT_ASKED
+from symphony_doctor.testing import NOW, changed, healthy, judge
 
 from .judging import only, silent, with_log
 
@@ -55,3 +56,18 @@ def test_rt010_near_miss_long_ago() -> None:
     """A route broke once a night, or some hours ago."""
     assert silent("RT010", losing(180_000, 93_600, 7200, 60))
     assert silent("RT010", losing(9000, 8000, 7000))
+
+
+def test_rt010_near_miss_losses_before_a_restart_do_not_add_to_later_ones() -> None:
+    """Two restarts and one real loss are not three losses. Three real ones are."""
+    assert silent("RT010", losing(1800, 900, 60, up_for=898))
+    assert "broke 3 times in 9 minutes" in only("RT010", losing(1800, 900, 600, 300, 60, up_for=898)).title
+
+
+def test_rt010_near_miss_restarts_of_a_server_whose_start_is_unknown() -> None:
+    """At a shutdown, the busy connections of a route break, and the idle ones are closed."""
+    broken = [(ago, f"[INF] {LOST.format('node1')}") for ago in (1800, 900, 60)]
+    closed = [(ago, line.replace("Read Error", "Client Closed")) for ago, line in broken]
+    unseen = changed(healthy(3), "node1", server=NOT_ASKED, log=NOT_ASKED)
+    assert not judge("RT010", with_log(unseen, *sorted(broken + closed, reverse=True))).findings
+    assert judge("RT010", with_log(unseen, *broken)).findings
