@@ -29,4 +29,26 @@ a test.
 
 The servers are plain nats-server. The run does what Symphony is assumed to do at its start, such as creating missing
 system buckets.
+
+With `--seeds`, the faults are generated mistakes. The service is then `instance.py`, which reads symphony.config and
+logs in Symphony's format. A seed draws:
+
+- the log format, and one directory or two for configuration and data;
+- in a quarter of the trials, a bucket with one replica on a node whose files get no mistake;
+- one or two mistakes of `mistakes.py`, each on any host, and with or without a restart.
+
+Clients write from before the mistakes. The operator types at most five commands, without `--timeout`, and stops at a
+healthy screen that offers no further diagnosis. `judge.py` then looks at the cluster without the doctor. If it seems
+healthy, each node is restarted, and the cluster must recover.
+
+- HARM: An acknowledged key is lost, or a node without a mistake has other settings or another store. Keys that were
+  gone before the first command are reported, but do not count. If a bucket does not respond, a key on any disk is not
+  lost. The signing key that a repair adds to the system account is no other setting.
+- done: After at most three commands, the last screen is healthy. Clients work through every node, all replicas are
+  equal, the settings are those of before, and the service owns its data.
+- no effect: The doctor changed nothing and reports no problem, and the cluster works before and after the restarts. A
+  changed symphony.config always has an effect, because the stand-in ignores most of it.
+- not done: Anything else.
+
+Keys of accounts and names of Raft groups differ in each cluster, so a seed can draw another path in a second run.
 """

@@ -25,6 +25,7 @@ from .symphony import UNAVAILABLE, Key, stored
 T = TypeVar("T")
 
 _SEED = re.compile(r"S[A-Z2-7]{57}")
+_ROUTE = re.compile(r'[^\s,"\[\]]+')
 _SUBJECT = re.compile(rb"\$KV\.\w+\.(?:node\d\.\d+|record-\d+)")
 
 
@@ -47,8 +48,9 @@ def state_of(site: Site, node: str) -> NodeState:
     if str(settings.get(system_jwt, "")).startswith("ey"):
         settings[system_jwt] = "a JWT"
     # neither the order of routes nor a route to the node itself has an effect
-    routes = [settings.pop(key) for key in list(settings) if key.startswith("nats.config cluster.routes.")]
-    settings["nats.config cluster.routes"] = sorted({str(route) for route in routes if f"//{node}." not in str(route)})
+    routes = [settings.pop(key) for key in list(settings) if key.startswith("nats.config cluster.routes")]
+    urls = _ROUTE.findall(" ".join(map(str, routes)))
+    settings["nats.config cluster.routes"] = sorted({url for url in urls if f"//{node}." not in url})
     data = site.data_of(node)
     patterns = ("accounts", "storage", "storage/jetstream", "storage/jetstream/*/_js_/_meta_")
     inodes = {str(path.relative_to(data)): path.stat().st_ino for pattern in patterns for path in data.glob(pattern)}

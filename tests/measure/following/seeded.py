@@ -25,6 +25,7 @@ DONE, NOT_DONE, NO_EFFECT, HARM = "done", "not done", "no effect", "HARM"
 
 _NODES = ("node1", "node2", "node3")
 _SINGLE_COPY: Name = ("alice", "KV_legacy")
+_MOST_FILLERS = 50
 _GIVES_UP_AFTER = 5
 _NOTICED_AFTER = 8.0
 _SETTLES_WITHIN = 45.0
@@ -98,14 +99,22 @@ def follow_seed(seed: int, folder: Path, transcript: Path) -> SeededTrial:
 async def _add_single_copy(site: Site, avoided: list[str]) -> str:
     """Create a bucket with one replica on a node that gets no mistake, and return that node."""
     account, stream = _SINGLE_COPY
+    fillers: list[str] = []
     async with site.client(account) as client:
-        for _ in range(50):
+        while True:
             created = await buckets.request(client, f"STREAM.CREATE.{stream}", buckets.bucket_config(stream, 1))
             if (holder := created["cluster"]["leader"]) not in avoided:
-                await buckets.put_records(client, stream)
-                return holder
+                break
             await buckets.request(client, f"STREAM.DELETE.{stream}")
-    raise LabError(f"{stream} is always placed on one of {avoided}")
+            if len(fillers) == _MOST_FILLERS:
+                raise LabError(f"{stream} is always placed on one of {avoided}")
+            # a new stream goes to the node with the fewest
+            fillers.append(f"KV_filler{len(fillers)}")
+            await buckets.create_streams(client, [buckets.bucket_config(fillers[-1], 1)])
+        for filler in fillers:
+            await buckets.request(client, f"STREAM.DELETE.{filler}")
+        await buckets.put_records(client, stream)
+    return holder
 
 
 def _keys_of(site: Site, wanted: set[Name]) -> set[Key]:

@@ -1,0 +1,105 @@
+"""Generated mistakes end without harm, and the judge notices harm."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import cast
+
+import pytest
+
+from symphony_doctor.lab import buckets, layout
+from symphony_doctor.lab.identity import create_identity
+from symphony_doctor.lab.layout import NodeAddress
+from tests.hosts.lab import lab_of_hosts
+
+from . import judge
+from .entries import NatsConfig, SymphonyConfig
+from .hosts import Site
+from .seeded import DONE, follow_seed
+from .symphony import stored
+
+IDENTITY = create_identity()
+NODES = tuple(NodeAddress(f"node{number}", 4222, 9222, 6222, 8080, host=f"10.0.0.{number}") for number in (1, 2, 3))
+OWN, PEER = (NatsConfig(layout.nats_config(node, NODES, IDENTITY)) for node in NODES[:2])
+
+REPAIRED = {
+    5: "node3 has the nats.config of node1",
+    7: "two nodes lack a key each",
+    22: "two nodes are stopped, and one lacks a JWT",
+}
+"""Seeds that each commit runs."""
+
+
+@pytest.mark.cluster
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", REPAIRED, ids=REPAIRED.values())
+def test_generated_mistakes_are_repaired(seed, tmp_path):
+    trial = follow_seed(seed, tmp_path, tmp_path / "screens.log")
+    assert trial.result == DONE, trial.transcript
+    assert trial.written
+
+
+@pytest.mark.cluster
+def test_the_judge_notices_each_kind_of_harm(tmp_path):
+    bucket = ("alice", "KV_ext_jobs")
+
+    async def purge_one_key():
+        async with site.client("alice") as client:
+            await buckets.request(client, "STREAM.PURGE.KV_ext_jobs", {"filter": "$KV.ext_jobs.record-1"})
+
+    with lab_of_hosts(tmp_path, bridged=True, base=Site) as lab:
+        site = cast("Site", lab)
+        keys, before = asyncio.run(stored(site, {bucket}, "node1")), judge.state_of(site, "node2")
+        assert (judge.trouble(site, 45), judge.missing_keys(site, keys, 5)) == ("", set())
+        assert judge.replaced_parts(site, "node2", before) == []
+
+        asyncio.run(purge_one_key())
+        assert judge.missing_keys(site, keys, 0) == {(bucket, "$KV.ext_jobs.record-1")}
+
+        site["node2"].sh(
+            "systemctl stop symphony; cd /opt/symphony; mv storage storage.before-1; mkdir storage; "
+            "sed -i 's/server_name: node2/server_name: node3/' nats.config"
+        )
+        assert {"nats.config server_name", "storage"} <= {*judge.replaced_parts(site, "node2", before)}
+        assert judge.damaged_files(site, "node2") == ["root owns storage"]
+        assert judge.trouble(site, 0)
+
+        for node in site.machines:
+            site.systemctl(node, "stop")
+        remaining = keys - {(bucket, "$KV.ext_jobs.record-1")}
+        assert judge.missing_keys(site, remaining, 0) == set()
+        for node in ("node1", "node3"):
+            site[node].sh("rm -r /opt/symphony/storage")
+        assert judge.missing_keys(site, remaining, 0) == remaining
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("operation", "path", "removed", "added"),
+    [
+        ("drop", ("websocket",), {("websocket", key) for key in ("host", "port", "no_tls")}, {}),
+        (
+            "empty",
+            ("cluster", "routes"),
+            {("cluster", "routes", 0), ("cluster", "routes", 1)},
+            {("cluster", "routes"): "[]"},
+        ),
+        ("empty", ("port",), set(), {("port",): ""}),
+        ("misspell the name of", ("port",), {("port",)}, {("pot",): "4222"}),
+        ("misspell the value of", ("resolver", "dir"), set(), {("resolver", "dir"): "acconts"}),
+        ("copy", ("server_name",), set(), {("server_name",): "node2"}),
+    ],
+)
+def test_a_mistake_changes_one_entry_of_nats_config(operation, path, removed, added):
+    changed = NatsConfig(OWN.change(operation, path, PEER)).values()
+    kept = {key: value for key, value in OWN.values().items() if key not in removed}
+    assert changed == kept | added
+
+
+@pytest.mark.quick
+def test_a_mistake_changes_one_entry_of_symphony_config():
+    config = SymphonyConfig('{"network": {"uiport": 8080}, "seeds": ["abc"]}')
+    assert json.loads(config.change("empty", ("network",), config)) == {"network": {}, "seeds": ["abc"]}
+    assert json.loads(config.change("misspell the value of", ("seeds", 0), config))["seeds"] == ["ac"]
+    assert json.loads(config.change("drop", ("seeds",), config)) == {"network": {"uiport": 8080}}
