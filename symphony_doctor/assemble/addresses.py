@@ -64,7 +64,7 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
     balancers = {each for each in addresses if _is_balancer(each, answering[each], own, listeners, probes)}
     for address in addresses:
         target = None if address in balancers else answering[address]
-        target = target or _configured(address, addresses, own, listeners)
+        target = target or _configured(address, addresses, own, listeners) or _without_block(address, everyone)
         if target is not None:
             targets[address] = target
     _eliminate(addresses, targets, own, listeners)
@@ -146,6 +146,17 @@ def _configured(
     listers = {node for node, listed in own.items() if address in listed}
     alone = sum(split(other)[1] == port for other in addresses) == 1
     return only if host in LOOPBACK_HOSTS or only not in listers or (alone and listers != {only}) else None
+
+
+def _without_block(address: str, members: Iterable[NodeDraft]) -> str | None:
+    """Return the node on the host of an address, if its nats.config has no cluster block to recognise it by."""
+    host = split(address)[0].lower()
+    for member in members:
+        config = member.node.configured("cluster")
+        is_at_host = member.host.lower() in {host, host.partition(".")[0]}
+        if is_at_host and isinstance(config, Seen) and config.value.cluster is None:
+            return member.node.name
+    return None
 
 
 def _eliminate(

@@ -221,7 +221,16 @@ def is_unplaced(member: NodeDraft, routes: RouteMap) -> bool:
         isinstance(node.nats_config, Seen)
         and node.nats_config.value.lacking("cluster.listen", "cluster.host", "cluster.port") is None
     )
-    return not routes.leads_to(node.name) and (not reported or member.server_name is None)
+    return not routes.leads_to(node.name) and (not reported or member.server_name is None or _has_lost_block(node))
+
+
+def _has_lost_block(node: Node) -> bool:
+    """Tell whether a node lacks its cluster block, and its store is not that of an instance which always ran alone."""
+    config = node.configured("cluster")
+    if isinstance(config, Missing) or config.value.cluster is not None:
+        return False
+    was_member = isinstance(node.store, Seen) and isinstance(node.store.value.meta, Seen)
+    return was_member or not items_of(node.stream_directories)
 
 
 def _unplaced(members: Iterable[NodeDraft], answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:

@@ -46,3 +46,18 @@ def test_servers_with_one_name_are_called_by_their_hosts():
         "node2": "node2:4222",
         "node3": "node3:4222",
     }
+
+
+@pytest.mark.parametrize("written_name", [None, "node2"])
+def test_a_server_without_a_name_is_the_node_of_its_host(written_name):
+    """It runs alone, under its ID. Its file has no cluster block, and may have its name back."""
+    node2 = on_host("node2", "node2")
+    config = node2.nats_config.get()
+    config = replace(config, cluster=None, server_name=config.server_name if written_name else None)
+    node2 = replace(node2, nats_config=Seen(config, "nats.config"))
+    nameless = replace(greets("node2:4222", ""), directory=node2.directory)
+    greeting = replace(nameless.greeting.get(), server_name="NXYZ", server_id="NXYZ")
+    peers = [on_host(name, name) for name in ("node1", "node3")]
+    made = cluster(*peers, node2, replace(nameless, greeting=Seen(greeting, "INFO")), credentials=False)
+    assert [node.name for node in made.nodes] == list(NODES)
+    assert made.node("node2").peer_name == "NXYZ"
