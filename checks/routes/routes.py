@@ -100,7 +100,7 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         # a node that runs alone loses its own streams when it joins
         remedies=read_first(cluster, Kind.STORE, "which data it has", [node.name for node in without])
         or (
-            _name_cluster(odd, usual)
+            _name_cluster(cluster, odd, usual)
             if written is None
             else restart(odd, f"nats.config already contains {written}, but the server still uses the old name")
         ),
@@ -114,7 +114,11 @@ def _written(cluster: Cluster) -> str | None:
     return names.pop() if len(names) == 1 else None
 
 
-def _name_cluster(nodes: list[str], name: str | None) -> Remedy:
+def _name_cluster(cluster: Cluster, nodes: list[str], name: str | None) -> Remedy:
+    configs = (node_of(cluster, node).configured("cluster") for node in nodes)
+    if name is not None and all(isinstance(config, Seen) and config.value.cluster is None for config in configs):
+        change = f"add the cluster block, with the name {name}, a listen address and a route to each other node"
+        return edit("nats.config", nodes, change)
     if name is None:
         return edit("nats.config", nodes, "set cluster.name to one name for all nodes")
     return set_key(nodes, "cluster.name", name)

@@ -28,7 +28,7 @@ from symphony_doctor.model.command import Command, Operation, shell_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Permit, PlannedRestart, Verdict
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.model.words import join_names
 from symphony_doctor.remedies.executor import SETTLE, Executor
@@ -114,7 +114,8 @@ async def diagnose_and_repair(
     has_failed = is_stopped or _has_failed(repair.outcomes, report) or bool(repair.restarts and report.pending_restart)
     if shown and not repair.has_changed:
         diagnosis = report.next_command if report.next_reads_nodes else ("symphony-doctor", "run", *request.options)
-        tell(next_text(report, shell_line(*diagnosis)))
+        # the next command keeps the user's selection
+        tell(next_text(replace(report, is_narrowed=len(chosen) < len(frame.checks)), shell_line(*diagnosis)))
         return Repaired(report, None, has_failed)
     if len(shown) > len(chosen):
         await frame.wait_for(repair.has_settled, SETTLE, shown)
@@ -257,7 +258,7 @@ class Repair:
             each
             for each in report.findings
             if each.id not in others and not options.chooses(each) and is_choice(each)
-            if not frame.dialogue.can_ask or each.severity <= Severity.INFO
+            if not frame.dialogue.can_ask or each.severity <= Severity.INFO or _has_two_directions(each)
         ]
         others |= {each.id for each in choices}
         report = replace(report, findings=tuple(each for each in report.findings if each.id not in others))
@@ -318,6 +319,11 @@ class Repair:
         if not self.restarts:
             frame.dialogue.tell(afterwards_text(outcomes, _printer(cluster, frame.request)))
         return outcomes
+
+
+def _has_two_directions(found: ReportedFinding) -> bool:
+    """Tell whether a repair can go either way. The yes to a whole plan does not choose one."""
+    return any(remedy.values_of for remedy in found.finding.remedies)
 
 
 def _keeping_names(request: Request, cluster: Cluster, whole: WholePlan) -> Request:

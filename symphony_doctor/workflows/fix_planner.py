@@ -28,7 +28,7 @@ from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix_restarts import restarts_for, with_new_files
-from symphony_doctor.workflows.fix_together import without_partial_edits
+from symphony_doctor.workflows.fix_together import without_edits, without_partial_edits
 
 _ACCESS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 
@@ -181,6 +181,10 @@ class Planner:
         restarts = (
             tuple(self._restarts(plan.steps, waiting, roots, permits, tried)) if Permit.RESTART in permits else ()
         )
+        if reasons := self._needed_for_quorum(restarts):
+            # the new file would hide the fault, although the server keeps the old one
+            plan = without_edits(plan, reasons)
+            restarts = tuple(self._restarts(plan.steps, waiting, roots, permits, tried))
         used = {permit for each in restarts if each.is_possible for permit in each.permits}
         used |= {Permit.TEMPORARY_KEYS} if keyless or any(it.finding.subject.account for it in deferred) else set()
         used |= {Permit.RESTART} if deferred or any(each.step.stops for each in plan.steps) else set()
@@ -191,6 +195,18 @@ class Planner:
             plan, declined=tuple(each for each in plan.declined if each.finding not in restarted or self._options.lost)
         )
         return WholePlan(plan, restarts, None, waiting, deferred, permits & used)
+
+    def _needed_for_quorum(self, restarts: Iterable[PlannedRestart]) -> dict[str, str]:
+        """Return the running nodes whose restart the quorum forbids, each with the reason not to edit its files."""
+        reasons: dict[str, str] = {}
+        for restart in restarts:
+            node = self.cluster.node(restart.node)
+            if not restart.obstacle or node is None or node.is_down:
+                continue
+            grounds = {objection.ground for objection in self._gate.objections((node.name,), Operation.RESTART)}
+            if Ground.QUORUM in grounds:
+                reasons[node.name] = f"{node.name} must restart for it, which is not possible now. {restart.obstacle}"
+        return reasons
 
     def _restarts(
         self,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -27,17 +27,24 @@ def edited_node(planned: PlannedStep) -> str | None:
 
 
 def without_partial_edits(plan: Plan, report: Report) -> Plan:
-    """Decline the edits of a node that has an error which only a refused edit would repair."""
+    """Decline the edits of a node that has an error for which the doctor cannot make the edit."""
     refused = {declined.finding for declined in plan.declined if declined.action in _EDITS}
-    blockers: dict[str | None, str] = {}
+    reasons: dict[str, str] = {}
     for found in report.roots:
         remedy = first_remedy(found)
-        if found.id in refused and found.severity >= Severity.ERROR and remedy is not None:
-            blockers |= {step.node: found.code for step in remedy.procedure if isinstance(step, Edit) and step.node}
+        if remedy is None or found.severity < Severity.ERROR:
+            continue
+        for step in remedy.procedure:
+            if isinstance(step, Edit) and step.node and (found.id in refused or step.change is None):
+                reasons[step.node] = f"it works only together with the repair of {found.code}"
+    return without_edits(plan, reasons)
+
+
+def without_edits(plan: Plan, reasons: Mapping[str, str]) -> Plan:
+    """Decline each finding that needs an edit of certain nodes. ``reasons`` has the reason for each of these nodes."""
     declined: dict[str, DeclinedStep] = {}
     for planned in plan.steps:
-        if (code := blockers.get(edited_node(planned))) is not None:
-            reason = f"it works only together with the repair of {code}"
+        if reason := reasons.get(edited_node(planned) or ""):
             declined[planned.finding] = DeclinedStep(planned.finding, planned.code, planned.problem, "", reason)
     steps = tuple(planned for planned in plan.steps if declined.keys().isdisjoint((planned.finding, planned.cause)))
     return replace(plan, steps=steps, declined=(*plan.declined, *declined.values()))

@@ -54,7 +54,7 @@ def test_after_a_selected_repair_the_screen_has_the_other_fault(tmp_path):
         with lab.following():
             done = lab["node1"].doctor("fix --select JS001 --system-key --temporary-keys --yes --ssh")
         assert (done.status, "Healthy" in done.out) == (0, False)
-        assert "symphony-doctor fix --select CF008 --restart " in done.out
+        assert "symphony-doctor fix --restart " in done.out
 
 
 def test_a_server_that_gets_its_name_back_is_restarted(tmp_path):

@@ -94,3 +94,10 @@ def test_some_checks_give_no_verdict_on_the_cluster(options):
     done = call("run", "--bundle", recording("hosts/r1-bucket").bundle("system-account-ssh"), *options)
     assert (done.returncode, "Healthy" in done.stdout) == (0, False)
     assert "only the selected checks, not the whole cluster" in " ".join(done.stdout.split())
+
+
+@pytest.mark.parametrize(("fault", "view"), [(fault, view) for fault, view in VIEWS if not view.endswith("ssh")])
+def test_no_repair_comes_before_reading_the_other_nodes(fault, view):
+    offers = Screen("run", "\n".join(lines_of(Operator(fault, view)))).offers
+    if "run --ssh" in offers:
+        assert not [offer for offer in offers[: offers.index("run --ssh")] if offer.startswith("fix")]

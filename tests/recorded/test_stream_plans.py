@@ -49,9 +49,11 @@ def test_a_leader_that_was_asked_did_not_respond() -> None:
 
 
 def test_the_meta_log_gives_the_same_removal_as_the_leader() -> None:
+    with_leader, with_files = seen("ghost-peer", "system-account-ssh"), seen("ghost-peer")
+    for node in with_leader.nodes:
+        with_files = changed(with_files, node.name, nats_config=node.nats_config)
     stored, reported = (
-        meta.remove_peer.plan(parameters("JS007", cluster), cluster)
-        for cluster in (seen("ghost-peer", "symphony-seed-ssh"), seen("ghost-peer", "system-account-ssh"))
+        meta.remove_peer.plan(parameters("JS007", cluster), cluster) for cluster in (with_files, with_leader)
     )
     assert not isinstance(stored, Refusal)
     assert stored == reported

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from symphony_doctor.cli.paths import in_full
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
 from symphony_doctor.model.report import Report
+from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy
@@ -97,3 +99,30 @@ def test_the_options_of_an_offer_work_from_any_directory(monkeypatch, tmp_path: 
     ]
     for elsewhere in ("ssh://h/opt/a=b", "a=ssh://h/opt", "docker://c/opt", "a=k8s://n/p/opt"):
         assert in_full(elsewhere) == elsewhere
+
+
+def on_screen(report: Report, verbosity: int = 0) -> set[str]:
+    return set(re.findall(r"symphony-doctor (fix.*)", to_screen(report, verbosity=verbosity)))
+
+
+def test_a_person_gets_one_command_for_all_findings() -> None:
+    report = offered(healthy(), *(Remedy(each, (Start(node=each),)) for each in ("node1", "node2")))
+    assert on_screen(report) == {"fix --restart --ssh"}
+    separate = {command.removeprefix("symphony-doctor ") for command in commands(report)}
+    assert on_screen(report, verbosity=1) == separate
+    assert on_screen(replace(report, is_narrowed=True)) == separate
+
+
+def test_a_choice_is_not_part_of_the_one_command() -> None:
+    parameters = {"file": "nats.config", "key": "max_payload", "nodes": "node3", "operation": "set", "value": "2MB"}
+    choice = Remedy("Choose", (), action="config.set", parameters=tuple(parameters.items()), is_choice=True)
+    report = offered(healthy(), restart("node2"), choice)
+    (chosen,) = (found.id for found in report.findings if found.finding.remedies[0].is_choice)
+    assert on_screen(report) == {"fix --restart --ssh", f"fix --select {chosen} --restart --ssh"}
+
+
+def test_no_edit_is_offered_whose_restart_would_lose_the_quorum() -> None:
+    parameters = {"file": "nats.config", "key": "max_payload", "nodes": "node2", "operation": "set", "value": "2MB"}
+    edit = Remedy("Edit", (), action="config.set", parameters=tuple(parameters.items()))
+    assert on_screen(offered(healthy(), edit)) == {"fix --restart --ssh"}
+    assert on_screen(offered(forbidding.another_node_is_down("node2"), edit)) == set()

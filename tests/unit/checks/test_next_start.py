@@ -7,7 +7,11 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Located, NatsConfig, Seen, Severity
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.testing import changed, healthy, installed_checks
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import NOT_ASKED
+from symphony_doctor.safety.gate import Gate
+from symphony_doctor.testing import changed, healthy, installed_checks, judge
+from symphony_doctor.testing.parts import log
 from tests.unit.edits import Edit, edited, other_cluster_name
 
 from .judging import found, only, silent
@@ -93,3 +97,33 @@ def test_servers_that_differ_already_may_be_restarted() -> None:
         server = replace(cluster.node(name).server.get(), cluster_name="other")  # type: ignore[union-attr]
         cluster = changed(cluster, name, server=Seen(server, "VARZ"))
     assert silent("CF014", cluster)
+
+
+def _without_store_dir(store_in_use: str, *names: str):
+    """Return a cluster in which the files of some nodes lack store_dir, and node2's log has its store."""
+
+    def drop(config: NatsConfig) -> NatsConfig:
+        return replace(config, jetstream=replace(config.jetstream, store_dir=None))
+
+    logs = Seen((log("node2", store_directories=(store_in_use,) if store_in_use else ()),), "journal")
+    return changed(edited(drop, *names), "node2", jetstream=NOT_ASKED, server=NOT_ASKED, log=logs)
+
+
+def test_cf014_fault_store_dir_was_dropped() -> None:
+    """The server still uses its store. Nothing may restart it, or move the store."""
+    cluster = _without_store_dir("/data/storage/jetstream", "node2")
+    (root,) = diagnose(installed_checks(), cluster).roots
+    (remedy,) = root.finding.remedies
+    assert remedy.title.startswith("Set jetstream.store_dir back to /data/storage ")
+    # the other nodes have another value
+    assert remedy.action is None
+    assert Gate(cluster).objections(("node2",), Operation.RESTART)
+
+
+@pytest.mark.parametrize("store_in_use", ["/tmp/nats/jetstream", ""])  # noqa: S108 - the server's default
+def test_cf014_near_miss_the_store_is_temporary_or_unknown(store_in_use: str) -> None:
+    """JS015 reports that, and moves only a store whose path it knows."""
+    cluster = _without_store_dir(store_in_use, "node2")
+    assert not judge("CF014", cluster).findings
+    moves = [line for line in judge("JS015", cluster).findings[0].remedies[0].lines if " mv " in line]
+    assert bool(moves) == bool(store_in_use)
