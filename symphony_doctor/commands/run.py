@@ -17,6 +17,7 @@ import click
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.changes.journal import default_directory
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.baseline import BASELINE, narrow
 from symphony_doctor.cli.completion import complete_codes
@@ -329,13 +330,14 @@ def diagnose(
     repair_options = replace(options, findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
     known, problems = new_secrets(), not_loaded(loaded)
+    journal = options.journal or default_directory(request.environment)
 
     def marked(report: Report) -> Report:
         # `verify` selects its checks itself, and has a verdict of its own
         return replace(report, is_narrowed=request.verification is None and len(report.results) < len(loaded.checks))
 
     async def run_checks(request: Request, **options: Any) -> Report:  # noqa: ANN401 - passed on
-        return marked(await diagnose_cluster(request, checks, known, problems=problems, **options))
+        return marked(await diagnose_cluster(request, checks, known, journal, problems=problems, **options))
 
     if fix:
         from symphony_doctor.workflows.fix import diagnose_and_repair

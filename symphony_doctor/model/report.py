@@ -158,6 +158,17 @@ class MuteResult(Struct, frozen=True):
     over: tuple[str, ...]
 
 
+class UnfinishedCommand(Struct, frozen=True):
+    """An earlier ``restart`` or ``fix``, by its ``name``, that has left work. ``text`` describes the remaining work.
+
+    ``command`` is the line that continues it; empty if its arguments were not stored.
+    """
+
+    name: str
+    text: str
+    command: str
+
+
 class Report(Struct, frozen=True):
     """Everything a renderer needs. ``generated_at`` is in Unix seconds. Root causes come first in ``findings``."""
 
@@ -197,6 +208,8 @@ class Report(Struct, frozen=True):
     """the expiry of each JWT that has one"""
     pending_restart: tuple[str, ...] = ()
     """the arguments of the command that restarts the nodes which still run with files that a repair has replaced"""
+    unfinished: tuple[UnfinishedCommand, ...] = ()
+    """the interrupted commands of this user on this machine whose work is still needed"""
     lacks_access: bool = False
     """the system account or the files of a running node were out of reach"""
     next_reads_nodes: bool = False

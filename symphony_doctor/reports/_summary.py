@@ -334,6 +334,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
         *(Line(label, text) for label, text in probe_lines(report.overview.probe)),
         *([Line("Not read", lacking)] if (lacking := _sources(report, _SOURCES, given=False)) else ()),
         *(Line("Unavailable", one_line(why), loud=True) for why in report.unseen),
+        *(Line("Unfinished", one_line(earlier.text), loud=True) for earlier in report.unfinished),
         *(Line("Differs", one_line(text), loud=True) for text in report.differences),
         *_by_reason("Skipped", skipped),
         *_by_reason("Incomplete", partly),

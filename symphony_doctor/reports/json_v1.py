@@ -290,6 +290,14 @@ class ProbeV1(Struct, frozen=True):
     oidc: dict[str, ProbeStepV1]
 
 
+class UnfinishedV1(Struct, frozen=True):
+    """An interrupted command that has left work, and the command that continues it."""
+
+    name: str
+    text: str
+    command: str | None
+
+
 class ReportV1(Struct, frozen=True):
     """The whole document."""
 
@@ -313,6 +321,7 @@ class ReportV1(Struct, frozen=True):
     probe: ProbeV1 | None = None
     differences: list[str] = field(default_factory=list)
     pending_restart: str | None = None
+    unfinished: list[UnfinishedV1] = field(default_factory=list)
 
 
 def to_json(report: Report) -> str:
@@ -368,6 +377,10 @@ def _with_findings(report: Report, findings: list[FindingV1]) -> ReportV1:
         probe=_probe(report.overview.probe) if report.overview.probe is not None else None,
         differences=writable_all(report.differences),
         pending_restart=writable(shell_line(*report.pending_restart)) if report.pending_restart else None,
+        unfinished=[
+            UnfinishedV1(writable(earlier.name), writable(earlier.text), writable(earlier.command) or None)
+            for earlier in report.unfinished
+        ],
     )
 
 
@@ -503,6 +516,7 @@ def _members(value: object) -> dict[str, object]:
             "probe": value.probe,
             "differences": value.differences,
             "pending_restart": value.pending_restart,
+            "unfinished": value.unfinished,
         }
         return {name: member for name, member in members.items() if there.get(name, True)}
     return members

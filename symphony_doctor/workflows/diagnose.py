@@ -38,6 +38,7 @@ from symphony_doctor.steps.surroundings import Access, Surroundings
 from symphony_doctor.workflows.gather import pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, with_next_command
 from symphony_doctor.workflows.second_sample import Sampler
+from symphony_doctor.workflows.unfinished import with_unfinished
 
 _PAUSE = 1.0
 """Seconds between two looks while waiting."""
@@ -52,10 +53,17 @@ async def diagnose_cluster(
     request: Request,
     checks: Iterable[Check],
     known: Secrets,
+    journal: Path | None = None,
     **options: Any,  # noqa: ANN401 - passed on
 ) -> Report:
-    """Return the confirmed report of ``diagnose_with_snapshot``, with the commands that a person can run next."""
-    return for_people(*await diagnose_with_snapshot(request, checks, known, confirms=True, **options), request)
+    """Return the confirmed report of ``diagnose_with_snapshot``, with the commands that a person can run next.
+
+    With the directory of a ``journal``, the report names the commands that were interrupted.
+    """
+    report, cluster = await diagnose_with_snapshot(request, checks, known, confirms=True, **options)
+    if journal is not None and request.network and not request.bundles:
+        report = with_unfinished(report, cluster, journal)
+    return for_people(report, cluster, request)
 
 
 def for_people(

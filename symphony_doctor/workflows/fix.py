@@ -48,6 +48,7 @@ from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
+from symphony_doctor.workflows.begun_work import FixWork
 from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_of
 from symphony_doctor.workflows.fix_agreement import Agreement
 from symphony_doctor.workflows.fix_planner import Planner, WholePlan, declining, permits_of, with_permits
@@ -106,7 +107,8 @@ async def diagnose_and_repair(
         report, _ = await frame.diagnose(chosen, 0.0)
     repair, is_stopped = Repair(frame, providers), False
     try:
-        report = await repair.in_rounds(report, chosen)
+        with repair.work.recorded({check.code for check in chosen}):
+            report = await repair.in_rounds(report, chosen)
     except (Outdated, GateRefused, KeyFailed, RestartFailed) as error:
         tell(f"{error}.")
         (report, _), is_stopped = await frame.diagnose(chosen), True
@@ -134,6 +136,7 @@ class Repair:
         self.restarts = frame.options.restart and not frame.options.dry_run
         self.outcomes: list[Outcome] = []
         self.has_changed = False
+        self.work = FixWork(frame)
         self._frame, self._actions = frame, all_actions(providers, frame.dialogue.tell)
         self._permits = frozenset(Permit) if frame.dialogue.can_ask else permits_of(frame.options)
         self._agreement = Agreement(frame.dialogue, frame.options.confirmed)
@@ -202,6 +205,7 @@ class Repair:
         self.restarts |= Permit.RESTART in whole.permits or any(each.command for each in whole.restarts)
         self._attempted |= whole.repaired
         self._used |= whole.permits
+        self.work.add(whole)
         async with AsyncExitStack() as stack:
             if self.restarts and (request := _keeping_names(frame.request, frame.cluster, whole)) != frame.request:
                 stack.callback(setattr, frame, "request", frame.request)

@@ -17,6 +17,7 @@ from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
 from symphony_doctor.changes.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
 from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key, lacks_system_account, plan_key
+from symphony_doctor.changes.unfinished_work import WorkFile, identity_of
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
@@ -25,7 +26,7 @@ from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.keys import system_account, trusted_signers
+from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._words import listing
@@ -39,6 +40,7 @@ from symphony_doctor.workflows.access_step import (
     offer,
     ssh_option,
 )
+from symphony_doctor.workflows.begun_work import restart_work
 
 FAILED, INCOMPLETE = 1, 3
 
@@ -143,13 +145,12 @@ class RollingRestart:
             async with frame.change() as change:
                 if self._record(cluster, names).last != record.last:
                     raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
-                async with adding_key(change, self._key) if self._key else nullcontext():
-                    return await self._restart(change, consent, record, left, begun)
+                return await self._recorded_restart(change, consent, record, left, begun)
         except (Declined, Outdated, KeyFailed, GateRefused, RestartFailed) as error:
             return self._result(FAILED, f"{error}.")
 
     def _record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
-        options, identity = self._options, system_account(cluster) or cluster.name
+        options, identity = self._options, identity_of(cluster)
         return open_record(
             self._frame.journal, names, options.command, identity=identity, now=time.time(), resumes=options.resumes
         )
@@ -305,6 +306,21 @@ class RollingRestart:
                     self._tell(f"The restart of {name} loses data. To confirm it, use {confirmation(name)}")
                 consent = replace(consent, losses=consent.losses | {name})
         return consent
+
+    async def _recorded_restart(
+        self, change: Change, consent: Consent, record: RestartRecord, left: Sequence[str], begun: set[str]
+    ) -> Result:
+        """Restart the nodes, and let the next diagnosis know if this call ends before the last of them."""
+        frame = self._frame
+        work = restart_work(frame, record.job, left, begun, self._options.command)
+        with WorkFile(frame.journal, frame.dialogue.warn) as file:
+            file.write(work)
+            file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
+            async with adding_key(change, self._key) if self._key else nullcontext():
+                result = await self._restart(change, consent, record, left, begun)
+            if result.status == FAILED:
+                file.keep()
+            return result
 
     async def _restart(
         self, change: Change, consent: Consent, record: RestartRecord, left: Sequence[str], begun: set[str]

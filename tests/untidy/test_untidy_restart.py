@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.unfinished_work import abandoned_work
 from symphony_doctor.formats.nats import jwt
 from symphony_doctor.lab import buckets
 from tests.support.program import PROGRAM, crashing_service, lab_service
@@ -212,8 +213,9 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
                 phases = (("stopping", 1), ("running the command", 1), ("starting", 1), ("done", 1))
                 for stop_when in (moving, *(noted(one, *each) for each in phases), catching_up):
                     assert (await commands.run(command, stop_when=stop_when)).status == -signal.SIGKILL
+                    assert len(abandoned_work(one.root / "journal")) == 1
                 done = await commands.run(command)
-            assert done.status == 0
+            assert (done.status, abandoned_work(one.root / "journal")) == (0, [])
             assert all(node.pid not in {None, before[node.name]} for node in one.lab.nodes)
             # only the command that was interrupted runs twice
             ran = log.read_text().split()
@@ -240,7 +242,10 @@ def test_a_fix_that_is_killed_in_its_restart_continues(tmp_path: Path, version: 
             async with clients.busy(one):
                 killed = await commands.run(command, stop_when=lambda: _until(lambda: one.lab.node(name).pid is None))
                 assert killed.status == -signal.SIGKILL
+                ((_, work),) = abandoned_work(one.root / "journal")
+                assert name in work.nodes
                 done = await commands.run(command)
+            assert abandoned_work(one.root / "journal") == []
             # its status can be 1: some streams have no room for replicas
             assert "CF008" not in done.output
             assert one.lab.node(name).pid not in {None, before}

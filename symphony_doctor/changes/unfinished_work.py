@@ -1,0 +1,163 @@
+"""The work that `restart` or `fix` has begun, in a file beside the journal. The file outlives a command that is killed.
+
+The command holds a lock on its file, which ends with its process. So a reader can distinguish abandoned work from
+running work, without writing anything.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import secrets
+import time
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from types import TracebackType
+from typing import Final, Self
+
+import msgspec
+from msgspec import Struct
+
+from symphony_doctor.atomic_files import write_all
+from symphony_doctor.changes.journal import Journal
+from symphony_doctor.changes.restart_record import VALID
+from symphony_doctor.errors import DoctorError
+from symphony_doctor.formats.position import NOT_JSON
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.keys import system_account
+
+_PATTERN: Final = "unfinished-*.json"
+_MOST_BYTES: Final = 4 * 1024 * 1024
+
+
+class Work(Struct, frozen=True, kw_only=True):
+    """What a command sets out to do. ``command`` is ``restart`` or ``fix``, and ``at`` is in Unix seconds."""
+
+    command: str
+    identity: str
+    """what distinguishes the cluster from others in the same journal"""
+    at: float
+    job: str = ""
+    """equal for the calls of a command that continue each other"""
+    arguments: tuple[str, ...] = ()
+    """the arguments that continue the work; empty if they may contain a secret"""
+    options: tuple[str, ...] | None = None
+    """the options with which other commands reach and control the nodes; ``None`` if they may contain a secret"""
+    permits: tuple[str, ...] = ()
+    """the options that the restarts of a repair need"""
+    directory: str = ""
+    """the working directory, if an argument is a relative path"""
+    servers: Mapping[str, str] = {}
+    """the ids of the servers that must be restarted, by node"""
+    nodes: tuple[str, ...] = ()
+    """the nodes that the command stops or starts"""
+    findings: tuple[str, ...] = ()
+    """the ids of the findings that it repairs"""
+    steps: tuple[str, ...] = ()
+    """the ids of its steps in the journal"""
+
+    def is_same_job(self, other: Work) -> bool:
+        """Tell whether one of two calls continues the other."""
+        return (self.command, self.identity, self.job) == (other.command, other.identity, other.job)
+
+
+def identity_of(cluster: Cluster) -> str:
+    """Return what distinguishes a cluster from others in the same journal."""
+    return system_account(cluster) or cluster.name
+
+
+def abandoned_work(directory: Path) -> list[tuple[Path, Work]]:
+    """Return the files of the commands that have ended before their work did, the newest first."""
+    return sorted(_read_unlocked(directory), key=lambda found: found[1].at, reverse=True)
+
+
+def is_expired(work: Work, now: float) -> bool:
+    """Tell whether work is too old to be continued."""
+    return abs(now - work.at) >= VALID
+
+
+def _read_unlocked(directory: Path) -> Iterator[tuple[Path, Work]]:
+    try:
+        paths = list(directory.glob(_PATTERN))
+    except OSError:
+        return
+    for path in paths:
+        try:
+            with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:  # noqa: PTH123
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                work = msgspec.json.decode(file.read(_MOST_BYTES) or b"", type=Work)
+        except (OSError, *NOT_JSON):
+            continue
+        yield path, work
+
+
+class WorkFile:
+    """The file of one command, as a context. It stays after an interrupt or a crash, and after ``keep``.
+
+    A failure to write it only causes a warning: a full disk must not prevent a repair.
+    """
+
+    def __init__(self, journal: Journal, warn: Callable[[str], None]) -> None:
+        self._journal, self._warn = journal, warn
+        self._path = journal.directory / _PATTERN.replace("*", secrets.token_hex(4))
+        self._handle: int | None = None
+        self._is_kept = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if self._handle is None:
+            return
+        # the command has shown such an error with the next step
+        if not self._is_kept and (error is None or isinstance(error, DoctorError)):
+            with contextlib.suppress(OSError):
+                self._path.unlink()
+        os.close(self._handle)
+        self._handle = None
+
+    def write(self, work: Work) -> None:
+        """Store the work. Call it before the first change."""
+        self._journal.prepare()
+        try:
+            handle = _write_locked(self._path, work)
+        except OSError as error:
+            self._warn(f"cannot write {self._path}: {(error.strerror or 'unknown error').lower()}")
+            return
+        if self._handle is not None:
+            os.close(self._handle)
+        self._handle = handle
+
+    def keep(self) -> None:
+        """Leave the file for the next diagnosis, because the command ends before its work does."""
+        self._is_kept = True
+
+    def take_over(self, remainder: Callable[[Work], Work | None]) -> None:
+        """Replace the abandoned work of earlier commands with its ``remainder``, and drop all that has expired."""
+        for path, work in abandoned_work(self._journal.directory):
+            left = None if is_expired(work, time.time()) else remainder(work)
+            with contextlib.suppress(OSError):
+                if left is None:
+                    path.unlink()
+                elif left != work:
+                    os.close(_write_locked(path, left))
+
+
+def _write_locked(path: Path, work: Work) -> int:
+    """Replace a file in one step, and return the handle that holds its lock."""
+    temporary = path.with_name(f".{path.name}")
+    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        write_all(handle, msgspec.json.encode(work))
+        os.fsync(handle)
+        temporary.replace(path)
+    except BaseException:
+        os.close(handle)
+        with contextlib.suppress(OSError):
+            temporary.unlink()
+        raise
+    return handle
