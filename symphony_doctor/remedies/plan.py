@@ -51,18 +51,21 @@ def make_plan(
     taken: list[tuple[ReportedFinding, tuple[Step, ...]]] = []
     declined: list[DeclinedStep] = []
     repaired: set[str] = set()
+    steps_of_root: dict[str, tuple[Step, ...]] = {}
     for found in report.findings:
         root = roots[found.id]
         if root != found.id and root not in repaired:
             continue
         steps = repair_of(found, cluster, by_name, repair_access, extra or {})
-        if not steps:
+        # a symptom can have the remedy of its cause, which must run only once
+        if not steps or steps == steps_of_root.get(root):
             continue
         if isinstance(steps, DeclinedStep):
             # only root causes are listed as declined
             declined += [steps] if root == found.id else []
         else:
             taken.append((found, steps))
+            steps_of_root.setdefault(root, steps)
             if not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps):
                 repaired.add(found.id)
     lacking = lack_of_room((step for _, steps in taken for step in steps), cluster, by_name)

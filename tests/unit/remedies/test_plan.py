@@ -457,3 +457,13 @@ def test_a_pending_restart_is_a_warning_in_nagios() -> None:
     report = diagnose(installed_checks(), healthy())
     pending = replace(report, pending_restart=("symphony-doctor", "restart", "node2"))
     assert [exit_status(each, Severity.ERROR, format_="nagios") for each in (report, pending)] == [0, 1]
+
+
+def test_a_symptom_with_the_remedy_of_its_cause_adds_no_step() -> None:
+    cluster = one_replica(healthy())
+    report = diagnose(installed_checks(), cluster)
+    (cause,) = (found for found in report.findings if found.code == "JS001")
+    symptom = replace(cause, id="JS001-symptom", cause=cause.id)
+    both = replace(report, findings=(cause, symptom))
+    made = make_plan("p", both, limited(cluster), ACTIONS.actions.values(), REPAIR_ACCESS)
+    assert [planned.finding for planned in made.steps] == [cause.id]
