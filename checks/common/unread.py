@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from symphony_doctor.api import Cluster, Kind, Remedy, State
+from symphony_doctor.api import Cluster, Doctor, Kind, Missing, Node, Remedy, State
 from symphony_doctor.internal_api import gaps_in, gaps_of, node_of
 
 from ..remedies.commands import READ_ALL
@@ -24,10 +24,27 @@ def find_out(cluster: Cluster, names: Collection[str], question: str) -> Remedy:
     """Return the remedy that reads some nodes, to see ``question``. It has ``--ssh`` only if that can show more."""
     places = [node.directory for node in cluster.nodes if node.directory is not None]
     if all(node_of(cluster, name).directory is not None for name in names):
-        return Remedy(f"Find out why the files of {listing(names)} cannot be read. They show {question}", ())
+        return _read_again(cluster, names, question)
     if not places or any("://" in each for each in places):
         return Remedy(f"Read the files of {listing(names)} with --node, to see {question}", ())
     return Remedy(f"Read the files of {listing(names)}, to see {question}", (READ_ALL,))
+
+
+def _read_again(cluster: Cluster, names: Collection[str], question: str) -> Remedy:
+    """Return the remedy for nodes whose directories were given, with the reason why the first was not read."""
+    reasons = [reason for name in names for reason in _failures(node_of(cluster, name))]
+    if not reasons:
+        return Remedy(f"Find out why the files of {listing(names)} cannot be read. They show {question}", ())
+    why = reasons[0].why.rstrip(".")
+    if all(reason.state is State.TIMED_OUT for reason in reasons):
+        title = f"Read the files of {listing(names)} with more time, to see {question}. The last try failed: {why}"
+        return Remedy(title, (Doctor("run", ("--timeout", "120s")),))
+    return Remedy(f"Read the files of {listing(names)} again, to see {question}. First resolve this: {why}", ())
+
+
+def _failures(node: Node) -> list[Missing]:
+    files = (node.nats_config, node.symphony_config, node.account_files, node.stream_directories, node.store)
+    return [gap.missing for gap in gaps_in(node.name, *files) if gap.missing.state is not State.NOT_ASKED]
 
 
 def read_first(cluster: Cluster, kind: Kind, question: str, among: Collection[str] | None = None) -> tuple[Remedy, ...]:

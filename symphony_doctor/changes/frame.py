@@ -100,6 +100,7 @@ class Frame:
         self.key_starts: dict[str, Callable[[], AbstractAsyncContextManager[None]]] = {}
         """what surrounds the next start of a node, so that it brings the key of the system account"""
         self._observer = observer
+        self._slow_reads = request.slow_reads
         self._reporting: set[str] = set()
 
     def at(self, request: Request) -> Frame:
@@ -131,9 +132,13 @@ class Frame:
         self._reporting.update(node.name for node in cluster.nodes if isinstance(node.jetstream, Seen))
         return cluster
 
+    def with_retries(self, request: Request) -> Request:
+        """Return a request that retries slow reads, and shares its timeouts with all others of this command."""
+        return replace(request, slow_reads=request.slow_reads or self._slow_reads)
+
     async def observe(self) -> Cluster:
         """Read the cluster again, without checks."""
-        return self.remember(await self._observer.observe(self.request))
+        return self.remember(await self._observer.observe(self.with_retries(self.request)))
 
     async def diagnose(self, checks: Sequence[Check] | None = None, wait: float | None = None) -> Diagnosis:
         """Read the cluster again, and run some checks, by default all.
@@ -141,7 +146,7 @@ class Frame:
         With any ``wait``, this works like `run --wait`: findings count only if they last.
         """
         checks = self.checks if checks is None else checks
-        self.report, cluster = await self._observer.diagnose(self.request, checks, wait)
+        self.report, cluster = await self._observer.diagnose(self.with_retries(self.request), checks, wait)
         return self.report, self.remember(cluster)
 
     async def wait_for(

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import click
@@ -13,10 +14,12 @@ from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.model.evidence import Missing, Reason, State
 from symphony_doctor.sources.discovery.search import DENIED, Search
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SshHost, is_user_name
+from symphony_doctor.sources.slow_reads import SlowReads
 
 ROOT = Path("/")
 
@@ -77,7 +80,13 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
 
 
 def with_peers(
-    known: tuple[NodeDirectory, ...], servers: tuple[Address, ...], user: str, *, sudo: bool, seconds: float
+    known: tuple[NodeDirectory, ...],
+    servers: tuple[Address, ...],
+    user: str,
+    *,
+    sudo: bool,
+    seconds: float,
+    slow_reads: SlowReads | None = None,
 ) -> tuple[NodeDirectory, ...]:
     """Return the known nodes and their peers on other hosts, for ``--ssh [USER]``. Raises ``UsageError``."""
     from symphony_doctor.sources.discovery.peers import find_peers
@@ -85,12 +94,31 @@ def with_peers(
     if user and not is_user_name(user):
         raise UsageError(f"--ssh: {user!r} is not a valid user name. Expected --ssh or --ssh USER")
     login = SshHost("", user or None, sudo=sudo)
-    peers = run_interruptible(find_peers(known, servers, login, dict(os.environ), seconds))
+    timeout = seconds
+    while True:
+        began = time.monotonic()
+        peers = run_interruptible(find_peers(known, servers, login, dict(os.environ), timeout))
+        # the directory of a host that timed out is only a guess
+        late = {node.place: node.failure for node in peers.nodes if node.failure}
+        if not peers.nodes and not peers.empty and time.monotonic() - began >= timeout:
+            # the routes are in the files of the known nodes
+            late = {node.place: Missing.of(Reason.READ_TIMED_OUT, node.place) for node in known}
+        if slow_reads is None or not (timeout := _longer_timeout(late, slow_reads, seconds)):
+            break
     for host in peers.empty:
         click.echo(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"), err=True)
     if not peers.nodes and not peers.empty and len(known) <= 1:
         click.echo("--ssh: no route names another host. Use --node ssh://HOST/DIR", err=True)
     return (*known, *peers.nodes)
+
+
+def _longer_timeout(failures: Mapping[str, Missing], slow_reads: SlowReads, usual: float) -> float:
+    """Return the timeout for another search; 0 if no place has timed out, or none gets more time."""
+    longest = 0.0
+    for place, failure in failures.items():
+        if failure.state is State.TIMED_OUT and slow_reads.extend(place, usual, failure):
+            longest = max(longest, slow_reads.seconds(place, usual))
+    return longest
 
 
 def _places(*, offline: bool) -> Iterator[Search]:

@@ -23,10 +23,12 @@ from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.paths import balancer_file, in_full, log_file, node_directories
 from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.judging import DEFAULT_JUDGING
 from symphony_doctor.sources.collect import public_address
 from symphony_doctor.sources.remote.container_host import KUBERNETES, ContainerHost
 from symphony_doctor.sources.request import Request
+from symphony_doctor.sources.slow_reads import SlowReads
 
 
 class Target(Struct, frozen=True):
@@ -60,8 +62,9 @@ class Target(Struct, frozen=True):
         return self.timeout or 5.0
 
 
-def request_of(target: Target) -> Request:
+def request_of(target: Target, *, is_for_change: bool = False) -> Request:
     """Build the request from options, inventory and discovered nodes. Raises ``UsageError`` or ``InputError``."""
+    slow_reads = SlowReads(lambda line: print_notices([printable(line)])) if is_for_change else None
     ssh, sudo, bundles, offline = target.ssh, target.sudo, target.bundles, target.offline
     docker = target.docker and expanded(target.docker)
     wanted = given = target.login
@@ -97,7 +100,7 @@ def request_of(target: Target) -> Request:
     if not (directories or reached or bundles or public or taken.urls):
         raise UsageError(no_cluster_error(loaded_inventory))
     if ssh is not None:
-        directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=target.seconds)
+        directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=target.seconds, slow_reads=slow_reads)
     if target.debug_pods is not None and not any(each.place.startswith(KUBERNETES) for each in directories):
         raise UsageError("--debug-pods is only for pods. Use --kubernetes or --node k8s://NAMESPACE/POD/DIR")
     judging = loaded_inventory.judging if loaded_inventory is not None else DEFAULT_JUDGING
@@ -133,6 +136,7 @@ def request_of(target: Target) -> Request:
         backups=taken.backups,
         judging=judging,
         debug_image=target.debug_pods,
+        slow_reads=slow_reads,
         is_gentle=target.gentle and not offline,
         uses_seeds=not target.no_seeds,
         options=_words(options | {"load-balancer": target.load_balancers}),

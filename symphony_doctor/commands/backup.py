@@ -106,7 +106,7 @@ def save(
     from symphony_doctor.workflows.frames import open_frame
 
     encryption = encryption_of(recipients, passphrase_file)
-    request = request_of(target)
+    request = request_of(target, is_for_change=True)
     directory = directory or _required(request.backups)
     wanted = backup_save.SaveRequest(directory.absolute(), encryption, Retention(**keep) if keep else None, exclude)
     frame = open_frame(request, options, is_json=is_json, needs_terminal=True)

@@ -135,7 +135,7 @@ def _open(
     from symphony_doctor.sources.backups import open_backup
     from symphony_doctor.workflows.frames import open_frame
 
-    request = request_of(target)
+    request = request_of(target, is_for_change=True)
     if (directory := directory or request.backups) is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
     return open_frame(request, options, is_json=is_json), open_backup(directory, at)

@@ -55,7 +55,7 @@ def command(
 
     path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
     _check_output(path, force=force)
-    frame = open_frame(request_of(target), options, load_checks(()).checks)
+    frame = open_frame(request_of(target, is_for_change=True), options, load_checks(()).checks)
     signer = run_interruptible(find_signer(frame))
     if signer is None:
         return 0

@@ -75,7 +75,7 @@ def command(
     if rate is not None and not streams:
         raise UsageError("--rate works only with --verify")
     verification = verification_of(streams, rate) if streams else None
-    request = replace(request_of(target), verification=verification)
+    request = replace(request_of(target, is_for_change=True), verification=verification)
     return diagnose(request, reporting, watching, options, fix=True, say_on_stdout=reporting.format_ == "terminal")
 
 
@@ -114,4 +114,4 @@ def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None
 
     frame = open_frame(Request(environment=os.environ), replace(options, restart=True))
     context = click.get_current_context()  # another thread needs it to mask the secrets that it reads
-    run_interruptible(undo(frame, step, lambda: context.invoke(request_of, target)))
+    run_interruptible(undo(frame, step, lambda: context.invoke(request_of, target, is_for_change=True)))

@@ -58,7 +58,7 @@ def command(target: Target, name: str, options: RepairOptions, is_json: bool) ->
     from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.remove_node import NodeRemoval
 
-    request = request_of(target)
+    request = request_of(target, is_for_change=True)
     if not request.network or request.bundles:
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
     checks = load_checks(None, request.judging).checks

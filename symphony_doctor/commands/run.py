@@ -280,7 +280,7 @@ def command(target: Target, reporting: ReportOptions, watching: WatchOptions, op
       symphony-doctor run --node /opt/symphony --creds system.creds --fix
       symphony-doctor run --node /opt/symphony --creds system.creds --watch
     """  # noqa: D301 - \b keeps click from joining lines
-    return diagnose(request_of(target), reporting, watching, options, fix=fix)
+    return diagnose(request_of(target, is_for_change=fix), reporting, watching, options, fix=fix)
 
 
 def _check_options(

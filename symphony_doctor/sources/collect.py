@@ -76,12 +76,10 @@ async def collect(
     read_token, read_config = hosts.readers(fingerprint)
     nodes = _distinct(request.directories)
     do, seconds = request.control.do, request.seconds
-    if request.debug_image is not None:
-        start = Deadline.after(max(seconds, _POD_START_SECONDS))
-        starting = partial(hosts.update_debug_pods, nodes, request.debug_image, start)
-        await do("pods", "starting debug pods", start.seconds, starting, lambda _: None)
+    await _start_debug_pods(request, nodes, hosts)
     pacer = Pacer(is_gentle=request.is_gentle, jwts=read_token.count if request.extends_timeout else None)
-    deadline = pacer.deadline(seconds)
+    deadlines = {node.place: pacer.deadline(request.seconds_to_read(node)) for node in nodes}
+    deadline = max(deadlines.values(), key=lambda own: own.seconds, default=pacer.deadline(seconds))
     servers = LocalServers()
     waits = asyncio.create_task(_local_pressure(nodes, servers, deadline))
     describing = asyncio.create_task(_pods(nodes, request))
@@ -101,8 +99,8 @@ async def collect(
     files = await asyncio.gather(
         *(
             # after an interrupt, keep the files read so far
-            do(each.node.place, "reading files", seconds, partial(each.collect, deadline), each.found)
-            for each in readers
+            do(place, "reading files", own.seconds, partial(reader.collect, own), reader.found)
+            for reader, (place, own) in zip(readers, deadlines.items(), strict=True)
         )
     )
     extended = replace(request, seconds=deadline.total)
@@ -128,7 +126,7 @@ async def collect(
     files, given = await do(
         "logs",
         "reading",
-        seconds,
+        deadline.seconds,
         partial(with_logs, extended, nodes, files, hosts, mask),
         partial(without_logs, files),
     )
@@ -153,11 +151,13 @@ async def collect(
     ]
     systems = {each.place: hosts.files(each) for each in nodes}
     files = await store_state.with_unused(files, systems, deadline)
+    # a timeout while the messages are verified would end the connection to a slow host
+    verifying = replace(request, seconds=deadline.seconds)
     rest: list[Observation] = [*given, *balancers, *_claims(request), *await _backups(request)]
     if not request.network:
         files = await _with_states(files, systems, extended, None)
-        return with_trust([*await with_stored_copies(request, files, (), hosts, mask), *rest], request.tls.authority)
-    signers = await find_signers(files, systems, Deadline.after(seconds)) if request.uses_seeds else Signers()
+        return with_trust([*await with_stored_copies(verifying, files, (), hosts, mask), *rest], request.tls.authority)
+    signers = await find_signers(files, systems, Deadline.after(deadline.seconds)) if request.uses_seeds else Signers()
     reading = Reading(
         read_token,
         read_config,
@@ -183,8 +183,15 @@ async def collect(
     is_unlisted = store_state.is_unlisted(seen)
     if is_unlisted or request.reads_meta_log or store_state.is_needed(files, seen):
         files = await _with_states(files, systems, extended, read_config if is_unlisted else None, seen)
-    every = [*await with_stored_copies(request, files, seen, hosts, mask), *rest, *seen]
+    every = [*await with_stored_copies(verifying, files, seen, hosts, mask), *rest, *seen]
     return with_trust(every, request.tls.authority)
+
+
+async def _start_debug_pods(request: Request, nodes: tuple[NodeDirectory, ...], hosts: NodeHosts) -> None:
+    if request.debug_image is not None:
+        start = Deadline.after(max(request.seconds, _POD_START_SECONDS))
+        starting = partial(hosts.update_debug_pods, nodes, request.debug_image, start)
+        await request.control.do("pods", "starting debug pods", start.seconds, starting, lambda _: None)
 
 
 async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str, Evidence[Pod]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -124,9 +124,9 @@ class NodeHosts:
                 # a restart of a container ends its connection, so connect again
                 self._ended.append(self._remote.pop(place))
 
-    async def reconnect(self) -> None:
-        """Close the lost connections, so that the next sample connects again."""
-        lost = {place: each for place, each in self._remote.items() if each.lost is not None}
+    async def reconnect(self, places: Collection[str] = ()) -> None:
+        """Close the lost connections and those to some ``places``, so that the next sample connects again."""
+        lost = {place: files for place, files in self._remote.items() if files.lost is not None or place in places}
         for place in lost:
             del self._remote[place]
         await asyncio.gather(*(each.close() for each in (*lost.values(), *self._ended)))

@@ -19,6 +19,7 @@ from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address, Observation, Sample
 from symphony_doctor.sources.progress import ProgressControl
+from symphony_doctor.sources.slow_reads import SlowReads
 
 
 class Verification(Struct, frozen=True):
@@ -100,6 +101,12 @@ class Request(Struct, frozen=True):
     """receives the profiles of the servers"""
     account: str = ""
     """name or key of the account whose imports and subjects are verified; empty for a sample of all"""
+    slow_reads: SlowReads | None = None
+    """gives more time to nodes whose files time out; only a command that changes the cluster has it"""
+
+    def seconds_to_read(self, node: NodeDirectory) -> float:
+        """Return the timeout for the files of a node."""
+        return self.seconds if self.slow_reads is None else self.slow_reads.seconds(node.place, self.seconds)
 
     @property
     def is_live(self) -> bool:

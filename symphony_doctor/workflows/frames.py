@@ -17,6 +17,7 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.kubernetes.discovery import with_containers
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
+from symphony_doctor.sources.slow_reads import SlowReads
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 from symphony_doctor.workflows.gather import observe
 
@@ -33,7 +34,9 @@ def open_frame(
 ) -> Frame:
     """Return the frame of a command. ``problems`` name the plugins that were not loaded; see also ``Dialogue``."""
     dialogue = Dialogue(new_secrets() if known is None else known, options.yes, is_json, needs_terminal)
-    return Frame(with_absolute_paths(request), options, dialogue, _Live(dialogue.known, problems), checks)
+    slow_reads = request.slow_reads or SlowReads(dialogue.warn)
+    request = replace(with_absolute_paths(request), slow_reads=slow_reads)
+    return Frame(request, options, dialogue, _Live(dialogue.known, problems), checks)
 
 
 def with_absolute_paths(request: Request) -> Request:

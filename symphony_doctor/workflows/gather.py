@@ -18,7 +18,7 @@ from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.model import timing
 from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.cluster import Cluster, with_earlier
-from symphony_doctor.model.evidence import NOT_ASKED
+from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import collect
 from symphony_doctor.sources.contradictions import contradictions, drop_contradictions
@@ -37,6 +37,7 @@ from symphony_doctor.sources.observation import (
 )
 from symphony_doctor.sources.progress import ProgressControl
 from symphony_doctor.sources.request import Request
+from symphony_doctor.sources.slow_reads import timeout_in
 
 T = TypeVar("T")
 
@@ -48,12 +49,36 @@ async def gather(
 
     What it waits for is shown on standard error, where somebody looks. ``hosts`` are where the
     nodes' files are, where these were read before. ``before_retry`` is called if contradictory evidence is discarded.
+    With ``slow_reads`` in the request, all is read again while the files of a node time out and it gets more time.
     """
     if hosts is None:
         async with node_hosts(request.directories, request.environment) as own:
             return await gather(request, known, own, before_retry=before_retry)
-    async with with_progress_display(request, known.redact) as attended:
-        return await _gather(replace(attended, outline=_outline), known, hosts, before_retry)
+    while True:
+        async with with_progress_display(request, known.redact) as attended:
+            snapshot = await _gather(replace(attended, outline=_outline), known, hosts, before_retry)
+        slow = _given_more_time(request, snapshot, hosts)
+        if not slow:
+            return snapshot
+        # a late answer on the former connection would be taken for that of the next query
+        await hosts.reconnect(slow)
+        directories = (replace(node, failed_until=0.0) if node.place in slow else node for node in request.directories)
+        request = replace(request, directories=tuple(directories))
+
+
+def _given_more_time(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> set[str]:
+    """Return the places of the nodes whose files timed out, and that get another try."""
+    slow_reads, places = request.slow_reads, set[str]()
+    if slow_reads is None or request.control.is_over:
+        return places
+    for files in (seen for seen in snapshot.observations if isinstance(seen, NodeFiles)):
+        place, reason = files.directory, timeout_in(files)
+        has_answered = place in hosts.addresses or isinstance(files.nats_config, Seen)
+        if reason is None and has_answered:
+            slow_reads.note_success(place)
+        elif reason is not None and slow_reads.extend(place, request.seconds, reason, has_answered=has_answered):
+            places.add(place)
+    return places
 
 
 async def _gather(

@@ -118,6 +118,6 @@ async def _read(nodes: Sequence[PlannedNode], frame: Frame, *, is_planned: bool)
     request = Request(directories=places, network=False, environment=environment, read_logs=False)
     hosts = _PlannedHosts(nodes, environment) if is_planned else NodeHosts(environment)
     try:
-        return cluster_of(await gather(request, frame.dialogue.known, hosts))
+        return cluster_of(await gather(frame.with_retries(request), frame.dialogue.known, hosts))
     finally:
         await hosts.close()

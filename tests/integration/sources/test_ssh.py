@@ -203,6 +203,35 @@ def test_a_host_that_hangs_costs_a_bundle_one_deadline(remote: Host, tree: Path)
     assert "timed out" in doctor("run", "-v", "--bundle", tree / "bundle.tar.gz").out.replace("\n", " ")
 
 
+def slow_sessions(remote: Host, folder: Path, *numbers: int) -> dict[str, str]:
+    """Return an environment in which the reading sessions with these numbers hang. All others work."""
+    folder.mkdir()
+    real = shutil.which("ssh", path=remote.environment["PATH"])
+    (folder / "ssh").write_text(
+        f"""#!/bin/sh
+case "$*" in *"dd bs=1"*)
+    echo >>{folder}/sessions
+    case " {" ".join(map(str, numbers))} " in *" $(wc -l <{folder}/sessions) "*) exec sleep 600;; esac
+esac
+exec {real} "$@"
+"""
+    )
+    (folder / "ssh").chmod(0o755)
+    return {**remote.environment, "PATH": f"{folder}:{remote.environment['PATH']}"}
+
+
+@pytest.mark.parametrize("session", [1, 2, 3], ids=["for the plan", "before the step", "after the step"])
+def test_fix_reads_a_slow_host_again(session: int, remote: Host, tree: Path) -> None:
+    path = tree / "node2" / "symphony.config"
+    path.write_text(path.read_text().replace('"viewer"', '""'))
+    places = (*nodes(tree, "node1", "node3"), *behind(remote, tree, "node2"))
+    options = ("--offline", "--select", "CF008", "--yes", "--timeout", "3s", "--journal", tree / "journal")
+    done = doctor("fix", *places, *options, environment=slow_sessions(remote, tree / "bin", session))
+    assert done.status == 0, done.err + done.out
+    assert f"Could not read {remote.url(tree / 'node2')} within 3 s. Trying again for 20 s" in done.err
+    assert '"viewer"' in path.read_text()
+
+
 def test_a_link_that_breaks_in_the_middle(remote: Host, tree: Path) -> None:
     # noise that does not compress: there is something to be in the middle of
     (tree / "node2" / "nats.config").write_bytes(b"# " + os.urandom(1_000_000).hex().encode())

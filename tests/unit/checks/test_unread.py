@@ -30,6 +30,22 @@ def test_ssh_is_advised_only_where_it_can_show_more(
     assert (remedy.title[: len(title)], remedy.lines) == (title, lines)
 
 
+@pytest.mark.parametrize(
+    ("reason", "title", "lines"),
+    [
+        (Reason.READ_TIMED_OUT, "Read the files of node2 with more time", ("symphony-doctor run --timeout 120s",)),
+        (Reason.REMOTE_PERMISSION_DENIED, "Read the files of node2 again", ()),
+    ],
+)
+def test_the_remedy_has_the_reason_of_a_failed_read(reason: Reason, title: str, lines: tuple[str, ...]) -> None:
+    failure = Missing.of(reason, "ssh://b/a")
+    refused = Missing.of(Reason.IDENTITY_REFUSED)
+    cluster = changed(healthy(), "node2", server=refused, nats_config=failure, directory="ssh://b/a")
+    (remedy,) = only("ID007", cluster).remedies
+    assert (remedy.title[: len(title)], remedy.lines) == (title, lines)
+    assert remedy.title.endswith(failure.why.rstrip("."))
+
+
 def test_a_store_that_was_read_in_part_is_not_known_to_be_safe() -> None:
     cluster, rest = healthy(), Missing.of(Reason.PARTLY_READ, detail="3 of 10 accounts")
     directories = replace(cluster.nodes[0].stream_directories, lacking=rest)

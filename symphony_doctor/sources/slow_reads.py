@@ -1,0 +1,64 @@
+"""More time for nodes whose files are slow to read. A change needs the files, so it retries where a diagnosis ends."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.sources.observation import NodeFiles
+
+_FIRST_RETRY: Final = 20.0
+"""Seconds of the first retry. A host that never answers costs a command this time once."""
+
+_LAST_RETRY: Final = 60.0
+"""Seconds of the second retry, which only a host gets that has answered."""
+
+
+class SlowReads:
+    """The timeouts of one command's reads, by the place of each node. ``tell`` prints a line about a retry."""
+
+    def __init__(self, tell: Callable[[str], None]) -> None:
+        self._tell = tell
+        self._granted: dict[str, float] = {}
+        self._given_up: dict[str, float] = {}
+        """the longest timeout that was not enough"""
+        self._answered: set[str] = set()
+
+    def seconds(self, place: str, usual: float) -> float:
+        """Return the timeout for the files of a node. More time that has helped once stays for the whole command."""
+        return max(usual, self._granted.get(place, 0.0))
+
+    def note_success(self, place: str) -> None:
+        """Record that a node was read, so that its next timeout gets both retries."""
+        self._answered.add(place)
+        self._given_up.pop(place, None)
+
+    def extend(self, place: str, usual: float, reason: Missing, *, has_answered: bool = False) -> bool:
+        """Give a node more time after a timeout, and return true. Return false if it has had all retries."""
+        had = self.seconds(place, usual)
+        limits = [max(_FIRST_RETRY, 2 * usual)]
+        if has_answered or place in self._answered:
+            limits.append(max(_LAST_RETRY, 4 * usual))
+        longer = next((limit for limit in limits if limit > max(had, self._given_up.get(place, 0.0))), None)
+        if longer is not None:
+            self._granted[place] = longer
+            self._tell(f"Could not read {place} within {had:g} s. Trying again for {longer:g} s")
+            return True
+        if self._granted.pop(place, None) is not None:
+            self._given_up[place] = had
+            self._tell(f"Gave up after {had:g} s: {reason.why}")
+        return False
+
+
+def timeout_in(files: NodeFiles) -> Missing | None:
+    """Return the first timeout among the files of a node; ``None`` if nothing timed out."""
+    parts: list[Evidence[object]] = [files.nats_config, files.symphony_config, files.account_files]
+    parts += (files.stream_directories, files.store, files.log)
+    if isinstance(files.store, Seen):
+        parts.append(files.store.value.meta)
+    return _first_timeout(part.lacking if isinstance(part, Seen) else part for part in parts)
+
+
+def _first_timeout(reasons: Iterable[Missing | None]) -> Missing | None:
+    return next((reason for reason in reasons if reason is not None and reason.state is State.TIMED_OUT), None)
