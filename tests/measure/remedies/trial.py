@@ -22,7 +22,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
 from tests.support.program import doctor
 
-from . import contents
+from . import contents, disks
 from .catalogue import names_of
 from .contents import Contents, Name
 from .editing import Editor
@@ -92,6 +92,7 @@ def attempt(scenario: Scenario, *, keep: bool = False) -> Outcome:
         clock.ends("start")
         editor = Editor(lab)
         before = fill_and_break(lab, scenario)
+        consumers = disks.consumers(lab, before)
         clock.ends("break")
         report = diagnose(lab)
         changed = 0
@@ -111,11 +112,7 @@ def attempt(scenario: Scenario, *, keep: bool = False) -> Outcome:
         if warned:
             # as long as it is not repaired, clients may see nothing, and a restart is what the report warns of
             outcome.notes.append(f"not restarted, as the report warns: {warned[0]['title']}")
-            outcome.lost = [
-                f"{' > '.join(name)}: on no disk"
-                for name, each in before.items()
-                if not (each.is_mirror or _is_anywhere(lab, name))
-            ]
+            outcome.lost = disks.lost(lab, before, consumers)
         else:
             _restart_all(there, outcome)
             clock.ends("restart")
@@ -282,19 +279,8 @@ def fill_and_break(lab: Lab, scenario: Scenario) -> dict[Name, Contents]:
     return {
         name: each
         for name, each in before.items()
-        if name not in scenario.gone and (each.is_mirror or _is_anywhere(lab, name))
+        if name not in scenario.gone and (each.is_mirror or disks.has_stream(lab, name))
     }
-
-
-def _is_anywhere(lab: Lab, name: Name) -> bool:
-    """Tell whether any disk has a copy of a stream."""
-    keys = {account.name: account.key for account in (lab.keys.identity.symphony, *lab.keys.users)}
-    place = Path("jetstream", keys[name[0]], "streams", name[1], "msgs")
-    return any((lab.root / folder / layout.STORAGE / place).is_dir() for folder in _folders(lab))
-
-
-def _folders(lab: Lab) -> list[str]:
-    return [each.name for each in lab.root.iterdir() if (each / layout.STORAGE).is_dir()]
 
 
 @contextmanager
