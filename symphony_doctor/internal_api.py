@@ -37,9 +37,13 @@ from symphony_doctor.model.lookup import (
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.server import ClientLoad
+from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_store import assignments_in, held_by, meta_logs
+from symphony_doctor.safety.scaling import is_single_by_rule
+from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
+from symphony_doctor.steps.stream_edit import edit_stream, is_plain_bucket
 
 T = TypeVar("T")
 
@@ -111,22 +115,28 @@ __all__ = [
     "CopySamples",
     "EntryKind",
     "MetaStore",
+    "ScaleStream",
     "Share",
     "action_of_edits",
     "assignments_in",
     "by_key",
     "cluster_finding",
     "covers",
+    "edit_stream",
     "failed_path",
     "format_address",
     "gaps_in",
     "gaps_of",
+    "has_newer_settings",
     "held_by",
     "host_port",
     "is_absent",
     "is_new",
+    "is_plain_bucket",
     "is_refused_login",
+    "is_single_by_rule",
     "items_of",
+    "keeping_settings",
     "login_fault",
     "meta_leader",
     "meta_logs",

@@ -28,7 +28,7 @@ from symphony_doctor.api import (
     plural,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import by_key, node_of, reported_streams
+from symphony_doctor.internal_api import by_key, has_newer_settings, keeping_settings, node_of, reported_streams
 
 from ..common.wording import listing, verb
 from .commands import (
@@ -38,10 +38,9 @@ from .commands import (
     nats,
     open_file,
 )
-from .nats_versions import has_newer_settings, keeping_settings
 from .paths import accounts_of, move_store_aside, storage_of, stream_directories
 from .procedures import MOST_STREAMS, discard, owner, step, stored_replicas, whole_store
-from .scaling import config_of, scale
+from .scaling import can_replicate, config_of, scale_later
 
 
 def back_up_and_restore(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]], *, is_new: bool) -> Remedy:
@@ -75,6 +74,7 @@ def back_up_and_restore(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ..
                     f"The backup on {name} has another copy of {listing(key.name for key in again)}. Compare both",
                     ByHand(discards=discard(node_of(cluster, name), again, node_of(cluster, source))),
                 )
+    commands += replicate_restored("8. Add the replicas", cluster, sources)
     count = len(sources)
     return Remedy(
         f"Back up {plural(count, 'stream')} of {listing(held)}, and restore {verb(count, 'it', 'them')} into the "
@@ -143,9 +143,26 @@ def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
 
 
 def restore_stream(cluster: Cluster, key: StreamKey, replicas: int = 0) -> Nats:
-    """Return the command that restores a stream from its backup, by default with the replicas that it should have."""
+    """Return the command that restores a stream from its backup, by default with the replicas that it should have.
+
+    A stream with one replica keeps it, and ``replicate_restored`` adds the others. During a replicated upload, an empty
+    replica can become the leader before NATS 2.15.
+    """
     command = _saving(("stream", "restore"), ("backup", "restore", "stream"), cluster, (key,))
-    return replace(command, options=(_backup_of(key), "--replicas", str(replicas or replicas_wanted(cluster.size))))
+    if not replicas:
+        replicas = 1 if _has_one_replica(cluster, key) else replicas_wanted(cluster.size)
+    return replace(command, options=(_backup_of(key), "--replicas", str(replicas)))
+
+
+def _has_one_replica(cluster: Cluster, key: StreamKey) -> bool:
+    config = config_of(cluster, key)
+    return config is not None and config.num_replicas == 1
+
+
+def replicate_restored(heading: str, cluster: Cluster, streams: Iterable[StreamKey]) -> tuple[AnyStep, ...]:
+    """Return the steps that add replicas to the streams that ``restore_stream`` leaves with one."""
+    single = [(key, 1) for key in streams if _has_one_replica(cluster, key) and can_replicate(config_of(cluster, key))]
+    return scale_later(heading, single, replicas_wanted(cluster.size))
 
 
 def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
@@ -226,12 +243,8 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
         commands += step("6. Put the data back on all nodes", *back, node=name)
     commands += step("7. Start all nodes", *on_each(everyone, PREPARED_START))
     commands += step("8. Wait until the cluster is healthy", WAIT)
-    for key in filter(stored.get, streams[:MOST_STREAMS]):
-        commands += step(
-            f"9. Add the replicas, with credentials of account {owner(cluster, key.account)}",
-            scale(key.account, key.name, stored[key].num_replicas, stored[key]),
-            account=key.account,
-        )
+    replicated = [(key, 1) for key in streams[:MOST_STREAMS] if key in stored]
+    commands += scale_later("9. Add the replicas", replicated, replicas_wanted(cluster.size))
     if len(streams) > MOST_STREAMS:
         commands += step(f"Do the same with the other {len(streams) - MOST_STREAMS} streams")
     return Remedy(

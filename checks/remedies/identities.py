@@ -36,7 +36,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_in, held_by, is_absent, meta_leader, meta_view, node_of
 
 from ..common.wording import listing, verb
-from .backups import back_up_streams, require_backups, restore_stream
+from .backups import back_up_streams, replicate_restored, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, open_file
 from .paths import accounts_of, copy_accounts, copy_store, move_store_aside, storage_of
 from .procedures import MOST_STREAMS, discard, owner, step
@@ -188,6 +188,7 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     if at_once:
         commands += _start_with_copies(cluster, source, foreign)
     commands += _restore(cluster, source, targets, lost)
+    commands += replicate_restored("Add the replicas", cluster, lost)
     backup = f"Back up {plural(len(lost), 'stream')} of {listing(targets)} first. Then copy" if lost else "Copy"
     return Remedy(
         f"{backup} symphony.config and nats.config from {source} to {listing(targets)}"

@@ -6,13 +6,12 @@ from math import inf
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Nats, Remedy, Risk, Stream, StreamConfig
-from symphony_doctor.internal_api import retention, timing
+from symphony_doctor.internal_api import edit_stream, is_plain_bucket, retention, timing
 
 from ..common.wording import login
 from .commands import nats
 from .recreating import recreate_mirror
 from .requests import with_request
-from .scaling import edit_stream, is_plain_bucket
 
 _LARGEST = 64 * 2**20
 """Bytes: no server accepts a higher max_payload."""

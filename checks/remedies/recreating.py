@@ -6,10 +6,10 @@ from zlib import crc32
 
 from msgspec.structs import replace
 from symphony_doctor.api import AnyStep, Cluster, Consumer, Nats, Run, Stream, StreamKey
+from symphony_doctor.internal_api import keeping_settings
 
 from .backups import back_up_stream, require_backups
 from .commands import nats
-from .nats_versions import keeping_settings
 
 
 def recreate_consumer(cluster: Cluster, consumer: Consumer) -> tuple[AnyStep, ...]:

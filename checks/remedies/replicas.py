@@ -44,9 +44,9 @@ from .commands import (
 )
 from .paths import beside_store
 from .procedures import MOST_STREAMS, discard, owner, step, while_stopped
-from .scaling import config_of, scale
+from .scaling import can_replicate, config_of, missing_tier, scale_down_and_back, scale_later
 
-ALL_CURRENT = Wait(Goal.CURRENT.value, 5)
+_ALL_REPLICATED = Wait(f"{Goal.CURRENT.value},JS001", 5)
 
 _GROUP = re.compile(r"S-[\w-]{1,62}")
 """The name of a stream's Raft group, which becomes part of a path."""
@@ -64,17 +64,7 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
     commands = [*step(f"1. Start {listing(names)}", *on_each(names, START))]
     commands += step("2. Wait until the cluster is healthy", WAIT)
     if wanted > 1:
-        for key in streams[:MOST_STREAMS]:
-            commands += step(
-                f"3. Add replicas, with credentials of account {owner(cluster, key.account)}",
-                scale(key.account, key.name, wanted, config_of(cluster, key)),
-                account=key.account,
-            )
-        if len(streams) > MOST_STREAMS:
-            commands += step(f"Add replicas to the other {len(streams) - MOST_STREAMS} streams in the same way")
-        for name in names:
-            if cluster.node(name) is None:
-                commands += _remove(name)
+        commands += _replicate(cluster, names, streams, wanted)
     return Remedy(
         f"Start {listing(names)} and add replicas on other nodes. Only then replace or remove "
         f"{verb(len(names), 'it', 'them')}",
@@ -83,10 +73,33 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
     )
 
 
+def _replicate(
+    cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...], wanted: int
+) -> Iterator[AnyStep]:
+    """Yield the steps that copy the streams of some nodes to others, and then take removed nodes out again."""
+    replicable: list[tuple[StreamKey, int]] = []
+    single: list[str] = []
+    for key in streams:
+        config = config_of(cluster, key)
+        if can_replicate(config):
+            replicable.append((key, config.num_replicas if config is not None else 1))
+        else:
+            single.append(key.name)
+    yield from scale_later("3. Add replicas", replicable, wanted)
+    if single:
+        yield from step(
+            f"Keep {listing(names)} until you have a backup of {listing(single)}: persist_mode async allows no replicas"
+        )
+        return
+    for name in names:
+        if cluster.node(name) is None:
+            yield from _remove(name)
+
+
 def _remove(name: str) -> Iterator[AnyStep]:
     """Yield the commands that remove a node again that was started for its data."""
     # the state of consumers follows that of their stream
-    yield from step("4. Wait until all replicas are current", Pause(15), ALL_CURRENT)
+    yield from step("4. Wait until all replicas are current", Pause(15), _ALL_REPLICATED)
     yield from step(f"5. Stop {name} again, and remove it immediately", STOP, node=name)
     yield from step(
         "6. Remove it from the meta group, with system-account credentials",
@@ -167,10 +180,10 @@ def _is_interest(stream: Stream) -> bool:
 
 def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Remedy:
     """Make the replicas of a stream anew from the copy of its leader, which ``source`` becomes first."""
-    down, back = (
-        replace(scale(stream.account, stream.name, each, stream.config), account=stream.account)
-        for each in (1, stream.config.num_replicas)
-    )
+    goal = f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back"
+    if need := missing_tier(cluster, stream, 1):
+        return Remedy(f"Add a tier first. {need.sentence}. Then run symphony-doctor again", ())
+    down, back = scale_down_and_back(stream, stream.config.num_replicas, 1, goal)
     # a server that is given the stream again before it has deleted its copy keeps the old messages
     commands: list[AnyStep] = [down, Pause(10), back]
     leader = source.peer_name if source is not None else ""
@@ -178,9 +191,7 @@ def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Reme
         # servers before 2.11 elect any replica
         commands[:0] = _step_down(stream, leader), *step(f"Repeat that until {leader} is the leader")
     return Remedy(
-        f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back. "
-        + ("Stop its publishers first. " if _is_interest(stream) else "")
-        + f"Use credentials of account {owner(cluster, stream.account)}",
+        f"{goal}. Use credentials of account {owner(cluster, stream.account)}",
         tuple(commands),
         Risk.DISRUPTIVE,
         "stream.refill",

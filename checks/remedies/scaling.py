@@ -1,14 +1,14 @@
-"""Remedies that change a stream: with the nats command line where that is known to be safe, else with the doctor."""
+"""Remedies that change the replicas of a stream. The renderer decides whether a person may do that by hand."""
 
 from __future__ import annotations
 
-import re
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    AnyStep,
     Cluster,
     Discard,
-    Nats,
     Need,
     Remedy,
     Risk,
@@ -19,85 +19,10 @@ from symphony_doctor.api import (
     Verdict,
     plural,
 )
-from symphony_doctor.internal_api import retention, timing
+from symphony_doctor.internal_api import ScaleStream, edit_stream, is_single_by_rule
 
 from ..common.wording import account_words
-from .nats_versions import keeping_settings
-
-_BUCKET = re.compile(r"[a-zA-Z0-9_-]+")
-_TWO_MINUTES = 120 * timing.NANOSECONDS
-_MOST_HISTORY = 64
-
-_OF_EVERY_BUCKET = {
-    "retention": '"limits"',
-    "discard": '"new"',
-    "max_msgs": "-1",
-    "max_consumers": "-1",
-    "allow_rollup_hdrs": "true",
-    "deny_delete": "true",
-    "allow_direct": "true",
-}
-"""Settings that `nats kv edit` always writes: it rebuilds the configuration (nats.go, prepareKeyValueConfig)."""
-
-_DEFAULTS = {"max_msgs_per_subject": "1", "max_bytes": "-1", "max_msg_size": "-1"}
-_KEPT = frozenset({*_DEFAULTS, "max_age", "description", "metadata", "placement", "republish", "compression"})
-"""Settings that it keeps from version 0.3.2 on. Up to 0.2.2 it resets them all, which deletes the history."""
-
-_ONLY_NEW_VERSIONS = "--no-mirror"
-"""Changes nothing in a bucket that is not a mirror. Versions that reset settings do not know it, and stop."""
-
-
-def _own_settings(config: StreamConfig) -> set[str] | None:
-    """Return the settings in which a bucket differs from a new one; ``None`` if `nats kv edit` cannot keep them."""
-    bucket = config.name.removeprefix("KV_")
-    # the kv command refuses names that the server accepts
-    if bucket == config.name or not _BUCKET.fullmatch(bucket) or config.sources:
-        return None
-    settings = config.shown
-    written = _OF_EVERY_BUCKET | {
-        "subjects.0": f'"$KV.{bucket}.>"',
-        "duplicate_window": str(min(retention.limit(config, "max_age"), _TWO_MINUTES)),
-    }
-    if config.mirror:
-        written |= {"mirror.name": f'"KV_{config.mirror.removeprefix("KV_")}"', "mirror_direct": "true"}
-        if any(settings.get(path) != written[path] for path in ("mirror_direct", *_OF_EVERY_BUCKET)):
-            return None
-    own = {
-        path.partition(".")[0]
-        for path, value in settings.items()
-        if path not in {"name", "storage", "num_replicas"} and value != (written | _DEFAULTS).get(path)
-    }
-    has_history = "max_msgs_per_subject" not in own or retention.limit(config, "max_msgs_per_subject") <= _MOST_HISTORY
-    return own if own <= _KEPT and has_history else None
-
-
-def is_plain_bucket(config: StreamConfig) -> bool:
-    """Tell whether `nats kv edit` from version 0.3.2 on keeps all settings of a bucket, or of the mirror of one."""
-    return _own_settings(config) is not None
-
-
-def _bucket_options(config: StreamConfig | None, option: str) -> tuple[str, ...] | None:
-    """Return the options with which `nats kv edit` changes nothing else; ``None`` if there are none."""
-    own = None if config is None or config.mirror else _own_settings(config)
-    if own is None:
-        return None
-    # old versions also reset the replicas
-    return (_ONLY_NEW_VERSIONS,) if own or option != "--replicas" else ()
-
-
-def edit_stream(
-    stream: str, config: StreamConfig | None, option: str, value: int | str, *, bucket_option: str | None = None
-) -> Nats:
-    """Change one number of a stream. For a bucket `stream edit` asks a question, so `kv edit` is used where it can."""
-    options = _bucket_options(config, option)
-    if options is not None:
-        options = (bucket_option or option, str(value), *options)
-        version = "0.3.2" if _ONLY_NEW_VERSIONS in options else ""
-        return Nats(("kv", "edit"), stream.removeprefix("KV_"), options, version=version)
-    # every version turns acknowledgements on unless --no-ack is given
-    kept = ("--no-ack",) if config is not None and config.shown.get("no_ack") == "true" else ()
-    command = Nats(("stream", "edit"), stream, (option, str(value), "-f", *kept), asks=stream.startswith("KV_"))
-    return keeping_settings(command, config)
+from .procedures import step
 
 
 def config_of(cluster: Cluster, key: StreamKey) -> StreamConfig | None:
@@ -106,84 +31,95 @@ def config_of(cluster: Cluster, key: StreamKey) -> StreamConfig | None:
     return found.config if found is not None else None
 
 
-def scale(account: str, stream: str, replicas: int, config: StreamConfig | None) -> Nats:
-    """Return the command that sets the replicas of a stream: with fewer of them, the servers delete copies."""
-    command = edit_stream(stream, config, "--replicas", replicas)
-    return replace(command, discards=Discard(((account, stream),), replicas=replicas))
+def scale(stream: Stream, had: int, replicas: int, goal: str) -> ScaleStream:
+    """Return the step that sets the replicas of a stream, for which there is room."""
+    discards = Discard(((stream.account, stream.name),), replicas=replicas)
+    return ScaleStream(stream.account, stream.name, had, replicas, is_room_proven=True, goal=goal, discards=discards)
 
 
-def _is_safe_by_hand(stream: Stream, verdict: Verdict) -> bool:
-    """Tell whether new replicas are proven to fit, and need no care.
+def scale_down_and_back(stream: Stream, had: int, lowest: int, goal: str) -> tuple[ScaleStream, ScaleStream]:
+    """Return the steps that scale a stream to ``lowest`` replicas, and then to those that it is configured with."""
+    down = replace(scale(stream, had, lowest, goal), is_temporary=True)
+    return down, scale(stream, lowest, stream.config.num_replicas, goal)
 
-    Those of an interest stream drop what arrives before they have its consumers. A mirror, or a stream with sources,
-    can stop following. A question of `stream edit` would read the next line that is pasted.
+
+def can_replicate(config: StreamConfig | None) -> bool:
+    """Tell whether servers accept several replicas of a stream, as far as its configuration is known."""
+    return config is None or not is_single_by_rule(config)
+
+
+def scale_later(heading: str, streams: Iterable[tuple[StreamKey, int]], replicas: int) -> tuple[AnyStep, ...]:
+    """Return the steps that add replicas late in a procedure, when the present room proves nothing.
+
+    ``streams`` are pairs of a stream and the replicas that it has by then.
     """
-    config = stream.config
-    is_plain = not config.mirror and not config.sources and config.shown.get("retention") != '"interest"'
-    asks = stream.name.startswith("KV_") and _bucket_options(config, "--replicas") is None
-    return verdict.fits and is_plain and not asks
+    steps = [ScaleStream(key.account, key.name, had, replicas) for key, had in streams if had < replicas]
+    return step(heading, *steps) if steps else ()
+
+
+def missing_tier(cluster: Cluster, stream: Stream, replicas: int) -> Need | None:
+    """Return the tier that the account of a stream lacks for some replicas. Without it, every write fails."""
+    account = cluster.account(stream.account)
+    tiers = {tier.replicas for tier in account.token.tiers} if account is not None else set()
+    if not tiers or tiers & {0, replicas}:
+        return None
+    sentence = f"Account {account_words(cluster, stream.account)} needs the tier R{replicas} in its JWT"
+    return Need(Shortage.TIER, stream.account, sentence)
 
 
 def _needed(verdict: Verdict) -> str:
     """Return the sentences on what is known to be lacking. Checks have their own words for nodes that are down."""
-    needs = (each for each in verdict.needs if each.shortage not in {Shortage.UNKNOWN, Shortage.NODES})
-    return "".join(f"{each.sentence}. " for each in needs)
+    needs = (need for need in verdict.needs if need.shortage not in {Shortage.UNKNOWN, Shortage.NODES})
+    return "".join(f"{need.sentence}. " for need in needs)
 
 
-def _safely(by_hand: Remedy, what: str, stream: Stream, verdict: Verdict) -> Remedy:
-    """Return a remedy that adds replicas, without its commands where only the doctor can do it safely."""
-    if _is_safe_by_hand(stream, verdict):
+def _if_it_fits(by_hand: Remedy, goal: str, verdict: Verdict) -> Remedy:
+    """Return a remedy that adds replicas, without its steps unless the replicas are proven to fit."""
+    if verdict.fits:
         return by_hand
-    needed = _needed(verdict)
-    why = "keeps its messages and settings" if verdict.fits else "first checks that the replicas fit"
-    return replace(
-        by_hand,
-        title=f"Make room for the replicas first. {needed}{what} afterwards"
-        if needed
-        else f"{what} with the doctor, which {why}",
-        commands=(),
-    )
+    if needed := _needed(verdict):
+        title = f"Make room for the replicas first. {needed}{goal} afterwards"
+    else:
+        title = f"{goal} with the doctor, which first checks that the replicas fit"
+    return replace(by_hand, title=title, commands=())
 
 
 def _to_replicas(cluster: Cluster, stream: Stream, replicas: int) -> tuple[Remedy, str]:
-    """Return the remedy that scales a stream by hand, and the beginning of its title."""
-    what = f"Scale to {plural(replicas, 'replica')}"
-    title = f"{what}, with credentials of account {account_words(cluster, stream.account)}"
-    command = scale(stream.account, stream.name, replicas, stream.config)
+    """Return the remedy that scales a stream, and the beginning of its title."""
+    goal = f"Scale to {plural(replicas, 'replica')}"
+    title = f"{goal}, with credentials of account {account_words(cluster, stream.account)}"
+    scaling = scale(stream, stream.config.num_replicas, replicas, goal)
     parameters = (("account", stream.account), ("replicas", str(replicas)), ("stream", stream.name))
-    return Remedy(title, (command,), Risk.SAFE, "stream.set-replicas", parameters), what
+    return Remedy(title, (scaling,), Risk.SAFE, "stream.set-replicas", parameters), goal
 
 
 def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
     """Give a stream the replicas that the preflight was asked about."""
-    return _safely(*_to_replicas(cluster, stream, verdict.change.replicas), stream, verdict)
+    remedy, goal = _to_replicas(cluster, stream, verdict.change.replicas)
+    return _if_it_fits(remedy, goal, verdict)
 
 
 def add_missing_replicas(cluster: Cluster, stream: Stream, had: int, verdict: Verdict) -> Remedy:
     """Scale a stream to the replicas that it has, and back: servers place replicas only if the number grows."""
-    wanted = stream.config.num_replicas
-    what = f"Scale to the replicas that exist, then back to {wanted}"
+    goal = f"Scale to the replicas that exist, then back to {stream.config.num_replicas}"
     by_hand = Remedy(
-        f"{what}, with credentials of account {account_words(cluster, stream.account)}",
-        tuple(scale(stream.account, stream.name, each, stream.config) for each in (had, wanted)),
+        f"{goal}, with credentials of account {account_words(cluster, stream.account)}",
+        scale_down_and_back(stream, had, had, goal),
         Risk.SAFE,
         "stream.add-missing-replicas",
         (("account", stream.account), ("stream", stream.name)),
     )
-    account = cluster.account(stream.account)
-    tiers = {each.replicas for each in account.token.tiers} if account is not None else {0}
-    # on the way it counts against the tier of fewer replicas; without that tier, every write fails
-    if tiers and not tiers & {0, had}:
-        tier = f"Account {account_words(cluster, stream.account)} needs the tier R{had} in its JWT"
-        verdict = replace(verdict, needs=(*verdict.needs, Need(Shortage.TIER, stream.account, tier)))
-    return _safely(by_hand, what, stream, verdict)
+    # on the way it counts against the tier of fewer replicas
+    if need := missing_tier(cluster, stream, had):
+        verdict = replace(verdict, needs=(*verdict.needs, need))
+    return _if_it_fits(by_hand, goal, verdict)
 
 
 def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
     """Scale a stream down, which only a person decides. With tiers it then counts against another limit."""
-    by_hand, what = _to_replicas(cluster, stream, verdict.change.replicas)
+    by_hand, goal = _to_replicas(cluster, stream, verdict.change.replicas)
     if needed := _needed(verdict):
-        return Remedy(f"Raise the limits of the account first. {needed}{what} afterwards", ())
+        return Remedy(f"Raise the limits of the account first. {needed}{goal} afterwards", ())
     return replace(by_hand, is_choice=True)
 
 

@@ -25,6 +25,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import (
     by_key,
+    edit_stream,
     node_finding,
     reported_at,
     retention,
@@ -54,7 +55,6 @@ from ..common.wording import by_server_name, listing, login, verb
 from ..remedies.commands import show
 from ..remedies.redelivery import deliver_again
 from ..remedies.requests import with_request
-from ..remedies.scaling import edit_stream
 
 _CAUSES = (*UNUSABLE, *AT_RISK)
 

@@ -318,7 +318,8 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     What else it could be: a node under repair. A node that went down less than restart_seconds ago, and still has its
     disk, counts as restarting.
 
-    By hand: start the node again, scale its streams to 3 replicas, and only then replace or remove it.
+    By hand: start the node again, add replicas with `symphony-doctor fix --select JS001`, and only then replace or
+    remove the node.
 
     Verify: `nats stream info STREAM` shows replicas on other nodes.
     """

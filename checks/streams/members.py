@@ -60,7 +60,7 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     --wait waits for it.
 
     By hand: wait 5 minutes. If the node is not a peer then, restart it. Its streams get their replicas back by
-    themselves. If all nodes are peers, scale the stream to the replicas that exist, and back.
+    themselves. If all nodes are peers, `symphony-doctor fix` scales the stream to the replicas that exist, and back.
 
     Verify: `nats server report jetstream` lists all nodes as peers, and `nats stream info STREAM` all replicas.
     """

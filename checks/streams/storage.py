@@ -26,7 +26,7 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import gaps_of, node_finding, node_of, require, retention
+from symphony_doctor.internal_api import edit_stream, gaps_of, node_finding, node_of, require, retention
 
 from ..common.causes import of_same_subject, on_same_node
 from ..common.failure_causes import NEARLY_FULL, fatal_line
@@ -34,7 +34,6 @@ from ..common.streams import largest_reservations, subject_of
 from ..common.wording import account_words, login
 from ..remedies.commands import REPORT_JETSTREAM, push_commands, report
 from ..remedies.requests import with_request
-from ..remedies.scaling import edit_stream
 from ..remedies.settings import raise_limit
 
 

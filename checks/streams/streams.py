@@ -60,8 +60,7 @@ from ..remedies.backups import back_up_stream, restore_stream
 from ..remedies.commands import nats, option, restart, restart_commands
 from ..remedies.procedures import MOST_STREAMS
 from ..remedies.replicas import refill, rejoin_empty
-from ..remedies.scaling import resubmit, set_replicas
-from ..remedies.single_copies import scale_if_small
+from ..remedies.scaling import can_replicate, resubmit, set_replicas
 
 
 @one_sample("only an operator changes a setting")
@@ -84,13 +83,14 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
     are not checked.
 
     What else it could be: a bucket that was created while the cluster was smaller. Symphony adds replicas at its next
-    start.
+    start. A stream with persist_mode async cannot have more replicas, so its finding is only a note.
 
-    By hand: scale the stream with the nats command line, as a user of the account that owns it. The servers do not
-    check that the data fits: every replica counts against the limits of the account and of its node. Use
-    `symphony-doctor fix` for interest streams, mirrors and streams with sources, which can lose messages or stop when
-    they are scaled by hand. If the servers answer 'no suitable peers for placement', cluster.name may have been changed
-    after the stream was created: stop all nodes, restore the former name, and start them.
+    By hand: scale the stream with the nats command line only if the report prints that command. Otherwise use
+    `symphony-doctor fix`. The servers do not check that the data fits: every replica counts against the limits of the
+    account and of its node. Interest streams, mirrors and streams with sources can lose messages or stop when they are
+    scaled by hand, and so can other streams before NATS 2.15. If the servers answer 'no suitable peers for placement',
+    cluster.name may have been changed after the stream was created: stop all nodes, restore the former name, and start
+    them.
 
     Verify: `nats stream info STREAM` shows the replicas, all of them current.
     """
@@ -98,14 +98,18 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
     wanted = replicas_wanted(cluster.size)
     down = {node.name for node in cluster.nodes if node.is_down}
     off = {name for name, seen in known(cluster, lambda node: node.jetstream_enabled)[0].items() if not seen.value}
-    low = [stream for stream in cluster.streams if stream.config.is_file and stream.config.num_replicas < wanted]
-    by_hand = scale_if_small(cluster, low, wanted) if down else {}
+    low: list[Stream] = []
+    for stream in cluster.streams:
+        if not stream.config.is_file or stream.config.num_replicas >= wanted:
+            continue
+        if can_replicate(stream.config):
+            low.append(stream)
+        else:
+            yield _single_by_rule(cluster, stream)
     for stream, verdict in zip(low, preflight_scaling(cluster, ((each, wanted) for each in low)), strict=True):
         had = stream.config.num_replicas
         awaited = sorted(down | off) if cluster.size - len(down | off) < wanted else []
-        members = set(members_of(cluster, stream)) or stream.assigned or stream.directories or stream.listed_by
-        holders = tuple(sorted(members))
-        where = "JSZ" if stream.state is not None else "log of the meta group" if stream.assigned else "meta.inf"
+        holders = _holders(cluster, stream)
         scale = set_replicas(cluster, stream, verdict)
         detail = "The stream tolerates fewer failed nodes than the cluster."
         if had == 1 and down.issuperset(holders):
@@ -122,9 +126,34 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
             detail=detail,
             subject=subject_of(stream),
             nodes=holders,
-            evidence=EvidenceEntry(holders[0], where, f"num_replicas {wanted}", f"num_replicas {had}"),
-            remedies=(scale, *by_hand.get((stream.account, stream.name), ())),
+            evidence=EvidenceEntry(holders[0], _config_source(stream), f"num_replicas {wanted}", f"num_replicas {had}"),
+            remedies=scale,
         )
+
+
+def _holders(cluster: Cluster, stream: Stream) -> tuple[str, ...]:
+    members = set(members_of(cluster, stream)) or stream.assigned or stream.directories or stream.listed_by
+    return tuple(sorted(members))
+
+
+def _config_source(stream: Stream) -> str:
+    if stream.state is not None:
+        return "JSZ"
+    return "log of the meta group" if stream.assigned else "meta.inf"
+
+
+def _single_by_rule(cluster: Cluster, stream: Stream) -> Finding:
+    """Return the note on a stream whose owner chose a setting that rules out replicas."""
+    holders = _holders(cluster, stream)
+    return node_finding(
+        title=f"Stream {stream.name} has 1 replica; persist_mode async allows no more",
+        detail=f"If {listing(holders)} fails, the data of the stream is lost.",
+        subject=subject_of(stream),
+        nodes=holders,
+        evidence=EvidenceEntry(holders[0], _config_source(stream), "persist_mode default", "persist_mode async"),
+        remedies=Remedy("Back up the stream regularly, or move its data to a new stream without persist_mode", ()),
+        severity=Severity.INFO,
+    )
 
 
 @check(
@@ -159,8 +188,8 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     By hand: if the node leads the stream, do not restart it yet: it could win with a part of the messages. First make a
     node with all files the leader. Then restart the node that lacks the files. An interest or work queue stream
-    can come back incomplete from a restart: scale it to 1 replica and back instead. If the files are missing on all
-    nodes, back up the stream before any restart: its server still has the deleted files open.
+    can come back incomplete from a restart: let `symphony-doctor fix` copy it again instead. If the files are missing
+    on all nodes, back up the stream before any restart: its server still has the deleted files open.
 
     Verify: the directory is there, and `nats stream info STREAM` shows every replica current.
     """
@@ -271,6 +300,8 @@ def _directory_remedies(
         # after a restart, such a copy can be current with a part of the messages
         source = None if leader.name in whole else node_of(cluster, whole[0])
         anew = refill(cluster, stream, source)
+        if anew.action is None:
+            return (anew,)
         # it takes the place of a restart, and ``nodes`` makes it need the same consent
         anew = replace(anew, parameters=(*anew.parameters, ("nodes", ",".join(nodes))), is_choice=False)
         return (replace(anew, title=f"{anew.title}. Scale it back also after error 10051"),)

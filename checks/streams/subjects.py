@@ -25,6 +25,8 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import (
     by_key,
+    edit_stream,
+    keeping_settings,
     node_finding,
     overlap,
     own_subjects,
@@ -40,9 +42,7 @@ from ..common.streams import members_of, subject_of
 from ..common.wording import by_server_name, listing, login, verb
 from ..remedies.commands import nats, restart, show
 from ..remedies.mirrors import reconnect
-from ..remedies.nats_versions import keeping_settings
 from ..remedies.requests import with_request
-from ..remedies.scaling import edit_stream
 
 _OF_SYMPHONY = "cirata.services.>"
 """Symphony responds on these subjects in every account, through an import."""

@@ -16,6 +16,7 @@ from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.safety.preflight import HEADROOM_PERCENT, Change, Shortage, Verdict, preflight
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space, StreamUse
+from symphony_doctor.safety.scaling import is_single_by_rule
 
 _UNPACKS_FREELY: Final = re.compile(r"2\.10\.(1?\d|2[0-6])|2\.11\.0")
 """The servers that compare no limit with the size of a tar file."""
@@ -103,7 +104,7 @@ def has_room_beside(room: Room, saved: SavedStream, replicas: int, size: int) ->
 def _choices(stream: SavedStream, nodes: int) -> list[int]:
     """Return the possible replica counts, the best first."""
     wanted, own = replicas_wanted(nodes), consumer_replicas(stream)
-    if _is_single_by_rule(stream):
+    if is_single_by_rule(stream.config):
         return [1]
     if stream.method == "definition":
         # Symphony chooses the replicas of its mirrors in memory
@@ -114,11 +115,6 @@ def _choices(stream: SavedStream, nodes: int) -> list[int]:
     return sorted({max(each, own) for each in counts}, reverse=True) if own <= nodes else []
 
 
-def _is_single_by_rule(stream: SavedStream) -> bool:
-    """Tell whether servers refuse to replicate a stream (stream.go, ``checkStreamCfgLocked``)."""
-    return stream.config.get("persist_mode") == "async"
-
-
 def _with_tiers(room: Room, account: str, counts: list[int]) -> list[int]:
     """Return the best replica count, and the lower ones for which the account has limits."""
     limits = room.accounts.get(account)
@@ -127,7 +123,7 @@ def _with_tiers(room: Room, account: str, counts: list[int]) -> list[int]:
 
 def _bound(stream: SavedStream, nodes: int) -> str:
     """Return why a stream or its consumers rule out the count of the policy; empty if they do not."""
-    if _is_single_by_rule(stream) and replicas_wanted(nodes) > 1:
+    if is_single_by_rule(stream.config) and replicas_wanted(nodes) > 1:
         return "A stream with persist_mode async can have only one replica"
     own = consumer_replicas(stream)
     if own > nodes:

@@ -217,6 +217,24 @@ class Nats(RemedyStep, frozen=True):
         return not self.changes
 
 
+class ScaleStream(RemedyStep, frozen=True):
+    """Change the replicas of a stream from ``had`` to ``replicas``. ``account`` is the public key of its account.
+
+    It is printed as a ``nats`` command only where one plain request is safe. Otherwise the doctor does it.
+    """
+
+    account: str
+    stream: str
+    had: int
+    replicas: int
+    is_room_proven: bool = False
+    """the preflight has found room for the new replicas"""
+    is_temporary: bool = False
+    """a later step of the remedy adds the replicas again"""
+    goal: str = ""
+    """the beginning of the remedy's title, if its action does this scaling; empty within a longer procedure"""
+
+
 class Doctor(RemedyStep, frozen=True):
     """Another command of the doctor, such as ``join``. The doctor adds the options for access."""
 
@@ -282,7 +300,7 @@ class Verbatim(RemedyStep, frozen=True):
 
 AnyStep: TypeAlias = (
     Stop | Start | Restart | OkToStop | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait
-    | Pause | Nats | Doctor | Run | Inspect | ReadLog | ByHand | Verbatim
+    | Pause | Nats | ScaleStream | Doctor | Run | Inspect | ReadLog | ByHand | Verbatim
 )  # fmt: skip
 
 WAIT_HEALTHY: Final = Command(

@@ -230,7 +230,7 @@ def _outages(found: Stopping) -> Iterator[Objection]:
                 f"({plural(len(each.peers), 'replica')})"
                 for each in found.stopped_consumers
             ),
-            "Scale them to 3 replicas first: nats consumer edit STREAM CONSUMER --replicas 3",
+            "Scale them to 2 replicas and then to 3 first: nats consumer edit STREAM CONSUMER --replicas N",
         )
     if found.consumers:
         text = f"{plural(len(found.consumers), 'consumer')} could stop because a replica is already missing"

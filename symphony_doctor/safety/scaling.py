@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
 from symphony_doctor.model.retention import number, setting
 
 _STAGED: Final = (2, 15)
@@ -18,7 +18,12 @@ _GUARDED: Final = (2, 12)
 That does not hold for a consumer that is scaled together with its stream, until the staged version.
 """
 
+_COMPLETE: Final = (2, 11)
+"""Before this version, a new replica drops all older messages if a new one arrives before the leader's snapshot."""
+
 _NEARLY_FULL: Final = 0.8
+
+ONLY_ONE_REPLICA: Final = "a stream with persist_mode async can have only one replica"
 
 
 def version_numbers(version: str) -> tuple[int, ...]:
@@ -41,6 +46,17 @@ def needs_hold(config: Mapping[str, Any], version: str) -> bool:
     return config.get("retention") == "interest" and version_numbers(version) >= _GUARDED
 
 
+def can_skip_messages(version: str) -> bool:
+    """Tell whether a new replica can lack the older messages, so that the replicas must be compared afterwards."""
+    return version_numbers(version) < _COMPLETE
+
+
+def is_single_by_rule(config: StreamConfig | Mapping[str, Any]) -> bool:
+    """Tell whether servers refuse to replicate a stream (stream.go, ``checkStreamCfgLocked``)."""
+    mode = setting(config, "persist_mode") if isinstance(config, StreamConfig) else config.get("persist_mode")
+    return mode == "async"
+
+
 def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, had: int, wanted: int) -> list[int]:
     """Return the intermediate replica counts for scaling from ``had`` to ``wanted``, without these two.
 
@@ -59,6 +75,8 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
 
     ``config`` and ``state`` have the keys of STREAM.INFO.
     """
+    if is_single_by_rule(config):
+        return ONLY_ONE_REPLICA
     forgets = config.get("retention", "limits") != "limits" or (state["last_seq"] and not state["messages"])
     if config.get("sources") and forgets and not is_staged(version):
         return (
@@ -75,12 +93,34 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
     return ""
 
 
+def api_config(config: StreamConfig) -> dict[str, Any]:
+    """Return the settings of a diagnosed stream that these rules read, with the keys of STREAM.INFO."""
+    settings: dict[str, Any] = {"sources": config.sources}
+    for key in ("retention", "discard", "persist_mode"):
+        if text := setting(config, key):
+            settings[key] = text
+    for key in ("max_msgs", "max_bytes"):
+        settings[key] = number(config, key)
+    return settings
+
+
+def api_state(state: StreamState) -> dict[str, int]:
+    """Return the counts of a diagnosed stream that these rules read, with the keys of STREAM.INFO."""
+    return {
+        "last_seq": state.last_sequence,
+        "messages": state.messages,
+        "bytes": state.stored_bytes,
+        "consumer_count": state.consumers,
+    }
+
+
 def stream_obstacle(stream: Stream, versions: Iterable[str]) -> str:
-    """Return the first ``obstacle`` of a diagnosed stream on some server versions; empty without its state."""
-    if (state := stream.state) is None:
-        return ""
-    config: dict[str, object] = {key: text for key in ("retention", "discard") if (text := setting(stream.config, key))}
-    config |= {key: number(stream.config, key) for key in ("max_msgs", "max_bytes")}
-    config["sources"] = stream.config.sources
-    counts = {"last_seq": state.last_sequence, "messages": state.messages, "bytes": state.stored_bytes}
-    return next(filter(None, (obstacle(config, counts, version) for version in versions)), "")
+    """Return the first ``obstacle`` of a diagnosed stream on some server versions, as far as its state is known."""
+    if stream.state is None:
+        return ONLY_ONE_REPLICA if is_single_by_rule(stream.config) else ""
+    config = api_config(stream.config)
+    state = api_state(stream.state)
+    for version in versions:
+        if reason := obstacle(config, state, version):
+            return reason
+    return ""

@@ -34,6 +34,7 @@ from symphony_doctor.model.steps import (
     ReadLog,
     Restart,
     Run,
+    ScaleStream,
     Start,
     Stop,
     Unit,
@@ -43,6 +44,7 @@ from symphony_doctor.model.steps import (
 from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import located
 from symphony_doctor.steps.managers import Program, manager_of
+from symphony_doctor.steps.scaling import FIX_REPLICAS, Scalings
 from symphony_doctor.steps.surroundings import Access, Surroundings, completed
 
 CONFIGURATION: Final = ("symphony.config", "nats.config")
@@ -72,6 +74,7 @@ class Renderer:
         self.access = (surroundings.access and completed(surroundings.access, cluster)) or Access(has_logins=False)
         self.manager = cache(lambda name: manager_of(cluster.node(name or ""), surroundings.services))
         self.pods = {node.name: (node, pod) for node in cluster.nodes if (pod := pod_of(node)) is not None}
+        self.scalings = Scalings(cluster)
         # thousands of findings can have the same remedies
         self._remedies = cache(lambda every, account: tuple(self._remedy(each, account) for each in every))
 
@@ -82,7 +85,11 @@ class Renderer:
         return self._remedies(finding.remedies, account if account in self.access.accounts else "")
 
     def _remedy(self, remedy: Remedy, account: str) -> Remedy:
-        return replace(remedy, commands=self.commands(remedy.procedure, account)) if remedy.procedure else remedy
+        if not remedy.procedure:
+            return remedy
+        if without_commands := self.scalings.left_to_action(remedy):
+            return without_commands
+        return replace(remedy, commands=self.commands(remedy.procedure, account))
 
     def commands(self, steps: Iterable[AnyStep], account: str = "") -> tuple[Command, ...]:
         """Return the commands of some steps. If one would lose files of a container, return only an explanation."""
@@ -128,7 +135,7 @@ class _Pass:
 
     def of(self, steps: Iterable[AnyStep]) -> tuple[Command, ...]:
         found: list[Command] = []
-        for step in _permitted(steps):
+        for step in self._renderer.scalings.resolved(_permitted(steps)):
             self._is_relative = False
             commands = [self._placed(each, step) for each in [*self._commands(step)]]
             if step.is_joined and found and len(commands) == 1 and not (found[-1].then or commands[0].withheld):
@@ -177,6 +184,8 @@ class _Pass:
                 return (Command(("sleep", str(step.seconds))),)
             case Nats():
                 return self._nats(step)
+            case ScaleStream():
+                return (self._fix_replicas(),)
             case Doctor():
                 return (self._doctor(step),)
             case Run():
@@ -337,6 +346,15 @@ class _Pass:
             asks=step.asks,
         )
         yield self._inside(step.node, command, step.feed) if step.feed else command
+
+    def _fix_replicas(self) -> Command:
+        """Return the command that adds replicas later, when it is unknown which accounts it will need."""
+        access = self._renderer.access
+        permits = ["--temporary-keys"] if access.credentials else ["--system-key", "--temporary-keys"]
+        for _, file in access.accounts.values():
+            if file not in access.credentials:
+                permits += ("--repair-creds", file)
+        return Command((_DOCTOR, *FIX_REPLICAS, *permits, *self._renderer.surroundings.options), asks=True)
 
     def _doctor(self, step: Doctor) -> Command:
         access, options = self._renderer.access, self._renderer.surroundings.options

@@ -25,7 +25,7 @@ from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.polling import now
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
@@ -75,7 +75,9 @@ def for_people(
 ) -> Report:
     """Return the report with the command that sees more, and with the commands of `fix` that repair its findings."""
     report = with_next_command(report, cluster, request)
-    if request.bundles or not any(each.finding.remedies for each in report.roots):
+    if request.bundles:
+        return replace(report, findings=tuple(map(_with_way_to_fix, report.findings)))
+    if not any(each.finding.remedies for each in report.roots):
         return report
     from symphony_doctor.workflows.fix_directions import with_direction_commands
     from symphony_doctor.workflows.fix_offers import with_fix_commands
@@ -84,6 +86,18 @@ def for_people(
     given = given and replace(given, value_of="")
     report = with_fix_commands(report, cluster, request, options, services, given=given, attempted=attempted)
     return with_direction_commands(report, cluster, request, options, services, given)
+
+
+def _with_way_to_fix(found: ReportedFinding) -> ReportedFinding:
+    """Name the command for each remedy that only the doctor can apply. No repair is planned from a bundle."""
+    remedies = []
+    for remedy in found.finding.remedies:
+        if remedy.action is not None and not remedy.commands:
+            way = f"On a node, `symphony-doctor fix --select {found.code}` shows the plan or the obstacle"
+            remedies.append(replace(remedy, title=f"{remedy.title}. {way}"))
+        else:
+            remedies.append(remedy)
+    return found.with_remedies(remedies)
 
 
 async def diagnose_with_snapshot(

@@ -17,6 +17,7 @@ from symphony_doctor.remedies.actions import meta, streams
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import changed, judge
 from symphony_doctor.workflows.gather import cluster_of
+from tests.support.program import doctor
 from tests.support.recordings import recording
 
 
@@ -144,3 +145,11 @@ def test_an_interest_stream_does_not_get_its_files_from_a_restart(view: str, nod
 def test_a_node_does_not_lack_the_streams_of_a_removed_peer() -> None:
     cluster = cluster_of(read_bundle(recording("lab/ghost-peer").bundle("files")).snapshot)
     assert judge("JS002", cluster).findings == ()
+
+
+def test_the_report_of_a_bundle_names_the_command_that_scales() -> None:
+    bundle = recording("lab/r1-bucket").bundle("files")
+    report = doctor("run", "--no-inventory", "--bundle", str(bundle), "--select", "JS001", "--json").report
+    (remedy,) = report["findings"][0]["remedies"]
+    assert remedy["commands"] == []
+    assert "On a node, `symphony-doctor fix --select JS001`" in remedy["title"]

@@ -20,10 +20,9 @@ from symphony_doctor.checks.common.consumers import Reader
 from symphony_doctor.checks.remedies import backups
 from symphony_doctor.checks.remedies.commands import nats, peer_removal, push_commands, report, rescue, show
 from symphony_doctor.checks.remedies.mirrors import accept_alike, purge_removed, set_ttl
-from symphony_doctor.checks.remedies.nats_versions import keeping_settings
 from symphony_doctor.checks.remedies.recreating import recreate_mirror
 from symphony_doctor.checks.remedies.redelivery import deliver_again
-from symphony_doctor.checks.remedies.scaling import config_of, edit_stream
+from symphony_doctor.checks.remedies.scaling import config_of
 
 from symphony_doctor.engine.run import run
 from symphony_doctor.lab import buckets
@@ -35,7 +34,9 @@ from symphony_doctor.model.steps import AnyStep, Nats
 from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.nats_versions import keeping_settings
 from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.stream_edit import edit_stream
 from symphony_doctor.testing import USER, healthy, installed_checks, stream_state
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 from tests.measure.remedies.hosts import find_nats

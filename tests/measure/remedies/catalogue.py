@@ -13,7 +13,9 @@ from functools import cache
 from pathlib import Path
 
 CHECKS = Path(__file__).parents[3] / "checks"
-_CHANGING = {"Stop", "Start", "Restart", "Move", "MoveAside", "CopyFiles", "CopyConfiguration", "Edit", "Nats", "Run"}
+_CHANGING = {"Stop", "Start", "Restart", "Move", "MoveAside", "CopyFiles", "CopyConfiguration", "Edit", "Run"}
+_REQUESTS = {"Nats", "ScaleStream", "edit_stream"}
+"""The calls that make a step with a request to NATS."""
 
 
 @dataclass(frozen=True)
@@ -127,7 +129,7 @@ class _Source:
     def sends_request(self, module: str, remedy: ast.AST, body: ast.AST) -> bool:
         """Tell whether a remedy's commands, or the variables that they name, lead to a changing `nats` command."""
         return any(
-            _is_call(each, "Nats") and "changes=False" not in ast.unparse(each)
+            any(_is_call(each, request) for request in _REQUESTS) and "changes=False" not in ast.unparse(each)
             for _, name, reached in self._reached(module, _commands(remedy, body))
             if name != "push_commands"
             for each in ast.walk(reached)
@@ -138,7 +140,7 @@ class _Source:
         calls = (each for _, _, body in self._reached(module, commands) for each in ast.walk(body))
         return any(
             isinstance(each, ast.Call)
-            and getattr(each.func, "id", "") in _CHANGING
+            and getattr(each.func, "id", "") in _CHANGING | _REQUESTS
             and not any(word.arg == "changes" for word in each.keywords)
             for each in calls
         )

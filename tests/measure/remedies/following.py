@@ -29,6 +29,9 @@ _READ_ONLY = re.compile(
 )
 """Commands that change nothing of a cluster; a backup is one of them."""
 
+_FIX = "symphony-doctor fix "
+"""It shows its plan and asks; the operator agrees."""
+
 _BACKUPS = ("nats backup", "nats stream backup", "nats account backup")
 
 _ACCOUNT = re.compile(r"credentials of account (\S+)")
@@ -64,7 +67,7 @@ class Followed:
 
 def changes(line: str) -> bool:
     """Tell whether a command line can change a cluster."""
-    return line.startswith(EDITS) or not (line.startswith("#") or _READ_ONLY.match(line))
+    return line.startswith((EDITS, _FIX)) or not (line.startswith("#") or _READ_ONLY.match(line))
 
 
 def roots(report: dict[str, Any], *, info: bool = False) -> list[dict[str, Any]]:
@@ -106,7 +109,7 @@ def lines(remedy: dict[str, Any]) -> Iterator[tuple[str | None, str, str]]:
     for step in remedy["steps"]:
         alternative, heading = False, ""
         for line in step["commands"]:
-            if line.startswith(("# First save", "# Needs nats")):
+            if line.startswith(("# First save", "# Needs nats", "# Paste ")):
                 continue
             if line.startswith("#") and not line.startswith(("# No command", EDITS)):
                 alternative, heading = line.startswith("# or "), line
@@ -125,6 +128,8 @@ def wait_healthy(lab: Lab, within: float = _HEALTHY_WITHIN) -> str:
 
 
 def _run(hosts: Hosts, line: str, node: str | None, credentials: Path) -> Ran:
+    if line.startswith(_FIX):
+        return hosts.run(f"{line} --yes", node, credentials)
     deadline = time.monotonic() + _RETRIED_FOR
     while True:
         ran = hosts.run(line, node, credentials)

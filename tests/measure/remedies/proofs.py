@@ -212,5 +212,5 @@ ELSEWHERE: Mapping[str, str] = {
 NO_DATA = frozenset(f"LB00{code} change#{number}" for code in (1, 2, 3, 4, 8, 9) for number in (1, 2, 3))
 """They change a load balancer, which has no data: see `test_load_balancers.py` and `test_real_proxies.py`."""
 
-NOT_FOLLOWED = frozenset({"CO002 _unhealthy", "JS001 scale_if_small", "JS002 _from_whole_copy#2"})
-"""No scenario follows these. The last two reuse the commands of `_to_replicas` and `_from_whole_copy#1`."""
+NOT_FOLLOWED = frozenset({"CO002 _unhealthy", "JS002 _from_whole_copy#2"})
+"""No scenario follows these. The second reuses the commands of `_from_whole_copy#1`."""

@@ -25,7 +25,6 @@ BY_HAND = {
     "back_up_and_restore": "it restores backups",
     "share_identity": "only its variant that restores backups has requests",
     "bring_back": "it needs a node that is down or removed; `fix` scales the streams when that node runs",
-    "scale_if_small": "it is the manual form of stream.set-replicas, for a stream whose node is down",
     "deliver_again": "only an application can use its second consumer, which keeps messages until it is deleted",
 }
 
@@ -69,6 +68,8 @@ def test_a_title_of_a_report_is_found_in_the_catalogue(code: str, title: str, na
         ("awk 1 < a.jwt | nats req --replies 0 '$SYS.REQ.CLAIMS.UPDATE' --force-stdin", True),
         ("nats stream info S", False),
         ("nats stream edit S --replicas 3 -f", True),
+        ("symphony-doctor fix --select JS001", True),
+        ("symphony-doctor run --wait 2m", False),
         ("sudo rm -r storage", True),
         ("# systemd", False),
     ],

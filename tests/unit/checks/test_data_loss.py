@@ -147,11 +147,11 @@ def test_dl001_fault_the_meta_group_was_deleted_everywhere(tree: Tree) -> None:
     lose_meta_group(tree, *NODES)
     finding = only("DL001", tree.cluster())
     assert finding.nodes == NODES
-    add, scale = (line for line in finding.remedies[0].lines if " ORDERS " in line and line.startswith("nats"))
+    (add,) = (line for line in finding.remedies[0].lines if " ORDERS " in line and line.startswith("nats"))
     assert add.startswith("nats stream add ORDERS --config ")
     # a new Raft log of several replicas would not have the messages
     assert add.endswith(" --replicas 1")
-    assert scale == "nats stream edit ORDERS --replicas 3 -f"
+    assert finding.remedies[0].lines[-1].startswith("symphony-doctor fix --select JS001 ")
 
 
 def test_dl001_fault_another_system_account_before_the_start(tree: Tree) -> None:
@@ -206,13 +206,14 @@ def test_dl001_fault_a_replicated_stream_beside_a_known_meta_group(tree: Tree) -
     assert sum("| sudo tar" in line or "| ssh" in line for line in lines) == len(NODES)
 
 
-def test_dl001_fault_a_bucket_that_no_server_knows_is_scaled_without_a_question(tree: Tree) -> None:
-    """Only meta.inf shows that `nats kv edit` keeps its settings."""
+def test_dl001_fault_a_bucket_that_no_server_knows_is_scaled_by_the_doctor(tree: Tree) -> None:
+    """Only meta.inf shows that it had several replicas."""
     write_stream(store(tree, "node1"), USER, "KV_jobs", last=3)
     config = store(tree, "node1") / USER / "streams" / "KV_jobs" / "meta.inf"
     config.write_text(config.read_text().replace("KV_jobs.>", "$KV.jobs.>"))
     lines = only("DL001", replace(tree.cluster(), streams=())).remedies[0].lines
-    assert any(line.startswith("nats kv edit jobs --replicas 3") for line in lines)
+    assert not any(" edit " in line for line in lines)
+    assert lines[-1].startswith("symphony-doctor fix --select JS001 ")
 
 
 def test_dl001_absent_in_a_running_cluster() -> None:
@@ -383,7 +384,7 @@ def test_dl003_fault_the_only_copy_is_on_a_node_that_is_down() -> None:
     cluster = changed(cluster, "node3", log=Seen((log("node3", last_at=NOW - 3600),), "nats.log"))
     finding = only("DL003", cluster)
     assert finding.title == "1 stream exists only on node3"
-    assert finding.remedies[0].lines[-1] == "nats stream edit ORDERS --replicas 3 -f"
+    assert finding.remedies[0].lines[-1].startswith("symphony-doctor fix --select JS001 ")
     assert not Prediction(cluster).forecast(Operation.REMOVE, ["node3"]).is_safe
     assert Prediction(cluster).forecast(Operation.START, ["node3"]).is_safe
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from symphony_doctor.checks.remedies.scaling import edit_stream, resubmit
+from symphony_doctor.checks.remedies.scaling import resubmit
 
 from symphony_doctor.model.blocks import blocks_of
 from symphony_doctor.model.cluster import Cluster
@@ -12,6 +12,7 @@ from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.model.steps import Pause
 from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.stream_edit import edit_stream
 from symphony_doctor.testing import USER, healthy, stream_state
 
 from .judging import only

@@ -7,7 +7,9 @@ know. So a command for a stream with newer settings must contain a word that old
 from __future__ import annotations
 
 from msgspec.structs import replace
-from symphony_doctor.api import Nats, StreamConfig
+
+from symphony_doctor.model.jetstream import StreamConfig
+from symphony_doctor.model.steps import Nats
 
 _NEWER = frozenset({"allow_atomic", "allow_batched", "allow_msg_counter", "allow_msg_schedules", "persist_mode"})
 """Settings of nats-server 2.15 that version 0.2.2 does not know, besides the consumer of a mirror or a source."""

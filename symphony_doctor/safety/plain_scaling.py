@@ -1,0 +1,112 @@
+"""Whether one plain STREAM.UPDATE scales a stream as safely as the doctor does, so that a person may send it.
+
+Each hazard is something that ``jetstream.scaling`` prevents, refuses or repairs. Unknown evidence counts as a hazard.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Final
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.jetstream import Consumer, Stream, StreamState
+from symphony_doctor.model.lookup import by_key, reported_consumers
+from symphony_doctor.model.retention import setting
+from symphony_doctor.model.scaling_mark import mark_in
+from symphony_doctor.model.steps import ScaleStream
+from symphony_doctor.safety.scaling import (
+    api_config,
+    api_state,
+    can_skip_messages,
+    is_staged,
+    needs_pins,
+    stages,
+    stream_obstacle,
+)
+
+_UNKNOWN_VERSION: Final = ""
+"""The rules of ``safety.scaling`` take it for the oldest version."""
+
+
+class PlainScaling:
+    """Judges the scalings of one cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def obstacle(self, step: ScaleStream) -> str:
+        """Return why even the doctor does not add these replicas; empty if nothing known rules that out."""
+        stream = self._cluster.stream(step.account, step.stream)
+        if stream is None or step.replicas <= step.had:
+            return ""
+        return stream_obstacle(stream, filter(None, self._versions))
+
+    def hazard(self, step: ScaleStream) -> str:
+        """Return what can go wrong with one plain request, as a clause; empty if that request is safe."""
+        stream = self._cluster.stream(step.account, step.stream)
+        if stream is None:
+            return "nothing checks that the stream can be scaled"
+        if mark_in(stream.config) is not None:
+            return "an earlier scaling stays unfinished"
+        if step.replicas <= step.had:
+            return self._hazard_of_fewer(stream, step)
+        if stream.state is None or not step.is_room_proven:
+            return "nothing checks that the replicas fit"
+        return self.obstacle(step) or _hazard_of_kind(stream) or self._hazard_of_more(stream, stream.state, step)
+
+    @cached_property
+    def _versions(self) -> list[str]:
+        """Return the versions of the servers that are not down."""
+        versions = set()
+        for node in self._cluster.nodes:
+            if isinstance(node.version, Seen):
+                versions.add(node.version.value)
+            elif not node.is_down:
+                versions.add(_UNKNOWN_VERSION)
+        return sorted(versions) or [_UNKNOWN_VERSION]
+
+    @cached_property
+    def _consumers(self) -> dict[tuple[str, str], list[Consumer]]:
+        consumers = reported_consumers(*self._cluster.nodes)
+        return by_key(((consumer.account, consumer.stream), consumer) for consumer in consumers)
+
+    def _hazard_of_more(self, stream: Stream, state: StreamState, step: ScaleStream) -> str:
+        for replica in state.replicas:
+            # a stream that comes from one replica has given up those that are behind
+            if replica.offline or (not replica.current and step.had > 1):
+                return "a replica that is not current can leave the stream without a quorum"
+        for version in self._versions:
+            servers = f"on NATS {version}" if version else "on old versions of NATS"
+            if stages(api_config(stream.config), api_state(state), version, step.had, step.replicas):
+                return f"an empty replica can become the leader {servers}"
+            if needs_pins(version) and step.had == 1 and state.consumers:
+                return f"a consumer can lose its position {servers}"
+            if can_skip_messages(version) and state.last_sequence:
+                return f"a new replica can skip messages {servers}"
+        return ""
+
+    def _hazard_of_fewer(self, stream: Stream, step: ScaleStream) -> str:
+        if stream.config.sources and step.replicas == 1 < step.had:
+            return "the stream can skip messages of its sources"
+        can_move_consumers = step.replicas < step.had and not all(map(is_staged, self._versions))
+        if not can_move_consumers and not step.is_temporary:
+            return ""
+        consumers = self._consumers.get((stream.account, stream.name), [])
+        if stream.state is not None and len(consumers) < stream.state.consumers:
+            return "nothing checks that the consumers keep their replicas"
+        for consumer in consumers:
+            if step.is_temporary and consumer.num_replicas > step.replicas:
+                return "a consumer does not get its replicas back"
+            if can_move_consumers and consumer.is_durable and consumer.num_replicas == 1:
+                return "a consumer with one replica can forget its unacknowledged messages"
+        return ""
+
+
+def _hazard_of_kind(stream: Stream) -> str:
+    """Return why a stream of this kind never gets more replicas by hand; empty for other kinds."""
+    if setting(stream.config, "retention") == "interest":
+        return "an interest stream can lose messages"
+    if stream.config.mirror or stream.config.sources:
+        return "the stream can stop following its origin"
+    return ""
