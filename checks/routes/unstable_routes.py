@@ -72,7 +72,7 @@ def route_unstable(
         # a route to its own name was one to a second server with that name: see RT004
         if peer is None or (other is not None and (other.name == name or other.is_down)):
             continue
-        losses = _losses_after(event, _last_restart(node, peer, other) + AFTER_START)
+        losses = _losses_after(event, _last_restart(node, peer, other))
         if losses.count >= least_losses:
             pair = tuple(sorted({name, other.name if other else peer}))
             lost.setdefault(pair, []).append((name, losses))
@@ -110,11 +110,11 @@ def _last_restart(node: Node, peer: str, other: Node | None) -> float:
     return max(ends, default=0.0)
 
 
-def _losses_after(event: LogEvent, time: float) -> LogEvent:
-    """Return an event without the losses before a time. Older bundles have only the time of the last one."""
-    if (event.last_at or 0.0) < time:
+def _losses_after(event: LogEvent, restart: float) -> LogEvent:
+    """Return an event without the losses before a restart. Older bundles have only the time of the last one."""
+    if (event.last_at or 0.0) < restart + AFTER_START:
         return replace(event, count=0)
-    later = tuple(lost_at for lost_at in event.times if lost_at >= time)
+    later = tuple(lost_at for lost_at in event.times if lost_at > restart + _LOG_PRECISION)
     if later == event.times:
         return event
     return replace(event, count=len(later), first_at=min(later, default=None), times=later)

@@ -71,3 +71,8 @@ def test_rt010_near_miss_restarts_of_a_server_whose_start_is_unknown() -> None:
     unseen = changed(healthy(3), "node1", server=NOT_ASKED, log=NOT_ASKED)
     assert not judge("RT010", with_log(unseen, *sorted(broken + closed, reverse=True))).findings
     assert judge("RT010", with_log(unseen, *broken)).findings
+
+
+def test_rt010_fault_from_the_start_on() -> None:
+    """A loss soon after a start counts if further ones follow."""
+    assert "broke 3 times" in only("RT010", losing(25, 18, 11, up_for=30)).title
