@@ -51,6 +51,7 @@ def prepare(lab):
     asyncio.run(request(lab, "STREAM.DELETE.LOST"))
     config = root / "node2" / "symphony.config"
     config.write_text(config.read_text().replace("symphony-admins", "other-admins"))
+    os.utime(config, (0, 0))  # a newer value would be the operator's decision
     repaired = doctor("fix", "--yes", "--select=CF008", *access, f"--journal={root}/fix undo")
     assert "restart pending" in repaired.out, repaired
     for node in lab.nodes:

@@ -103,6 +103,7 @@ def test_a_step_is_refused_where_the_cluster_changed_since_the_evidence(start: C
 
     def another_editor() -> None:
         path.write_text(path.read_text().replace("symphony-changed", "symphony-changed-again"))
+        os.utime(path, (0, 0))  # a newer value would be the operator's decision
 
     _, shown = answered_on_a_terminal(doctor, another_editor, "--select", "CF008")
     assert "the cluster changed since the plan" in shown

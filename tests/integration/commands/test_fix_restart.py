@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shlex
 from collections.abc import Callable, Iterator
 
@@ -56,6 +57,7 @@ def test_a_repair_without_its_restart_is_not_called_healthy(restartable: Restart
     assert "Healthy" not in written.stdout
     assert f"{PENDING}restart node2 " in written.stdout
     assert doctor.undo().returncode == 0
+    os.utime(lab.node("node2").directory / "symphony.config", (0, 0))  # a newer value would be the operator's decision
 
     asyncio.run(lab.break_("dead-node", "node3"))
     refused = doctor.fix("--yes", "--select", "CF008", "--restart", *service)
