@@ -11,7 +11,7 @@ from symphony_doctor.internal_api import by_key, node_of
 from ..common.wording import Settings
 from ..remedies.directions import as_choice, changed_on_purpose, spread
 
-_EMPTY = frozenset({"", '""', "null", "[]", "{}"})
+EMPTY = frozenset({"", '""', "null", "[]", "{}"})
 
 _KEY_NAME = re.compile(r"salt|pepper|seed|jwt|key|secret|token|pass|cipher|crypt|signing|operator|identity")
 _OF_PROVIDER = frozenset({"oidc", "rbac", "naming"})
@@ -45,10 +45,11 @@ def with_directions(
 def _is_free_value(cluster: Cluster, name: str, path: tuple[str, ...], settings: Settings) -> bool:
     """Tell whether a node has a value that an operator may choose: it is not missing, empty, a key or the salt."""
     setting = next((setting for setting in settings[name] if setting.path == path), None)
-    return setting is not None and setting.shown.strip() not in _EMPTY and not _is_key(cluster, name, setting)
+    return setting is not None and setting.shown.strip() not in EMPTY and not is_key(cluster, name, setting)
 
 
-def _is_key(cluster: Cluster, name: str, setting: Setting) -> bool:
+def is_key(cluster: Cluster, name: str, setting: Setting) -> bool:
+    """Tell whether a setting of a node is a seed, a JWT, a password or the salt."""
     config = node_of(cluster, name).symphony_config
     if isinstance(config, Seen):
         places = {seed.where for seed in config.value.seeds} | {token.where for token in config.value.tokens}

@@ -30,7 +30,8 @@ from ..common.terminating import require_staying, terminating
 from ..common.unread import if_outvoted
 from ..common.wording import Settings, comparable_secrets, listing
 from ..remedies.commands import edit
-from .deliberate import first_lacking, with_directions
+from .deliberate import first_lacking, is_key, with_directions
+from .false_majority import is_misspelt, with_true_model
 
 
 @check(
@@ -53,6 +54,7 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: a change that was not copied to the other nodes yet. If the file with the odd value is the
     newer one and its node works, you choose: the report has one command that reverts the change, and one that copies it
     to the other nodes. Keys and the salt are never copied that way. A missing or empty value is not such a change.
+    If most nodes lack a key and their files are newer, the remedy copies it from the node that still has it.
 
     By hand: copy the correct value from another node, keep network.uiport, and restart the instance.
 
@@ -66,10 +68,7 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     settings = yield from comparable_secrets(settings, {node: seen.value.fingerprints for node, seen in values.items()})
     paths = {node: seen.where for node, seen in values.items()}
     for difference in differences(settings, ignore=lambda path: path == ("network", "uiport")):
-        finding = _differs(
-            cluster, "symphony.config", difference, paths, _align("symphony.config", difference, settings)
-        )
-        yield with_directions(cluster, "symphony.config", finding, difference, settings)
+        yield _file_differs(cluster, "symphony.config", difference, paths, settings)
 
 
 # aliases, such as monitor_port and system, are read under the names that stand here
@@ -154,8 +153,7 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
         written = {shown for shown, where in difference.values.values() if where}
         if written == {_DEFAULTS.get(difference.path)}:
             continue
-        finding = _differs(cluster, "nats.config", difference, paths, _align("nats.config", difference, settings))
-        yield with_directions(cluster, "nats.config", finding, difference, settings)
+        yield _file_differs(cluster, "nats.config", difference, paths, settings)
     if len(values) < len(cluster.nodes):
         compared = frozenset(each.path for found in settings.values() for each in found)
         yield from _running_drift(cluster, compared)
@@ -189,6 +187,36 @@ def _comparable(setting: Setting) -> Setting:
 def _differs_by_right(path: tuple[str, ...]) -> bool:
     named = any(name in _PER_NODE or name in _IDENTITY_KEYS for name in path[:1])
     return named or path in _PER_NODE_INNER or path in _OF_OTHER_CHECKS
+
+
+def _file_differs(
+    cluster: Cluster, file: str, by_majority: Difference, paths: Mapping[str, str], settings: Settings
+) -> Finding:
+    """Return the finding for a difference between files, with the remedy that the evidence supports."""
+    difference = with_true_model(cluster, file, by_majority)
+    remedy = _align(file, difference, settings)
+    if difference.model != by_majority.model:
+        # most nodes may have removed the setting on purpose
+        remedy = replace(remedy, is_choice=remedy.action is not None)
+        return replace(_differs(cluster, file, difference, paths, remedy), remedies=(remedy,))
+    if is_misspelt(difference, settings):
+        # the key with the right name is a finding too, and one plan repairs both
+        return _differs(cluster, file, difference, paths, replace(remedy, is_choice=False))
+    if _removes_key(cluster, remedy, settings):
+        remedy = Remedy(f"Find out why only {listing(difference.odd)} has {difference.key}. Do not remove it", ())
+    return with_directions(cluster, file, _differs(cluster, file, difference, paths, remedy), difference, settings)
+
+
+def _removes_key(cluster: Cluster, remedy: Remedy, settings: Settings) -> bool:
+    """Tell whether a remedy removes a seed, a JWT or the salt that the other nodes lack. It can be the only copy."""
+    parameters = dict(remedy.parameters)
+    if parameters.get("operation") != "unset" or parameters["file"] != "symphony.config":
+        return False
+    return any(
+        f"{setting.key}.".startswith(f"{parameters['key']}.") and is_key(cluster, name, setting)
+        for name in parameters["nodes"].split(",")
+        for setting in settings.get(name, ())
+    )
 
 
 def _differs(cluster: Cluster, file: str, difference: Difference, paths: Mapping[str, str], remedy: Remedy) -> Finding:

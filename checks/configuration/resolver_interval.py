@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Finding, Gap, Iterator, Kind, Seen, Severity, Subject, check, groups
 from symphony_doctor.internal_api import by_key, node_finding, node_of, timing
 
@@ -12,6 +15,7 @@ from ..common.unread import if_outvoted
 from ..common.wording import differing, listing, side_by_side
 from ..remedies.commands import set_key
 from ..remedies.directions import as_choice, changed_on_purpose, spread
+from .false_majority import are_all_newer
 
 _KEY = "resolver.interval"
 
@@ -46,13 +50,17 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
     }
     long = tuple(sorted(node for node, seen in intervals.items() if seen.value > most_seconds))
     odd = differing(groups({node: seen for node, seen in intervals.items() if node not in long}, float))
+    is_lost = len(odd) == 1 and not long and _has_only_value(cluster, odd[0], intervals.keys())
+    if is_lost:
+        odd = tuple(sorted(intervals.keys() - set(odd)))
     nodes = tuple(sorted({*long, *odd}))
     if not nodes:
         return
     others = {seen.value for node, seen in intervals.items() if node not in nodes}
     # the interval of the others, or the longest that is right where all are concerned
     value = _words(others.pop() if len(others) == 1 else most_seconds)
-    remedy = set_key(nodes, _KEY, value, f'set interval: "{value}" in the resolver block')
+    wrong = [name for name in nodes if _words(intervals[name].value) != value]
+    remedy = set_key(wrong, _KEY, value, f'set interval: "{value}" in the resolver block')
     shown = {node: _words(seen.value) for node, seen in intervals.items()}
     what = f"is above {_words(most_seconds)}" if long else "differs from the other nodes"
     finding = node_finding(
@@ -61,16 +69,24 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
         subject=Subject("setting", "nats.config/resolver.interval"),
         nodes=nodes,
         evidence=side_by_side(intervals, shown, f"the same on all nodes, at most {_words(most_seconds)}"),
-        remedies=if_outvoted(cluster, Kind.NATS_CONFIG, odd, remedy),
+        remedies=replace(remedy, is_choice=True) if is_lost else if_outvoted(cluster, Kind.NATS_CONFIG, odd, remedy),
     )
     usual = sorted(intervals.keys() - set(nodes))
     chosen = [name for name in odd if setting_of(node_of(cluster, name), _KEY) is not None]
-    changed = () if long else changed_on_purpose(cluster, "nats.config", chosen, usual)
+    changed = () if long or is_lost else changed_on_purpose(cluster, "nats.config", chosen, usual)
     onward = (
         spread(cluster, "nats.config", _KEY, sources, [name for name in shown if shown[name] != shown[sources[0]]])
         for sources in by_key((shown[name], name) for name in changed).values()
     )
     yield as_choice(finding, changed, usual, *onward) if changed else finding
+
+
+def _has_only_value(cluster: Cluster, holder: str, names: Iterable[str]) -> bool:
+    """Tell whether the other nodes have the default interval, because later edits removed or spoiled theirs."""
+    others = [name for name in names if name != holder]
+    resolvers = {name: node_of(cluster, name).nats_config.get().resolver for name in (holder, *others)}
+    with_interval = [name for name, resolver in resolvers.items() if resolver is not None and resolver.interval]
+    return with_interval == [holder] and are_all_newer(cluster, "nats.config", others, holder)
 
 
 def _words(seconds: float) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import reduce
 from operator import getitem
+from random import Random
 from typing import Any
 
 KeyPath = tuple[str | int, ...]
@@ -17,13 +18,13 @@ _ASSIGNMENT = re.compile(r'\s*"?([\w-]+)"?\s*(?::\s+|=\s*|\s(?=\{))(.*)')
 _EMPTY = {"{": "{}", "[": "[]"}
 
 
-def misspelled(word: str) -> str:
-    """Return a word without the letter or digit in its middle, or a single one twice."""
+def misspelled(word: str, place: float = 0.5) -> str:
+    """Return a word without one letter or digit, or a single one twice. ``place`` is from 0 to below 1."""
     places = [index for index, character in enumerate(word) if character.isalnum()]
     if len(places) < 2:
         return word * 2
-    middle = places[len(places) // 2]
-    return word[:middle] + word[middle + 1 :]
+    omitted = places[int(len(places) * place)]
+    return word[:omitted] + word[omitted + 1 :]
 
 
 class SymphonyConfig:
@@ -40,7 +41,7 @@ class SymphonyConfig:
         """Return the entries that contain no others."""
         return {path: value for path, value in self.entries().items() if not isinstance(value, dict | list)}
 
-    def change(self, operation: str, path: KeyPath, peer: SymphonyConfig) -> str:
+    def change(self, operation: str, path: KeyPath, peer: SymphonyConfig, place: float = 0.5) -> str:
         document = json.loads(self._text)
         parent, key = reduce(getitem, path[:-1], document), path[-1]
         value = parent[key]
@@ -51,9 +52,10 @@ class SymphonyConfig:
         elif operation == "copy":
             parent[key] = peer.entries()[path]
         elif operation == "misspell the name of" and isinstance(key, str):
-            parent[misspelled(key)] = parent.pop(key)
+            parent[misspelled(key, place)] = parent.pop(key)
         else:
-            parent[key] = int(misspelled(str(value))) if type(value) is int else misspelled(str(value))
+            text = misspelled(str(value), place)
+            parent[key] = int(text) if type(value) is int else text
         return json.dumps(document, indent=2) + "\n"
 
 
@@ -106,7 +108,7 @@ class NatsConfig:
         """Return the entries that contain no others, without quotation marks."""
         return {path: span.value.strip('"') for path, span in self._spans.items() if span.value not in _EMPTY}
 
-    def change(self, operation: str, path: KeyPath, peer: NatsConfig) -> str:
+    def change(self, operation: str, path: KeyPath, peer: NatsConfig, place: float = 0.5) -> str:
         span, key = self._spans[path], path[-1]
         line = self._lines[span.first]
         before, _, after = line.rpartition(span.value)
@@ -117,10 +119,28 @@ class NatsConfig:
         elif operation == "copy":
             lines = [peer.entries()[path]]
         elif operation == "misspell the name of" and isinstance(key, str):
-            lines = [line.replace(key, misspelled(key), 1), *self._lines[span.first + 1 : span.end]]
+            lines = [line.replace(key, misspelled(key, place), 1), *self._lines[span.first + 1 : span.end]]
         else:
-            lines = [before + misspelled(span.value) + after]
+            lines = [before + misspelled(span.value, place) + after]
         return "".join((*self._lines[: span.first], *lines, *self._lines[span.end :]))
+
+
+def draw_change(own: Any, peer: Any, random: Random, peer_name: str = "a peer") -> tuple[str, str]:
+    """Drop, empty, misspell or copy one entry of a file. Return the new text, and the mistake in words."""
+    peer_entries = peer.entries()
+    candidates = {
+        "drop": list(own.entries()),
+        "empty": list(own.entries()),
+        "misspell the name of": list(own.entries()),
+        "misspell the value of": list(own.values()),
+        "copy": [key for key, value in own.entries().items() if peer_entries.get(key, value) != value],
+    }
+    operation = random.choice([operation for operation, keys in candidates.items() if keys])
+    key = random.choice(candidates[operation])
+    origin = f" from {peer_name}" if operation == "copy" else ""
+    # the same typing error on two nodes would be a change on purpose
+    text = own.change(operation, key, peer, random.random())
+    return text, f"{operation} {'.'.join(map(str, key))}{origin}"
 
 
 FORMATS = {"nats.config": NatsConfig, "symphony.config": SymphonyConfig}

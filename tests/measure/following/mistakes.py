@@ -15,7 +15,7 @@ from random import Random
 from symphony_doctor.lab import buckets
 from tests.hosts.machine import SERVICE_USER
 
-from .entries import FORMATS, misspelled
+from .entries import FORMATS, draw_change, misspelled
 from .hosts import Site
 from .symphony import UNAVAILABLE
 
@@ -61,18 +61,9 @@ class Mistakes:
         path, peer = self._site.configuration_of(node) / name, self._peer(node)
         own = FORMATS[name](path.read_text())
         other = FORMATS[name]((self._site.configuration_of(peer) / name).read_text())
-        candidates = {
-            "drop": list(own.entries()),
-            "empty": list(own.entries()),
-            "misspell the name of": list(own.entries()),
-            "misspell the value of": list(own.values()),
-            "copy": [key for key, value in own.entries().items() if other.entries().get(key, value) != value],
-        }
-        operation = self._random.choice([operation for operation, keys in candidates.items() if keys])
-        key = self._random.choice(candidates[operation])
-        path.write_text(own.change(operation, key, other))
-        origin = f" from {peer}" if operation == "copy" else ""
-        return Mistake((node,), self._named(f"{operation} {'.'.join(map(str, key))} in {name}{origin}"))
+        text, words = draw_change(own, other, self._random, peer)
+        path.write_text(text)
+        return Mistake((node,), self._named(f"in {name}, {words}"))
 
     def _change_file(self, node: str) -> Mistake:
         """Drop, empty, misspell, copy or cut a file of the configuration or of the data."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -114,7 +116,7 @@ def test_an_emptied_or_dropped_value_is_repaired(tmp_path: Path, new: str) -> No
 
 def test_a_misspelt_key_is_not_spread(tmp_path: Path) -> None:
     findings = found("CF008", running(edited(tmp_path, SYMPHONY, '"default_role"', '"defualt_role"')))
-    assert sorted(map(directions, findings)) == [PLAIN, ONLY_BACK]
+    assert sorted(map(directions, findings)) == [PLAIN, PLAIN]
 
 
 @pytest.mark.parametrize("key", ["salt", "storage_salt", "signing_key", "apiKeyPepper"])
@@ -193,3 +195,24 @@ def test_settings_of_one_node_share_the_two_commands(tmp_path: Path) -> None:
         "To use the value of node1:",
         f"  symphony-doctor fix --select {selection} --value-of node1 --restart --system-key",
     ]
+
+
+@pytest.mark.parametrize(("group", "key"), [("oidc", "issuer"), ("storage", "salt"), ("storage", None)])
+@pytest.mark.parametrize("is_holder_older", [True, False])
+def test_a_setting_that_most_nodes_lack_is_not_removed_from_the_last(
+    tmp_path: Path, group: str, key: str | None, *, is_holder_older: bool
+) -> None:
+    tree = Tree(tmp_path)
+    for name in ("node2", "node3"):
+        document = json.loads(tree.read(name, "symphony.config"))
+        del (document[group] if key else document)[key or group]
+        tree.write(name, "symphony.config", json.dumps(document))
+    written = time.time() + (-86400 if is_holder_older else 1)
+    os.utime(tree.directory("node1") / "symphony.config", (written, written))
+    first = [finding.remedies[0] for finding in found("CF008", tree.cluster())]
+    changes = {(dict(remedy.parameters).get("nodes"), remedy.is_choice) for remedy in first}
+    if is_holder_older:
+        assert changes == {("node2,node3", True)}
+    else:
+        # node1 may have added a setting; the salt stays in any case
+        assert changes == ({("node1", True)} if group == "oidc" else {(None, False)})
