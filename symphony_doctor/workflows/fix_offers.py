@@ -103,11 +103,10 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
     repaired = {finding for whole in plans for finding in whole.repaired}
     problems = [found for found in report.roots if found.severity > Severity.INFO]
     has_blocked_repair = any(found.id not in repaired and not is_choice(found) for found in problems)
-    # a broken node explains its symptoms, and some of them can have a second cause
-    has_symptoms = any(found.cause in repaired for found in report.findings)
     has_node_down = any(node.is_down for node in planner.cluster.nodes)
-    has_restart = Permit.RESTART in permits or any(step.step.waits for whole in plans for step in whole.plan.steps)
-    if has_restart and (has_blocked_repair or has_symptoms or has_node_down):
+    # a node that must restart explains its symptoms, and some of them can have a second cause
+    hides_faults = Permit.RESTART in permits and any(found.cause in repaired for found in report.findings)
+    if has_blocked_repair or has_node_down or hides_faults or Permit.SYSTEM_KEY in permits:
         return permits | planner.later_permits
     return permits
 

@@ -35,9 +35,14 @@ def without_partial_edits(plan: Plan, report: Report) -> Plan:
         if remedy is None or found.severity < Severity.ERROR:
             continue
         for step in remedy.procedure:
-            if isinstance(step, Edit) and step.node and (found.id in refused or step.change is None):
+            if isinstance(step, Edit) and step.node and (found.id in refused or _is_manual(step)):
                 reasons[step.node] = f"it works only together with the repair of {found.code}"
     return without_edits(plan, reasons)
+
+
+def _is_manual(edit: Edit) -> bool:
+    """Tell whether an edit names only a file, or a line that is wrong."""
+    return edit.change is None or (bool(edit.change.line) and not edit.change.operation)
 
 
 def without_edits(plan: Plan, reasons: Mapping[str, str]) -> Plan:

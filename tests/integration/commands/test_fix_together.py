@@ -68,3 +68,11 @@ def test_an_edit_is_rolled_back_if_another_one_of_its_node_fails(root):
     assert "not UTF-8" in done.stdout
     assert "rolled back: In symphony.config on node2" in done.stdout
     assert (configuration(root), done.returncode) == (before, 1)
+
+
+def test_no_edit_is_planned_for_a_node_that_cannot_start_with_another_line(root):
+    change(root / "node2/nats.config", rb"jetstream \{", b"jetsream {")
+    before = configuration(root)
+    done = fix(root)
+    assert configuration(root) == before, done.stdout
+    assert "it works only together with the repair of CF001" in done.stdout
