@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from posixpath import normpath
-
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -113,6 +111,11 @@ def _restore_store_dir(cluster: Cluster, node: Node, used: str) -> Remedy:
     """Copy store_dir from a node that has the very value in use. Any other value would hide the data."""
     key = "jetstream.store_dir"
     settings = {other.name: setting_of(other, key) for other in cluster.nodes}
-    paths = {name: normpath(setting.shown.strip('"')) for name, setting in settings.items() if setting}
-    models = [name for name, path in paths.items() if path == normpath(used)]
+    paths = {name: _components(setting.shown.strip('"')) for name, setting in settings.items() if setting}
+    models = [name for name, path in paths.items() if path == _components(used)]
     return restore_in_file(node, key, used, SettingChange(key, "copy", models[0]) if models else None)
+
+
+def _components(path: str) -> tuple[bool, list[str]]:
+    """Return whether a path is absolute, and its names."""
+    return path.startswith("/"), [name for name in path.split("/") if name not in {"", "."}]

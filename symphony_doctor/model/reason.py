@@ -232,3 +232,7 @@ def sentence(reason: Reason, where: str, detail: str = "", name: str = "") -> st
     """Return the sentence for a reason. Without ``where`` it has no subject, as in "refuses connections"."""
     found = reason.pattern.format(where=where, detail=detail, name=name).lstrip(" :")
     return f"{found} ({detail})" if detail and "{detail}" not in reason.pattern else found
+
+
+SLOW_READS = frozenset({Reason.READ_TIMED_OUT, Reason.TIMED_OUT, Reason.PARTLY_READ})
+"""The reasons for missing files that a longer timeout can remove."""

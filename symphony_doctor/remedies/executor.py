@@ -35,7 +35,8 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
-from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.reason import SLOW_READS
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Restart
 from symphony_doctor.remedies.plan import lack_of_room, repair_of
 from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
@@ -102,6 +103,13 @@ def _judged(made: _Made, action: Action, *, is_gone: bool, new: str) -> Outcome:
     if made.has_failed:
         return Outcome(made.planned, Verdict.FAILED, made.words)
     return Outcome(made.planned, Verdict.WRITTEN if made.planned.step.waits else Verdict.NOT_FIXED, made.words)
+
+
+def _is_unread(planned: PlannedStep, report: Report) -> bool:
+    """Tell whether the check of a step lacks the files of its node, so that it cannot find the fault there."""
+    nodes = {dict(planned.step.parameters).get("node", ""), *planned.step.stops}
+    gaps = (gap for result in report.results if result.code == planned.code for gap in result.gaps)
+    return any(gap.node in nodes and gap.missing.reason in SLOW_READS for gap in gaps)
 
 
 def _way_back(planned: PlannedStep, action: Action) -> str:
@@ -363,6 +371,8 @@ class Executor(Struct, frozen=True):
 
         ``found`` is the step's finding in that evidence.
         """
+        if found is None and _is_unread(planned, self.frame.report):
+            return Outcome(planned, Verdict.REFUSED, "the files of its node could not be read in time")
         if found is None:
             return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
         steps = repair_of(found, cluster, self.actions, self.repair_access, self.frame.options.parameters)
@@ -407,8 +417,12 @@ class Executor(Struct, frozen=True):
         )
         there = {each.id: each for each in self.frame.report.findings}
         new = "; ".join([f"{each.code} {each.finding.title}" for each in there.values() if is_new(each)][:3])
+
+        def is_gone(planned: PlannedStep) -> bool:
+            return planned.finding not in there and not _is_unread(planned, self.frame.report)
+
         return [
-            _judged(each, self.actions[each.planned.step.action], is_gone=each.planned.finding not in there, new=new)
+            _judged(each, self.actions[each.planned.step.action], is_gone=is_gone(each.planned), new=new)
             for each in made
         ]
 

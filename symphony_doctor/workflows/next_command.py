@@ -14,10 +14,12 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Gap, Severity
 from symphony_doctor.model.keys import has_seed, has_system_key, operator_keys
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report
 from symphony_doctor.sources.request import Request
 
 _RUN = ("symphony-doctor", "run")
+_LONGER_TIMEOUT = 60
 _OF_LOAD_BALANCER = ("--url", "--load-balancer")
 
 
@@ -46,6 +48,10 @@ def _to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) ->
     again = (*(_RUN if verification is None else ("symphony-doctor", "verify", *verification.names)), *request.options)
     if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0:
         return ("sudo", *again)
+    running = {node.name for node in cluster.nodes if node.is_up}
+    is_slow = any(gap.node in running and gap.missing.reason in SLOW_READS for gap in gaps)
+    if is_slow and "--ssh" in request.options and request.seconds < _LONGER_TIMEOUT:
+        return (*again, "--timeout", f"{_LONGER_TIMEOUT}s")
     if "--ssh" in request.options:
         return (*again, "--sudo") if Reason.REMOTE_PERMISSION_DENIED in reasons and "--sudo" not in again else ()
     unread = {node.name for node in cluster.nodes if node.directory is None} & {gap.node for gap in gaps}

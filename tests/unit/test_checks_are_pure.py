@@ -13,8 +13,8 @@ from symphony_doctor import api
 
 CHECK_FILES = sorted((Path(__file__).parents[2] / "checks").rglob("*.py"))
 PURE = {
-    "__future__", "bisect", "collections", "collections.abc", "datetime", "enum", "functools", "itertools", "json",
-    "math", "msgspec", "msgspec.structs", "re", "shlex", "statistics", "typing", "zlib",
+    "__future__", "bisect", "collections", "collections.abc", "datetime", "difflib", "enum", "functools", "itertools",
+    "json", "math", "msgspec", "msgspec.structs", "re", "shlex", "statistics", "typing", "zlib",
 }  # fmt: skip
 IMPURE_CALLS = {"open", "print", "input", "exec", "eval", "__import__"}
 

@@ -57,18 +57,19 @@ def test_a_repair_without_its_restart_is_not_called_healthy(restartable: Restart
     assert "Healthy" not in written.stdout
     assert f"{PENDING}restart node2 " in written.stdout
     assert doctor.undo().returncode == 0
-    os.utime(lab.node("node2").directory / "symphony.config", (0, 0))  # a newer value would be the operator's decision
+    path = lab.node("node2").directory / "symphony.config"
+    os.utime(path, (0, 0))  # a newer value would be the operator's decision
+    faulty = path.read_bytes()
 
     asyncio.run(lab.break_("dead-node", "node3"))
     refused = doctor.fix("--yes", "--select", "CF008", "--restart", *service)
     assert refused.returncode == 1, refused.stderr + refused.stdout
-    assert "node2 was not restarted" in refused.stdout
-    assert "Healthy" not in refused.stdout
-    assert lab.node("node2").pid == before
+    assert "node2 must restart for it" in refused.stdout
+    assert (lab.node("node2").pid, path.read_bytes()) == (before, faulty)
 
     assert call("lab", "start", "node3", "--dir", lab.root).returncode == 0
-    assert doctor.until_healthy() == []
-    printed = refused.stdout.splitlines()[-1].removeprefix(PENDING)
+    assert doctor.roots("--wait", "45s", "--ignore", "CF008") == []
+    printed = doctor.fix("--yes").stdout.splitlines()[-1].removeprefix(PENDING)
     done = doctor.call(*shlex.split(printed), "--yes", *service)
     assert done.returncode == 0, done.stderr + done.stdout
     assert Lab.open(lab.root).node("node2").pid not in {None, before}

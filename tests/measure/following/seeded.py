@@ -108,9 +108,9 @@ async def _add_single_copy(site: Site, avoided: list[str]) -> str:
             await buckets.request(client, f"STREAM.DELETE.{stream}")
             if len(fillers) == _MOST_FILLERS:
                 raise LabError(f"{stream} is always placed on one of {avoided}")
-            # a new stream goes to the node with the fewest
+            # a new stream goes to the node with the most free space
             fillers.append(f"KV_filler{len(fillers)}")
-            await buckets.create_streams(client, [buckets.bucket_config(fillers[-1], 1)])
+            await buckets.create_streams(client, [buckets.bucket_config(fillers[-1], 1) | {"max_bytes": 10**6}])
         for filler in fillers:
             await buckets.request(client, f"STREAM.DELETE.{filler}")
         await buckets.put_records(client, stream)

@@ -21,9 +21,10 @@ from symphony_doctor.model.action import (
     Step,
 )
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.finding import Finding, Gap, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, Verdict
-from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.remedies.executor import Executor
 from symphony_doctor.remedies.plan import make_plan
 from symphony_doctor.testing import healthy
@@ -34,7 +35,7 @@ EMPTY = diagnose((), CLUSTER)
 
 
 def found(name: str, cause: str | None = None, severity: Severity = Severity.ERROR) -> ReportedFinding:
-    remedies = (Remedy("", (), action="x.repair", parameters=(("name", name),)),)
+    remedies = (Remedy("", (), action="x.repair", parameters=(("name", name), ("node", "node2"))),)
     finding = Finding(name, "", Subject("node", name), (), (), remedies)
     return ReportedFinding(name, "XX001", "x", severity, finding, cause, "")
 
@@ -58,7 +59,7 @@ def walk(
         return (Step("x.repair", chosen, parameters["name"], "", (), risk, waits=waits),)
 
     action = Action("x.repair", "x", step, apply, why_no_undo="a test")  # type: ignore[arg-type]
-    repair_access = RepairAccess({}, {})
+    repair_access = RepairAccess({}, {"node2": folder})
     plan = make_plan("p", reports[0], CLUSTER, [action], repair_access)
     left = reports[1:] or reports[:]
 
@@ -89,6 +90,14 @@ def test_a_repair_counts_only_when_a_fresh_look_no_longer_shows_the_finding(tmp_
     ]  # fmt: skip
     assert verdicts(walk(tmp_path, [one], does)) == [Verdict.NOT_FIXED]
     assert verdicts(walk(tmp_path, [one], does, waits=True)) == [Verdict.WRITTEN]
+
+
+def test_a_finding_is_not_gone_while_the_files_of_its_node_are_unread(tmp_path: Path) -> None:
+    gap = Gap("node2", Missing.of(Reason.READ_TIMED_OUT, "ssh://node2/opt/symphony"))
+    unread = replace(report(), results=(CheckResult("XX001", "x", Status.SKIPPED, "", 0, "", gaps=(gap,)),))
+    one = report(found("a"))
+    assert verdicts(walk(tmp_path, [one, unread], does)) == [Verdict.REFUSED]
+    assert verdicts(walk(tmp_path, [one, one, unread], does)) == [Verdict.NOT_FIXED]
 
 
 def test_a_new_error_makes_it_worse_and_ends_the_plan(tmp_path: Path) -> None:
