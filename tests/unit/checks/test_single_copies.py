@@ -1,4 +1,4 @@
-"""A single copy on a node that is down: its size is unknown, so scaling by hand comes with the size that fits."""
+"""A single copy on a node that is down: its size is unknown, and so are its consumers, so only `fix` scales it."""
 
 from __future__ import annotations
 
@@ -23,14 +23,8 @@ def with_lost_holder(limit: int) -> Cluster:
     return cluster
 
 
-def test_js001_fault_the_command_by_hand_names_the_size_that_fits() -> None:
-    """The only copy is on a node that is down, and the other nodes have room for a small stream."""
-    checked, by_hand = only("JS001", with_lost_holder(500 * 2**20)).remedies
-    assert checked.action == "stream.set-replicas"
-    assert "shows at most 100 MB. Only then" in by_hand.title
-    assert by_hand.action is None
-
-
-def test_js001_fault_no_command_by_hand_where_little_fits() -> None:
-    """The other nodes have so little room that only `fix` may scale the stream."""
-    assert len(only("JS001", with_lost_holder(50 * 2**20)).remedies) == 1
+def test_js001_fault_no_command_by_hand_even_where_much_fits() -> None:
+    """The version of the node that is down is unknown too."""
+    (remedy,) = only("JS001", with_lost_holder(500 * 2**30)).remedies
+    assert (remedy.action, remedy.lines) == ("stream.set-replicas", ())
+    assert remedy.title.startswith("Wait until node2 is up. Scale to 3 replicas with the doctor")
