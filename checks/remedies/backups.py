@@ -9,7 +9,6 @@ from symphony_doctor.api import (
     ByHand,
     Cluster,
     CopyConfiguration,
-    CopyFiles,
     Iterable,
     Iterator,
     Mapping,
@@ -21,25 +20,21 @@ from symphony_doctor.api import (
     Risk,
     Run,
     Seen,
-    StreamConfig,
     StreamKey,
-    held_streams,
-    on_each,
     plural,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import by_key, has_newer_settings, keeping_settings, node_of, reported_streams
+from symphony_doctor.internal_api import by_key, has_newer_settings, node_of, reported_streams
 
 from ..common.wording import listing, verb
 from .commands import (
     PREPARED_START,
     STOP,
     WAIT,
-    nats,
     open_file,
 )
-from .paths import accounts_of, move_store_aside, storage_of, stream_directories
-from .procedures import MOST_STREAMS, discard, owner, step, stored_replicas, whole_store
+from .paths import accounts_of, move_store_aside
+from .procedures import MOST_STREAMS, discard, owner, step, whole_store
 from .scaling import can_replicate, config_of, scale_later
 
 
@@ -205,67 +200,3 @@ def _has_other_identity(*nodes: Node) -> bool:
     accounts = {node.system_account.value for node in nodes if isinstance(node.system_account, Seen)}
     operators = {node.operator.value.keys for node in nodes if isinstance(node.operator, Seen)}
     return len(accounts) > 1 or len(operators) > 1
-
-
-def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
-    """Save streams that the meta group does not know, create them again, and put their data back.
-
-    To create them over their own data is a race: servers delete what the meta group does not know 30 s after a start,
-    and those from 2.15 on at once where they get its state from the leader.
-    """
-    everyone = tuple(node.name for node in cluster.nodes)
-    stop = "1. Stop all nodes, and copy each store"
-    commands = [*step(stop, *on_each(everyone, STOP))]
-    saved = {name: Aside(storage_of(node_of(cluster, name))) for name in names}
-    for name, path in saved.items():
-        commands += step(stop, CopyFiles(path.base, name, path), node=name)
-    commands += step("2. Start all nodes", *on_each(everyone, PREPARED_START))
-    commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
-    present = {name: held_streams(node_of(cluster, name)) for name in names}
-    stored = stored_replicas(node_of(cluster, name) for name in names)
-    held: dict[str, list[StreamKey]] = {}
-    for key in streams[:MOST_STREAMS]:
-        name = next(name for name in names if key in present[name])
-        held.setdefault(name, []).append(key)
-        commands += step(
-            # Symphony creates its own buckets when it starts
-            "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
-            f"Use credentials of account {owner(cluster, key.account)}",
-            *_created(node_of(cluster, name), saved[name], key, stored.get(key) or config_of(cluster, key)),
-            node=name,
-        )
-    commands += step("5. Stop all nodes", *on_each(everyone, STOP))
-    for name, keys in held.items():
-        # whichever node has the replica then has the messages
-        back = (
-            CopyFiles(saved[name], node.name, storage_of(node), stream_directories(*keys)) for node in cluster.nodes
-        )
-        commands += step("6. Put the data back on all nodes", *back, node=name)
-    commands += step("7. Start all nodes", *on_each(everyone, PREPARED_START))
-    commands += step("8. Wait until the cluster is healthy", WAIT)
-    replicated = [(key, 1) for key in streams[:MOST_STREAMS] if key in stored]
-    commands += scale_later("9. Add the replicas", replicated, replicas_wanted(cluster.size))
-    if len(streams) > MOST_STREAMS:
-        commands += step(f"Do the same with the other {len(streams) - MOST_STREAMS} streams")
-    return Remedy(
-        f"Save {plural(len(streams), 'stream')} of {listing(names)}, create {verb(len(streams), 'it', 'them')} again, "
-        "and put the data back",
-        tuple(commands),
-        Risk.DISRUPTIVE,
-    )
-
-
-def _created(holder: Node, saved: Aside, key: StreamKey, settings: StreamConfig | None) -> Iterator[AnyStep]:
-    """Yield the commands that create a stream and its consumers as they are in a saved store, with one replica.
-
-    With several replicas, the data would have to agree with their Raft logs.
-    """
-    folder = f"/{stream_directories(key)[0]}"
-    config = ("--config", replace(saved, below=f"{folder}/meta.inf"))
-    yield keeping_settings(nats("stream", "add", name=key.name, options=(*config, "--replicas", "1")), settings)
-    if key.name.startswith(("-", "@")):
-        return
-    for each in holder.store.get().consumers:
-        if (each.account, each.stream) == (key.account, key.name):
-            config = ("--config", replace(saved, below=f"{folder}/obs/{each.name}/meta.inf"))
-            yield nats("consumer", "add", key.name, name=each.name, options=config)

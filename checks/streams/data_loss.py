@@ -56,7 +56,8 @@ from ..common.ongoing_complaints import logged_lines
 from ..common.streams import logged_stream
 from ..common.unread import find_out, read_first, unread
 from ..common.wording import listing, verb
-from ..remedies.backups import adopt, back_up_and_restore
+from ..remedies.adoption import adopt
+from ..remedies.backups import back_up_and_restore
 from ..remedies.commands import PREPARED_START
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
 from ..remedies.procedures import stored_replicas

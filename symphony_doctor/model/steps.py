@@ -191,7 +191,7 @@ class Nats(RemedyStep, frozen=True):
     """the address of the only server that can answer"""
     feed: tuple[str, ...] = ()
     """a program whose output is the input"""
-    input: str | None = None
+    input: str | Aside | None = None
     """the file that the first program reads"""
     pipe: tuple[str, ...] = ()
     removes: str | None = None

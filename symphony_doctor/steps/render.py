@@ -338,7 +338,7 @@ class _Pass:
         words = ("nats", *step.words, *((*options, "--", *name) if is_special else (*name, *options)))
         command = Command(
             step.feed or words,
-            input=step.input if step.input is None or step.node is None else self._path(step.node, step.input),
+            input=self._input(step),
             pipe=words if step.feed else step.pipe,
             account=step.account,
             needs_credentials=bool(server) and access.has_logins and not step.is_system and not login,
@@ -346,6 +346,11 @@ class _Pass:
             asks=step.asks,
         )
         yield self._inside(step.node, command, step.feed) if step.feed else command
+
+    def _input(self, step: Nats) -> str | None:
+        if step.input is None or (step.node is None and isinstance(step.input, str)):
+            return step.input
+        return self._path(step.node, step.input)
 
     def _fix_replicas(self) -> Command:
         """Return the command that adds replicas later, when it is unknown which accounts it will need."""

@@ -178,11 +178,11 @@ async def _single_copy(lab: Lab, client: Client, stream: str, holder: str, repli
     await control.until(complaint, within=40, every=0.2)
 
 
-async def acknowledge(client: Client, stream: str, count: int) -> None:
+async def acknowledge(client: Client, stream: str, count: int, *, consumer: str = CONSUMER, replicas: int = 0) -> None:
     """Make a durable consumer that acknowledged the first messages."""
     jetstream = client.jetstream(timeout=5)
-    config = ConsumerConfig(durable_name=CONSUMER, filter_subject=f"{stream}.>")
-    subscription = await jetstream.pull_subscribe(f"{stream}.>", CONSUMER, stream, config)
+    config = ConsumerConfig(durable_name=consumer, filter_subject=f"{stream}.>", num_replicas=replicas or None)
+    subscription = await jetstream.pull_subscribe(f"{stream}.>", consumer, stream, config)
     deadline = time.monotonic() + 30
     while count:
         try:

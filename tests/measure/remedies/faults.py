@@ -201,6 +201,14 @@ async def system_account_changed(lab: Lab) -> None:
         faults_identity._give_identity(lab, node, changed)
 
 
+async def with_own_consumers(lab: Lab) -> None:
+    """Add consumers with replicas of their own: one on every node, and single ones that the servers spread out."""
+    counts = {"wide": len(lab.nodes)} | {f"single{number}": 1 for number in range(6)}
+    async with lab.client("alice") as client:
+        for name, replicas in counts.items():
+            await contents.acknowledge(client, contents.ORDERS, 10, consumer=name, replicas=replicas)
+
+
 async def meta_group_lost(lab: Lab) -> None:
     """Delete the state of the meta group on all nodes, as people do who want to begin anew; nobody has started them."""
     everyone = common.names(lab)

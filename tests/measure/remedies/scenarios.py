@@ -206,6 +206,12 @@ _FURTHER = (
     Scenario("jwt-of-another-operator", (faults.foreign_jwt,)),
     Scenario("system-account-changed", (faults.system_account_changed,)),
     Scenario("meta-group-lost", (faults.meta_group_lost,), gone=_MIRRORS),
+    Scenario(
+        "meta-group-lost-with-own-consumers",
+        (faults.meta_group_lost,),
+        prepare=faults.with_own_consumers,
+        gone=_MIRRORS,
+    ),
     Scenario("store-moved-and-restarted", (faults.store_moved_and_restarted,)),
     Scenario("jetstream-off-by-itself", (step(faults.off_by_itself, "node2"),)),
     Scenario("old-cluster-name", (step(faults.old_cluster_name, "node2"),)),

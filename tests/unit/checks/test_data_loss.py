@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import struct
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -200,10 +201,32 @@ def test_dl001_fault_a_replicated_stream_beside_a_known_meta_group(tree: Tree) -
     for stream in ("ALONE", "ORDERS"):
         (store(tree, "node1") / USER / "streams" / stream / "obs" / "billing").mkdir(parents=True)
     lines = only("DL001", tree.cluster()).remedies[0].lines
-    created = [line.partition(" --config ")[0] for line in lines if line.startswith("nats ") and " add " in line]
-    assert created == ["nats stream add ALONE", "nats consumer add ALONE billing"]
+    stream, consumer = (line for line in lines if "nats " in line and " add " in line)
+    assert stream.startswith("nats stream add ALONE ")
+    assert consumer.endswith("/ALONE/obs/billing/meta.inf | nats consumer add ALONE --config /dev/stdin")
     # in the saved store, and on every node
     assert sum("| sudo tar" in line or "| ssh" in line for line in lines) == len(NODES)
+
+
+def test_dl001_fault_a_consumer_is_taken_from_the_only_node_that_has_it(tree: Tree) -> None:
+    lose_meta_group(tree, *NODES)
+    (store(tree, "node3") / USER / "streams" / "ORDERS" / "obs" / "single").mkdir(parents=True)
+    commands = [each for each in only("DL001", tree.cluster()).remedies[0].commands if isinstance(each, Command)]
+    assert [command.node for command in commands if command.pipe[:3] == ("nats", "consumer", "add")] == ["node3"]
+    copies = [command for command in commands if command.arguments[-1].endswith("/obs/single")]
+    assert [command.node for command in copies] == ["node3"] * len(NODES)
+
+
+@pytest.mark.parametrize(("later", "status"), [("seen", 0), ("new", 1)])
+def test_dl001_fault_the_steps_end_at_an_unknown_consumer(tree: Tree, later: str, status: int) -> None:
+    lose_meta_group(tree, *NODES)
+    consumers = store(tree, "node1") / USER / "streams" / "ORDERS" / "obs"
+    (consumers / "seen").mkdir(parents=True)
+    commands = [each for each in only("DL001", tree.cluster()).remedies[0].commands if isinstance(each, Command)]
+    (consumers / later).mkdir(exist_ok=True)
+    copy, count = [command for command in commands if command.node == "node1"][1:3]
+    subprocess.run(copy.arguments[1:], check=True)
+    assert subprocess.run(count.arguments[1:], check=False).returncode == status
 
 
 def test_dl001_fault_a_bucket_that_no_server_knows_is_scaled_by_the_doctor(tree: Tree) -> None:

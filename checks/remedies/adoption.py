@@ -1,0 +1,149 @@
+"""The procedure that keeps replicated streams which the meta group does not know, with their consumers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    AnyStep,
+    Aside,
+    Cluster,
+    CopyFiles,
+    Nats,
+    Node,
+    Pause,
+    Remedy,
+    Risk,
+    Run,
+    StreamConfig,
+    StreamKey,
+    held_streams,
+    on_each,
+    plural,
+    replicas_wanted,
+)
+from symphony_doctor.internal_api import by_key, keeping_settings, node_of
+
+from ..common.wording import listing, verb
+from .commands import PREPARED_START, STOP, WAIT, nats
+from .paths import storage_of, stream_directories
+from .procedures import MOST_STREAMS, owner, step, stored_replicas
+from .scaling import config_of, scale_later
+
+_COUNT_CONSUMERS = (
+    'cd "$1" && count=$2 && shift 2 && [ "$(find "$@" -mindepth 1 -maxdepth 1 2>/dev/null | wc -l)" -eq "$count" ] || '
+    '{ echo "The consumers have changed. Start no node, and run symphony-doctor again"; exit 1; }'
+)
+"""Fails unless some directories of a store have a number of entries. A consumer that no step creates is deleted."""
+
+_WITH_REPLICAS_OF_STREAM = ("sed", 's/"num_replicas":[2-9]/"num_replicas":0/')
+"""A server refuses a consumer with more replicas than its stream, and `consumer add --config` ignores --replicas."""
+
+
+def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
+    """Save streams that the meta group does not know, create them again, and put their data back.
+
+    To create them over their own data is a race: servers delete what the meta group does not know 30 s after a start,
+    and those from 2.15 on at once where they get its state from the leader.
+    """
+    everyone = tuple(node.name for node in cluster.nodes)
+    holders = [node_of(cluster, name) for name in names]
+    chosen = streams[:MOST_STREAMS]
+    stored = stored_replicas(holders)
+    held = {node.name: held_streams(node) for node in holders}
+    sources = {key: next(node for node in holders if key in held[node.name]) for key in chosen}
+    consumers = {key: _consumer_sources((source, *holders), key) for key, source in sources.items()}
+
+    stop = "1. Stop all nodes, and copy each store"
+    commands = [*step(stop, *on_each(everyone, STOP))]
+    for node in holders:
+        copy = CopyFiles(storage_of(node), node.name, _saved(node))
+        commands += step(stop, copy, _require_consumers(node, chosen), node=node.name)
+    commands += step("2. Start all nodes", *on_each(everyone, PREPARED_START))
+    commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
+    for key, source in sources.items():
+        commands += step(
+            # Symphony creates its own buckets when it starts
+            "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
+            f"Use credentials of account {owner(cluster, key.account)}",
+            _create_stream(source, key, stored.get(key) or config_of(cluster, key)),
+            *(_create_consumer(node, key, consumer) for consumer, node in consumers[key].items()),
+        )
+    commands += step("5. Stop all nodes", *on_each(everyone, STOP))
+    commands += step("6. Put the data back on all nodes", *_put_back(cluster, sources, consumers))
+    commands += step("7. Start all nodes", *on_each(everyone, PREPARED_START))
+    commands += step("8. Wait until the cluster is healthy", WAIT)
+    replicated = [(key, 1) for key in chosen if key in stored]
+    commands += scale_later("9. Add the replicas", replicated, replicas_wanted(cluster.size))
+    if len(streams) > MOST_STREAMS:
+        commands += step(f"Do the same with the other {len(streams) - MOST_STREAMS} streams")
+    return Remedy(
+        f"Save {plural(len(streams), 'stream')} of {listing(names)}, create {verb(len(streams), 'it', 'them')} again, "
+        "and put the data back",
+        tuple(commands),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _saved(node: Node, below: str = "") -> Aside:
+    """Return a path in the copy of a node's store."""
+    return Aside(storage_of(node), f"/{below}" if below else "")
+
+
+def _consumers_directory(key: StreamKey) -> str:
+    return f"{stream_directories(key)[0]}/obs"
+
+
+def _consumers_on(node: Node, key: StreamKey) -> list[str]:
+    stored = node.store.get().consumers
+    return [consumer.name for consumer in stored if (consumer.account, consumer.stream) == (key.account, key.name)]
+
+
+def _consumer_sources(nodes: Sequence[Node], key: StreamKey) -> dict[str, Node]:
+    """Return the first node that has each consumer of a stream. A consumer can have fewer replicas than its stream."""
+    sources: dict[str, Node] = {}
+    for node in nodes:
+        for consumer in _consumers_on(node, key):
+            sources.setdefault(consumer, node)
+    return sources
+
+
+def _require_consumers(node: Node, streams: Sequence[StreamKey]) -> Run:
+    """Return a command that fails if a stopped node has more or fewer consumers than the report has seen."""
+    count = sum(len(_consumers_on(node, key)) for key in streams)
+    directories = map(_consumers_directory, streams)
+    return Run(("sh", "-c", _COUNT_CONSUMERS, "sh", _saved(node), str(count), *directories), as_root=True)
+
+
+def _create_stream(source: Node, key: StreamKey, settings: StreamConfig | None) -> Nats:
+    """Return the command that creates a stream with one replica: several would have to agree with their Raft logs."""
+    config = _saved(source, f"{stream_directories(key)[0]}/meta.inf")
+    command = nats("stream", "add", name=key.name, options=("--config", config, "--replicas", "1"))
+    return replace(keeping_settings(command, settings), node=source.name)
+
+
+def _create_consumer(source: Node, key: StreamKey, consumer: str) -> Nats:
+    """Return the command that creates a consumer as it is in a saved store. The file contains its name."""
+    return replace(
+        nats("consumer", "add", name=key.name, options=("--config", "/dev/stdin")),
+        feed=_WITH_REPLICAS_OF_STREAM,
+        input=_saved(source, f"{_consumers_directory(key)}/{consumer}/meta.inf"),
+        node=source.name,
+    )
+
+
+def _put_back(
+    cluster: Cluster, sources: Mapping[StreamKey, Node], consumers: Mapping[StreamKey, Mapping[str, Node]]
+) -> Iterator[AnyStep]:
+    """Yield the steps that copy the saved data to all nodes: whichever has the replica then has the messages."""
+    directories: list[tuple[str, str]] = []
+    for key, source in sources.items():
+        directories.append((source.name, stream_directories(key)[0]))
+        for consumer, node in consumers[key].items():
+            if node is not source:
+                directories.append((node.name, f"{_consumers_directory(key)}/{consumer}"))
+    for name, members in by_key(directories).items():
+        saved = _saved(node_of(cluster, name))
+        for target in cluster.nodes:
+            yield CopyFiles(saved, target.name, storage_of(target), tuple(members), node=name)
