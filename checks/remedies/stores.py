@@ -24,6 +24,7 @@ from symphony_doctor.api import (
     Seen,
     SettingChange,
     StreamKey,
+    Wait,
     on_each,
 )
 from symphony_doctor.internal_api import node_of
@@ -84,9 +85,13 @@ def use_former_store(cluster: Cluster, unused: Mapping[str, tuple[str, tuple[Str
     return Remedy(
         f"Set store_dir to its former value on {listing(names)} while {them(names)} "
         f"{verb(len(names), 'is', 'are')} stopped. Data written since then stays in the other directory",
-        while_stopped(names, *edits),
+        while_stopped(names, *edits, _META_GROUP_KNOWS_STREAMS),
         Risk.DISRUPTIVE,
     )
+
+
+_META_GROUP_KNOWS_STREAMS = Wait("DL001", 1, heading="2. If this reports DL001, start no node, and follow its steps")
+"""A former store can be a copy without a meta group. A server that starts from it deletes all its streams."""
 
 
 def _has_two_histories(cluster: Cluster, names: tuple[str, ...]) -> bool:

@@ -14,6 +14,8 @@ from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
 from tests.support.diagnosing import Doctor
+from tests.support.fixing import Repairer
+from tests.support.program import call, lab_service
 
 pytestmark = pytest.mark.cluster
 
@@ -126,6 +128,33 @@ def test_dl004_fault_store_dir_is_edited_and_js013_fault_the_servers_start(start
     asyncio.run(common.start_all(lab, NODES))
     _, report = Doctor(lab).run("both")
     assert finding(report, "JS013")["nodes"] == [*NODES]
+
+
+@pytest.mark.parametrize("has_meta_group", [True, False])
+def test_js013_fault_no_node_starts_from_a_former_store_without_a_meta_group(
+    start: Callable[..., Lab], *, has_meta_group: bool
+) -> None:
+    """The steps of DL001 leave such a copy if they are interrupted, and it is then the only one."""
+    lab = start()
+    stop(lab, *NODES)
+    former = [lab.node(name).directory / "storage" / "jetstream" for name in NODES]
+    if not has_meta_group:
+        for store in former:
+            shutil.rmtree(store / lab.keys.identity.system.key)
+    change_store(lab)
+    asyncio.run(common.start_all(lab, NODES))
+    asyncio.run(lab.wait_healthy())
+    lab.state.detached = True  # nodes outlive the command that starts them
+    lab.save()
+    try:
+        done = Repairer(lab).fix("--select", "JS013", "--restart", "--yes", "--service", lab_service(lab.root))
+    finally:
+        started = [(store / lab.keys.identity.system.key).exists() for store in former]
+        call("lab", "down", "--dir", lab.root)
+    assert ("fixed: Set store_dir" in done.stdout) == has_meta_group, done.stdout + done.stderr
+    assert ("Fix: Save " in done.stdout) != has_meta_group, done.stdout
+    # a server that starts from a store gives it a meta group
+    assert started == [has_meta_group] * len(NODES)
 
 
 def test_js013_fault_one_node_must_not_start_from_the_last_copy_of_a_stream(start: Callable[..., Lab]) -> None:
