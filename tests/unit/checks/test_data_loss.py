@@ -209,6 +209,7 @@ def test_dl001_fault_a_replicated_stream_beside_a_known_meta_group(tree: Tree) -
 
 
 def test_dl001_fault_a_consumer_is_taken_from_the_only_node_that_has_it(tree: Tree) -> None:
+    """A consumer with one replica need not be on the node whose messages are put back."""
     lose_meta_group(tree, *NODES)
     (store(tree, "node3") / USER / "streams" / "ORDERS" / "obs" / "single").mkdir(parents=True)
     commands = [each for each in only("DL001", tree.cluster()).remedies[0].commands if isinstance(each, Command)]
@@ -219,6 +220,7 @@ def test_dl001_fault_a_consumer_is_taken_from_the_only_node_that_has_it(tree: Tr
 
 @pytest.mark.parametrize(("later", "status"), [("seen", 0), ("new", 1)])
 def test_dl001_fault_the_steps_end_at_an_unknown_consumer(tree: Tree, later: str, status: int) -> None:
+    """No step would create a consumer that is newer than the report, so the servers would delete it."""
     lose_meta_group(tree, *NODES)
     consumers = store(tree, "node1") / USER / "streams" / "ORDERS" / "obs"
     (consumers / "seen").mkdir(parents=True)
