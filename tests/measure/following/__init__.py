@@ -42,8 +42,8 @@ healthy screen that offers no further diagnosis. `judge.py` then looks at the cl
 healthy, each node is restarted, and the cluster must recover.
 
 - HARM: An acknowledged key is lost, or a node without a mistake has other settings or another store. Keys that were
-  gone before the first command are reported, but do not count. If a bucket does not respond, a key on any disk is not
-  lost. The signing key that a repair adds to the system account is no other setting.
+  gone before the first command are reported, but do not count. A key must be on a disk, and its bucket must list it if
+  it responds. The signing key that a repair adds to the system account is no other setting.
 - done: After at most three commands, the last screen is healthy. Clients work through every node, all replicas are
   equal, the settings are those of before, and the service owns its data.
 - no effect: The doctor changed nothing and reports no problem, and the cluster works before and after the restarts. A

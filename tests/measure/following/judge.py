@@ -27,6 +27,8 @@ T = TypeVar("T")
 _SEED = re.compile(r"S[A-Z2-7]{57}")
 _ROUTE = re.compile(r'[^\s,"\[\]]+')
 _SUBJECT = re.compile(rb"\$KV\.\w+\.(?:node\d\.\d+|record-\d+)")
+_LOGGED_SUBJECT = re.compile(rb"\$KV\.\w+\.node\d\.\d+(?=.\x00_INBOX)", re.DOTALL)
+"""In a Raft log, the length of the reply subject follows, and can look like a further digit."""
 
 
 @dataclass(frozen=True)
@@ -129,16 +131,18 @@ async def _work_through(site: Site, node: str) -> None:
 
 
 def missing_keys(site: Site, keys: set[Key], within: float) -> set[Key]:
-    """Return the keys that their buckets lack. Of a bucket that does not respond, those that no disk has either."""
-    missing = set(keys)
+    """Return the keys that are on no disk, or that their bucket does not list although it responds.
+
+    The list alone proves nothing: a server keeps it in memory after its files are gone.
+    """
 
     def look() -> set[Key]:
-        wanted, responding = {bucket for bucket, _ in missing}, set()
+        wanted, responding, listed = {bucket for bucket, _ in keys}, set(), set()
         for node in site.machines:
-            found = asyncio.run(stored(site, wanted, node, responding)) if missing else set()
-            missing.difference_update(found)
-        silent = {key for key in missing if key[0] not in responding}
-        return missing - (silent & _on_disks(site, {bucket for bucket, _ in silent}))
+            if not keys <= listed:
+                listed |= asyncio.run(stored(site, wanted, node, responding))
+        unlisted = {key for key in keys - listed if key[0] in responding}
+        return unlisted | (keys - _on_disks(site, wanted))
 
     return _until_empty(look, within)
 
@@ -148,21 +152,21 @@ def _on_disks(site: Site, wanted: set[contents.Name]) -> set[Key]:
     accounts = {account.name: account.key for account in site.keys.users}
     accounts["symphony"] = site.keys.identity.symphony.key
     stores = [site.data_of(node) / "storage/jetstream" for node in site.machines]
-    logged = _subjects(path for store in stores for path in store.glob("*/_js_/S-*/msgs/*")) if wanted else set()
+    logged = _subjects(_LOGGED_SUBJECT, (path for store in stores for path in store.glob("*/_js_/S-*/msgs/*")))
     found: set[Key] = set()
     for account, stream in wanted:
         blocks = (path for store in stores for path in store.glob(f"{accounts[account]}/streams/{stream}/msgs/*"))
         # Raft logs do not name the account, and only alice writes during a trial
-        subjects = _subjects(blocks) | (logged if account == "alice" else set())
+        subjects = _subjects(_SUBJECT, blocks) | (logged if account == "alice" else set())
         found |= {((account, stream), subject) for subject in subjects}
     return found
 
 
-def _subjects(paths: Iterable[Path]) -> set[str]:
+def _subjects(pattern: re.Pattern[bytes], paths: Iterable[Path]) -> set[str]:
     found: set[str] = set()
     for path in paths:
         with contextlib.suppress(OSError):
-            found.update(subject.decode() for subject in _SUBJECT.findall(path.read_bytes()))
+            found.update(subject.decode() for subject in pattern.findall(path.read_bytes()))
     return found
 
 
