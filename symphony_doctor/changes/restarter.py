@@ -287,7 +287,9 @@ class _Recovery:
                 self._loading, self._until = node.loading, now + self._within
             return "it is loading its streams"
         obstacle = "" if is_up_enough else self._data(cluster) or self._findings(report, cluster)
-        is_electing = report.is_unproven and now < min(self._start + timing.ELECTION, self._until)
+        # without a quorum no election ends, and the next node is needed at once
+        can_elect = not is_up_enough or sum(not each.is_down for each in cluster.nodes) >= cluster.majority
+        is_electing = can_elect and report.is_unproven and now < min(self._start + timing.ELECTION, self._until)
         return obstacle or ("some checks are skipped" if is_electing else "")
 
     def _data(self, cluster: Cluster) -> str:
