@@ -54,8 +54,22 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
         return f"{name} cannot start with its present configuration"
     if is_cut_off(cluster, node):
         return f"{name} is cut off, so it could not pass the key on"
+    if streams := _only_files(cluster, node):
+        return f"{name} must not {operation} now: no other node has the files of {streams[0]}"
     found = gate.without_consent((name,), operation, consent_to_restart(cluster, node, pauses=pauses))
     return f"{name} must not {operation} now. {replace(found[0], advice='').sentence}" if found else ""
+
+
+def _only_files(cluster: Cluster, node: Node) -> list[str]:
+    """Return the replicated streams whose files all other nodes have lost. These could elect a leader without them."""
+    others = [other for other in cluster.nodes if other is not node]
+    if not node.is_up or not all(isinstance(other.stream_directories, Seen) for other in others):
+        return []
+    unlisted = {account for other in others for account in unlisted_accounts(other.stream_directories)}
+    replicated = (stream for stream in cluster.streams if stream.config.num_replicas > 1)
+    return [
+        stream.name for stream in replicated if stream.directories == {node.name} and stream.account not in unlisted
+    ]
 
 
 def is_cut_off(cluster: Cluster, node: Node) -> bool:

@@ -7,6 +7,9 @@ from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.system_access import lacks_system_account, plan_key
 from symphony_doctor.model.action import Refusal
+from symphony_doctor.model.command import Operation
+from symphony_doctor.safety.blind_restart import restart_obstacle
+from symphony_doctor.safety.gate import Gate
 from tests.recorded.operators import Operator
 
 
@@ -51,3 +54,16 @@ def test_a_node_without_the_files_of_a_stream_never_gets_the_key(restarting):
     assert planned("config-drift", "symphony-seed-ssh", restarting=restarting).node == "node1"
     key = planned("config-drift", "symphony-seed-ssh", without_files, restarting=restarting)
     assert (key.node, key.is_extra) == ("node2", not restarting)
+
+
+def test_the_only_node_with_the_files_of_a_stream_does_not_restart_for_the_key():
+    cluster = Operator("../healthy/hosts", "symphony-seed-ssh").cluster
+    stream = next(stream for stream in cluster.streams if len(stream.directories) == 3)
+
+    def obstacle(*holders):
+        streams = (replace(stream, directories=frozenset(holders)) if it is stream else it for it in cluster.streams)
+        changed = replace(cluster, streams=tuple(streams))
+        return restart_obstacle(Gate(changed, is_preview=True), changed.node("node1"), Operation.RESTART)
+
+    assert f"no other node has the files of {stream.name}" in obstacle("node1")
+    assert obstacle("node1", "node2") == ""
