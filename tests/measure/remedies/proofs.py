@@ -116,6 +116,7 @@ SAME: Mapping[str, str] = {
     "JS015 move_store": "DL004 move_store",
     "JS003 restart": "QU002 restart",
     "JS010 restart": "QU002 restart",
+    "JS017 restart": "QU002 restart",
     "QU001 restart": "QU002 restart",
     "QU004 restart": "QU002 restart",
     "RT003 restart": "QU002 restart",
