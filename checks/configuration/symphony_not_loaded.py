@@ -24,7 +24,7 @@ from symphony_doctor.internal_api import gaps_in, node_finding, plain_issuer
 from ..common.file_times import clock_offset, is_written_since_start, started_at, written_at, written_by_own_clock
 from ..common.terminating import terminating
 from ..common.wording import listing, time_words
-from ..remedies.commands import restart
+from ..remedies.commands import restart, restart_commands
 
 _FILE = "symphony.config"
 _NO_START = Missing.of(Reason.LACKS, name="the host", detail="start time that can be compared with symphony.config")
@@ -97,6 +97,9 @@ def _announces_former_value(node: Node, outdated: EvidenceEntry) -> Finding:
 def _newer_files(nodes: list[Node]) -> Finding:
     names = tuple(node.name for node in nodes)
     access = () if all(isinstance(node.jetstream, Seen) for node in nodes) else ("--system-key",)
+    # the options follow the names, so the command cannot take a name that looks like one
+    has_dash = any(name.startswith("-") for name in names)
+    steps = restart_commands(names) if has_dash else (Doctor("restart", (*names, *access)),)
     return node_finding(
         title=f"symphony.config on {listing(names)} was written after Symphony started",
         detail="If a setting was changed, it has no effect until Symphony restarts. The doctor cannot see whether the "
@@ -105,7 +108,7 @@ def _newer_files(nodes: list[Node]) -> Finding:
         evidence=map(_times, nodes),
         remedies=Remedy(
             f"If you changed a setting, restart Symphony on {listing(names)}",
-            (Doctor("restart", (*names, *access)),),
+            steps,
             Risk.DISRUPTIVE,
         ),
         severity=Severity.INFO,

@@ -29,6 +29,6 @@ def test_the_first_run_leads_to_the_repair(tmp_path, documented: Documented):
     assert command in finding
     with lab_of_hosts(tmp_path) as lab, lab.following():
         (holder,) = asyncio.run(lab.break_("r1-bucket")).nodes
-        assert_excerpt(finding.replace("node2", holder), lab["node1"].doctor().out)
+        assert_excerpt(finding.replace("If node2", f"If {holder}"), lab["node1"].doctor().out)
         typed = f"echo y | NO_COLOR=1 TERM=dumb script --quiet --return --command '{command}' /dev/null"
         assert_excerpt(repair, lab["node1"].sh(typed).out)
