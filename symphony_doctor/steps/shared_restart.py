@@ -21,27 +21,43 @@ def share_restart(report: Report) -> Report:
     """Return the report with one restart of each node where the first remedies of several root findings have one.
 
     It stands in the last of these remedies. Only remedies that edit and restart, and do nothing else, share it: the
-    order of a procedure stays as it is.
+    order of a procedure stays as it is. No restart moves behind another change, which can need the node.
     """
-    shared = {
-        found.id: found.finding.remedies[0]
-        for found in report.roots
-        if found.finding.remedies and _is_edit_and_restart(found.finding.remedies[0])
-    }
-    if len(shared) < 2:  # noqa: PLR2004 - one alone shares nothing
-        return report
+    replacements: dict[str, Remedy] = {}
+    for shared in _sequences(report):
+        if len(shared) > 1:
+            replacements |= _with_one_restart(shared)
+
+    def changed(found: ReportedFinding) -> ReportedFinding:
+        if found.id not in replacements:
+            return found
+        return found.with_remedies((replacements[found.id], *found.finding.remedies[1:]))
+
+    return replace(report, findings=tuple(map(changed, report.findings))) if replacements else report
+
+
+def _sequences(report: Report) -> list[dict[str, Remedy]]:
+    """Return the remedies that edit and restart, by finding, in groups that no other change divides."""
+    sequences: list[dict[str, Remedy]] = [{}]
+    for found in report.roots:
+        for remedy in found.finding.remedies[:1]:
+            if _is_edit_and_restart(remedy):
+                sequences[-1][found.id] = remedy
+            elif any(not (step.only_reads or isinstance(step, Edit | Wait | OkToStop)) for step in remedy.procedure):
+                sequences.append({})
+    return sequences
+
+
+def _with_one_restart(shared: dict[str, Remedy]) -> dict[str, Remedy]:
+    """Return some remedies with all their restarts in the last one."""
     restarts: _Restarts = {}
     for remedy in shared.values():
         restarts |= _restarts(remedy)
     last = next(reversed(shared))
-
-    def changed(found: ReportedFinding) -> ReportedFinding:
-        if found.id not in shared:
-            return found
-        first = _with_all(shared[found.id], restarts) if found.id == last else _without(shared[found.id])
-        return found.with_remedies((replace(first, alone=shared[found.id]), *found.finding.remedies[1:]))
-
-    return replace(report, findings=tuple(map(changed, report.findings)))
+    return {
+        finding: replace(_with_all(remedy, restarts) if finding == last else _without(remedy), alone=remedy)
+        for finding, remedy in shared.items()
+    }
 
 
 def _is_edit_and_restart(remedy: Remedy) -> bool:

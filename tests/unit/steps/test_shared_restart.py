@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject, with_condition
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.steps import Edit, Move, OkToStop, Restart, on_each
+from symphony_doctor.model.steps import Edit, Move, Nats, OkToStop, Restart, on_each
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.steps.shared_restart import share_restart
@@ -93,3 +93,10 @@ def test_a_shared_restart_keeps_its_gate_and_a_refused_one_is_not_shared() -> No
 def test_a_condition_stays_before_an_edit() -> None:
     remedy = with_condition("Check the store first. Then:", edit("nats.config", "node1"))
     assert [each.title.partition(" Edit")[0] for each in shared(remedy, remedy)] == ["Check the store first. Then:"] * 2
+
+
+def test_no_restart_moves_behind_a_change_that_can_need_its_node() -> None:
+    scale = Remedy("Scale", (Nats(("stream", "edit"), "ORDERS", ("--replicas", "3")),))
+    first, _, last = shared(edit("nats.config", "node2"), scale, edit("nats.config", "node3"))
+    assert "sudo systemctl restart symphony" in first.lines
+    assert "node2" not in last.title
