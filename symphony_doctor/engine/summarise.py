@@ -15,9 +15,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.engine.explain import finding_id
-from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, account_of
+from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Risk, Severity, Subject, account_of
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.steps import Nats
 from symphony_doctor.model.words import first_few, join_names, plural
 
 _FEWEST: Final = 3
@@ -25,6 +26,8 @@ _FEWEST: Final = 3
 
 _MOST_NAMED: Final = 3
 _MOST_EVIDENCE: Final = 20
+_MOST_REQUESTS: Final = 50
+"""Remedies that a summary joins. Nobody types more by hand."""
 
 _BY_OBJECT: Final = frozenset({"prometheus", "junit", "sarif"})
 """Formats whose readers track each object by itself."""
@@ -141,9 +144,47 @@ def _evidence(items: Sequence[ReportedFinding]) -> Iterator[EvidenceEntry]:
 
 
 def _remedies(members: Sequence[ReportedFinding]) -> Iterator[Remedy]:
-    """Yield the remedies of the first finding. Those that do not fit all findings say so."""
-    first = members[0].finding
-    for remedy in first.remedies:
-        is_shared = all(remedy in each.finding.remedies for each in members)
-        note = f". This is for {first.subject.name}; each related finding has its own remedy"
+    """Yield the requests of all findings, else the remedies of one. Those that do not fit all findings say so."""
+    if (requests := _all_requests(members)) is not None:
+        yield requests
+        return
+    findings = [member.finding for member in members]
+    # of the findings that share a restart, only one has it
+    example = next(filter(_has_shared_restart, findings), findings[0])
+    for remedy in example.remedies:
+        is_shared = all(_alone(remedy) in map(_alone, finding.remedies) for finding in findings)
+        note = f". This is for {example.subject.name}; each related finding has its own remedy"
         yield remedy if is_shared else replace(remedy, title=remedy.title + note)
+
+
+def _alone(remedy: Remedy) -> Remedy:
+    return remedy.alone or remedy
+
+
+def _has_shared_restart(finding: Finding) -> bool:
+    return any(remedy.alone and step.operation for remedy in finding.remedies[:1] for step in remedy.procedure)
+
+
+def _all_requests(members: Sequence[ReportedFinding]) -> Remedy | None:
+    """Return one remedy with the first remedies that only send requests. A restart has to wait for all of them."""
+    firsts = {member.finding.subject: remedy for member in members for remedy in member.finding.remedies[:1]}
+    requests = {subject: remedy for subject, remedy in firsts.items() if _only_sends_requests(remedy)}
+    remedies = list(dict.fromkeys(requests.values()))
+    if not remedies or len(set(firsts.values())) == 1 or len(remedies) > _MOST_REQUESTS:
+        return None
+    title = ". ".join(dict.fromkeys(remedy.title for remedy in remedies))
+    if len(requests) < len(members):
+        names = first_few((subject.name for subject in requests), _MOST_NAMED)
+        title += f". This is for {names}; then diagnose again"
+    return replace(
+        remedies[0],
+        title=title,
+        commands=tuple(command for remedy in remedies for command in remedy.commands),
+        procedure=tuple(step for remedy in remedies for step in remedy.procedure),
+        risk=max((remedy.risk for remedy in remedies), key=list(Risk).index),
+    )
+
+
+def _only_sends_requests(remedy: Remedy) -> bool:
+    is_plain = remedy.action is not None and not remedy.is_choice and remedy.risk is not Risk.DESTRUCTIVE
+    return is_plain and bool(remedy.procedure) and all(isinstance(step, Nats) for step in remedy.procedure)

@@ -251,5 +251,13 @@ _FURTHER = (
 SCENARIOS: Mapping[str, Scenario] = {each.name: each for each in (*_DATA, *_TOGETHER)} | {
     each.name: replace(each, single_copies=each.name in _SINGLE_COPIES) for each in (*_PLAIN, *_FURTHER)
 }
-FAST = ("dead-node", "r1-bucket", "missing-jwt", "cluster-name", "port-clash")
+FAST = (
+    "dead-node",
+    "r1-bucket",
+    "missing-jwt",
+    "cluster-name",
+    "port-clash",
+    "cluster-name-and-missing-directory",
+    "streams-missing-on-the-leader",
+)
 """Run with the other tests."""

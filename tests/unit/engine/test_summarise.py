@@ -15,11 +15,12 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.judging import Judging, Mute
 from symphony_doctor.model.report import MuteState, Report
-from symphony_doctor.model.steps import Inspect
+from symphony_doctor.model.steps import Inspect, Nats, Restart
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.baseline import narrowed
 from symphony_doctor.reports.comparison import compare
 from symphony_doctor.reports.json_v1 import ReportV1, convert
+from symphony_doctor.testing import healthy
 
 from .builder import check, finding, saying
 
@@ -135,3 +136,31 @@ def test_the_screen_has_one_error_and_all_commands_only_if_verbose() -> None:
     assert "1 error, 13 related findings" in short
     assert (short.count("look s"), long.partition("Root causes")[0].count("look s")) == (5, 13)
     assert "the same for 8 more findings" in short
+
+
+def summary_of(*remedies: Remedy) -> tuple[Remedy, ...]:
+    """Return the remedies of the summary of streams that have one of these each."""
+    found = streams(len(remedies), "node3")
+    check_ = symptom(*(replace(each, remedies=(remedy,)) for each, remedy in zip(found, remedies, strict=True)))
+    return summarise(diagnose([check_], healthy())).findings[0].finding.remedies
+
+
+def step_down(stream: str) -> Remedy:
+    return Remedy("Move the leader", (Nats(("stream", "cluster", "step-down"), stream),), action="stream.move-leader")
+
+
+def test_a_summary_has_the_requests_for_all_streams() -> None:
+    (remedy,) = summary_of(*map(step_down, ("s0", "s1", "s2")))
+    assert remedy.title == "Move the leader"
+    assert sorted(line.split()[4] for line in remedy.lines if line.startswith("nats")) == ["s0", "s1", "s2"]
+
+
+def test_the_requests_of_a_summary_come_before_a_restart() -> None:
+    (remedy,) = summary_of(Remedy("Restart", (Restart(node="node3"),)), step_down("s1"), step_down("s2"))
+    assert remedy.title.endswith("; then diagnose again")
+    assert [step.name for step in remedy.procedure] in (["s1", "s2"], ["s2", "s1"])
+
+
+def test_a_summary_has_the_restart_that_its_findings_share() -> None:
+    (remedy,) = summary_of(*[Remedy("Restart", (Restart(node="node3"),))] * 3)
+    assert (remedy.title, remedy.lines[-1]) == ("Restart", "sudo systemctl restart symphony")
