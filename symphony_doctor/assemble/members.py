@@ -94,10 +94,10 @@ def _name_by_hosts(members: list[NodeDraft]) -> None:
     twins = [indexes for indexes in claims.values() if len(indexes) > 1]
     nameless = [[index] for index, member in enumerate(members) if _is_nameless(member)]
     for indexes in (*twins, *nameless):
-        hosts = {index: _as_peer(_host_of(members[index]), peers) for index in indexes}
+        hosts = {index: _as_peer(host, peers) for index in indexes if (host := _host_of(members[index]))}
         other_names = {member.node.name for index, member in enumerate(members) if index not in hosts}
         are_distinct = len(set(hosts.values())) == len(hosts) and other_names.isdisjoint(hosts.values())
-        if not are_distinct or not all(hosts.values()):
+        if not are_distinct:
             continue
         for index, host in hosts.items():
             members[index] = replace(members[index], node=replace(members[index].node, name=host))

@@ -8,6 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.jetstream import MetaStore, Store
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.node_addresses import client_addresses
 
@@ -61,3 +63,14 @@ def test_a_server_without_a_name_is_the_node_of_its_host(written_name):
     made = cluster(*peers, node2, replace(nameless, greeting=Seen(greeting, "INFO")), credentials=False)
     assert [node.name for node in made.nodes] == list(NODES)
     assert made.node("node2").peer_name == "NXYZ"
+
+
+def test_the_name_of_a_node_does_not_depend_on_a_name_given_to_its_twin():
+    """`fix` names the node that it renames, and must still find the other one."""
+    first, renamed, owner = on_host("node1", "node1"), on_host("node2", "node3"), on_host("node3", "node3")
+    meta = MetaStore("SYS", 3, tuple(map(peer_id, NODES)), 9, ())
+    first = replace(first, store=Seen(Store("storage", (), None, Seen(meta, "_meta_")), "storage"))
+    twins = [replace(node, host=f"{node.host}.example.com") for node in (renamed, owner)]
+    for given_name in (None, "node2"):
+        made = cluster(first, replace(twins[0], given_name=given_name), twins[1], network=False)
+        assert [node.name for node in made.nodes] == list(NODES)
