@@ -59,15 +59,23 @@ def is_here(node: NodeFiles, outside: AddressMap) -> bool:
 
 
 def _client_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -> str | None:
+    """Return the host of a node's ports. If the files of two machines lead to one host, SSH knows better."""
+    claimed, machine = _claimed_host(node, files, outside), outside.hosts.get(node.directory)
+    if machine is None or machine in LOOPBACK_HOSTS or claimed in LOOPBACK_HOSTS:
+        return claimed
+    elsewhere = (other for other in files if outside.hosts.get(other.directory) != machine)
+    return machine if any(_claimed_host(other, files, outside) == claimed for other in elsewhere) else claimed
+
+
+def _claimed_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -> str | None:
     client = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
     if client is not None and client.host:
         return client.host
     if is_here(node, outside) and isinstance(node.instance, Seen) and not node.instance.value.has_own_network:
         return _LOOPBACK
-    ssh_host = outside.hosts.get(node.directory)
-    if ssh_host is not None and _is_in_routes(ssh_host, files):
-        # the files were read there; a name or an address in them can be a copy of another node's
-        return ssh_host
+    if node.directory.startswith("ssh://") and _is_in_routes(node.host, files):
+        # the files were read there; a name or the routes in them can be a copy of another node's
+        return node.host
     found = _host_of(node, files)
     if found is None and len(files) == 1 and is_here(node, outside):
         return _LOOPBACK

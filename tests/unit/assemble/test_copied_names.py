@@ -31,13 +31,36 @@ def on_host(host, server_name):
     return replace(found, host=host, nats_config=Seen(config, found.nats_config.where))
 
 
+ADDRESSES = {name: f"10.0.0.{name[-1]}" for name in NODES}
+
+
+def with_copy(node, model, copied):
+    """Return the files of a node with the name, the whole file, or the file and a listen address of another."""
+    own, other = node.nats_config.get(), model.nats_config.get()
+    config = replace(own, server_name=other.server_name) if copied == "name" else other
+    return replace(node, nats_config=Seen(config, node.nats_config.where))
+
+
+def listening_at_its_address(node):
+    config = node.nats_config.get()
+    config = replace(config, client=replace(config.client, host=ADDRESSES[node.host]))
+    return replace(node, nats_config=Seen(config, node.nats_config.where))
+
+
+@pytest.mark.parametrize("copied", ["name", "file", "file with a listen address"])
 @pytest.mark.parametrize("ssh_host", ["{}", "alias-of-{}"])
 @pytest.mark.parametrize(("copier", "owner"), list(permutations(NODES, 2)))
-def test_a_node_is_not_looked_for_at_the_host_of_its_copied_name(copier, owner, ssh_host):
-    nodes = [on_host(host, owner if host == copier else host) for host in NODES]
-    outside = AddressMap(hosts={node.directory: ssh_host.format(node.host) for node in nodes})
-    found = {address.directory: address.host for address in client_addresses(nodes, outside)}
-    assert found == {node.directory: node.host for node in nodes}
+def test_a_node_is_not_looked_for_at_the_host_of_a_file_that_it_has_copied(copier, owner, ssh_host, copied):
+    nodes = {host: on_host(host, host) for host in NODES}
+    if copied == "file with a listen address":
+        nodes = {host: listening_at_its_address(node) for host, node in nodes.items()}
+    nodes[copier] = with_copy(nodes[copier], nodes[owner], copied)
+    # SSH reports the address at which it has reached each host
+    outside = AddressMap(hosts={node.directory: ADDRESSES[host] for host, node in nodes.items()})
+    read = [replace(node, host=ssh_host.format(host)) for host, node in nodes.items()]
+    found = {address.directory: address.host for address in client_addresses(read, outside)}
+    for host, node in nodes.items():
+        assert found[node.directory] in {host, ADDRESSES[host]}
 
 
 def test_servers_with_one_name_are_called_by_their_hosts():
