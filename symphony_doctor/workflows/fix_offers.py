@@ -106,6 +106,8 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
     has_node_down = any(node.is_down for node in planner.cluster.nodes)
     # a node that must restart explains its symptoms, and some of them can have a second cause
     hides_faults = Permit.RESTART in permits and any(found.cause in repaired for found in report.findings)
+    # the gate can object to a restart for a moment, such as during an election
+    has_blocked_repair |= any(restart.obstacle for whole in plans for restart in whole.restarts)
     if has_blocked_repair or has_node_down or hides_faults or Permit.SYSTEM_KEY in permits:
         return permits | planner.later_permits
     return permits

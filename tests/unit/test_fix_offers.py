@@ -12,6 +12,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.paths import in_full
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -126,3 +127,11 @@ def test_no_edit_is_offered_whose_restart_would_lose_the_quorum() -> None:
     edit = Remedy("Edit", (), action="config.set", parameters=tuple(parameters.items()))
     assert on_screen(offered(healthy(), edit)) == {"fix --restart --ssh"}
     assert on_screen(offered(forbidding.another_node_is_down("node2"), edit)) == set()
+
+
+def test_the_one_command_permits_a_restart_that_the_gate_objects_to_for_now() -> None:
+    parameters = {"file": "nats.config", "key": "max_payload", "nodes": "node2", "operation": "set", "value": "2MB"}
+    edit = Remedy("Edit", (), action="config.set", parameters=tuple(parameters.items()))
+    report = offered(changed(healthy(), "node3", jetstream=Missing.of(Reason.REQUEST_TIMED_OUT, "node3")), edit)
+    assert commands(report) == ["symphony-doctor fix --select XX001 --ssh"]
+    assert on_screen(report) == {"fix --restart --ssh"}
