@@ -25,6 +25,7 @@ from .symphony import Key, in_use, sample_buckets, stored
 
 MOST_COMMANDS = 3
 _GIVES_UP_AFTER = 6
+_WAITS_FOR = 360
 _SETTLES_WITHIN = 45.0
 """Seconds; a mirror takes up to 40 to find its origin after a restart."""
 
@@ -128,7 +129,10 @@ def type_command(lab: HostLab, command: str, *, is_patient: bool = True) -> Scre
 
     def run(*words: str) -> Done:
         line = " ".join((command, *words, "2>&1"))
-        return lab["node1"].doctor(line) if is_patient else lab["node1"].sh(f"symphony-doctor {line}", check=False)
+        if is_patient:
+            return lab["node1"].doctor(line)
+        # the trial is judged even if the operator gives up on a command
+        return lab["node1"].sh(f"timeout --kill-after=30 {_WAITS_FOR} symphony-doctor {line}", check=False)
 
     answers = ["--yes"] * changes(command)
     answers += [f"--yes-destructive {name}" for name in lab.machines if command.startswith(("fix", "restart"))]
