@@ -96,11 +96,16 @@ def absent_members(cluster: Cluster) -> frozenset[str]:
     The leader cannot reach them, their JetStream is off, or they run under another node's name until a restart.
     """
     off = {each.name for each in cluster.nodes if isinstance(each.jetstream, Seen) and not each.jetstream.value.enabled}
-    off |= {each.name for each in cluster.nodes if _is_misnamed(cluster, each)}
+    off |= misnamed_nodes(cluster)
     for view in leader_views(cluster):
         offline = {each.peer or peer_id(each.name) for each in view.replicas if each.offline}
         off |= {each.name for each in cluster.nodes if each.is_up and _peer(each) in offline}
     return frozenset(off)
+
+
+def misnamed_nodes(cluster: Cluster) -> frozenset[str]:
+    """Return the nodes that run under another node's name until their restart. Their vote is not that node's."""
+    return frozenset(node.name for node in cluster.nodes if _is_misnamed(cluster, node))
 
 
 def _is_misnamed(cluster: Cluster, node: Node) -> bool:

@@ -15,7 +15,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Refill
-from symphony_doctor.model.quorum import Quorum, quorum_of
+from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
@@ -130,9 +130,10 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
 
 def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tuple[int, int]:
     """Return how many peers of the meta group are known to stay up, and how many may."""
-    members = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members}
+    misnamed = misnamed_nodes(cluster)
+    members = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members} - misnamed
     lost = len(quorum.removed) + len(quorum.remote) - len(quorum.remote_up)
-    absent = lost + sum(node.name in nodes or node.is_down for node in cluster.nodes)
+    absent = lost + sum(node.name in {*nodes, *misnamed} or node.is_down for node in cluster.nodes)
     return quorum.votes(members.difference(nodes), proven=True), quorum.size - absent
 
 

@@ -52,7 +52,7 @@ from symphony_doctor.workflows.begun_work import FixWork
 from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_of
 from symphony_doctor.workflows.fix_agreement import Agreement
 from symphony_doctor.workflows.fix_planner import Planner, WholePlan, declining, permits_of, with_permits
-from symphony_doctor.workflows.fix_restarts import applied, restart_nodes, restarts_for, with_new_files
+from symphony_doctor.workflows.fix_restarts import applied, renamed_nodes, restart_nodes, restarts_for, with_new_files
 from symphony_doctor.workflows.fix_together import roll_back_partial_edits
 from symphony_doctor.workflows.join import join_for_fix
 
@@ -332,7 +332,7 @@ def _has_two_directions(found: ReportedFinding) -> bool:
 
 def _keeping_names(request: Request, cluster: Cluster, whole: WholePlan) -> Request:
     """Keep the names of nodes whose server_name changes, because the plan restarts them under these."""
-    renamed = {each.step["node"] for each in whole.plan.steps if ("key", "server_name") in each.step.parameters}
+    renamed = renamed_nodes(whole.plan.steps)
     names = {each.directory: each.name for each in cluster.nodes if each.name in renamed}
     return replace(
         request, directories=tuple(replace(it, name=names.get(it.place, it.name)) for it in request.directories)

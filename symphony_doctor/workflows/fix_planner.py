@@ -27,7 +27,7 @@ from symphony_doctor.remedies.plan import first_remedy, make_plan, proposals
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.fix_restarts import restarts_for, with_new_files
+from symphony_doctor.workflows.fix_restarts import renamed_nodes, restarts_for, with_new_files
 from symphony_doctor.workflows.fix_together import without_edits, without_partial_edits
 
 _ACCESS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
@@ -233,7 +233,13 @@ class Planner:
                 it.node for each in remedies for it in each.procedure if it.operation is Operation.RESTART if it.node
             }
         is_first = not any(each.step.stops and not each.step.waits for each in steps)
-        for name in sorted({*operations, *later}, key=lambda it: (operations.get(it) is not Operation.START, it)):
+        renamed = renamed_nodes(steps)
+
+        def position(name: str) -> tuple[bool, bool, str]:
+            is_serving = self._gate.serves((name,)) and name not in renamed
+            return operations.get(name) is not Operation.START, is_serving, name
+
+        for name in sorted({*operations, *later}, key=position):
             waived = {*COMING_BACK, Ground.NEXT_START} if name in edited else set()
             # the gate decides again right before each stop, when the earlier nodes are back
             waived |= set() if is_first else {Ground.QUORUM, Ground.REPLICAS}

@@ -13,7 +13,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.remedies.plan import first_remedy
 from symphony_doctor.reports._words import listing
-from symphony_doctor.safety.gate import Consent
+from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.steps.earlier_commands import typed
 
 
@@ -56,6 +56,11 @@ def with_new_files(steps: Iterable[PlannedStep]) -> set[str]:
     A finding that only the file shows is gone at once, although the server still runs with the former file.
     """
     return {it.node for each in steps if each.step.waits for it in typed(each.step.afterwards) if it.node}
+
+
+def renamed_nodes(steps: Iterable[PlannedStep]) -> set[str]:
+    """Return the nodes whose server_name some steps change."""
+    return {planned.step["node"] for planned in steps if ("key", "server_name") in planned.step.parameters}
 
 
 def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
@@ -115,7 +120,9 @@ async def restart_nodes(
     # a lock that cannot be written must not keep a node down
     async with frame.change("", nodes=None if Operation.RESTART in wanted.values() else ()) as change:
         while turns := [each for each in still_due().items() if each[0] in left]:
-            name, operation = turns[0]
+            # the restart of any other node needs the quorum that these restore
+            gate = Gate(frame.cluster)
+            name, operation = min(turns, key=lambda turn: gate.serves((turn[0],)))
             left.remove(name)
             pauses = frame.options.allow_pause or any(each.costs for each in confirmed if each.node == name)
             restarter = Restarter(change, Consent(pauses=pauses))

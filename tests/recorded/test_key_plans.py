@@ -10,6 +10,7 @@ from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.command import Operation
 from symphony_doctor.safety.blind_restart import restart_obstacle
 from symphony_doctor.safety.gate import Gate
+from symphony_doctor.testing import changed
 from tests.recorded.operators import Operator
 
 
@@ -62,8 +63,18 @@ def test_the_only_node_with_the_files_of_a_stream_does_not_restart_for_the_key()
 
     def obstacle(*holders):
         streams = (replace(stream, directories=frozenset(holders)) if it is stream else it for it in cluster.streams)
-        changed = replace(cluster, streams=tuple(streams))
-        return restart_obstacle(Gate(changed, is_preview=True), changed.node("node1"), Operation.RESTART)
+        lossy = replace(cluster, streams=tuple(streams))
+        return restart_obstacle(Gate(lossy, is_preview=True), lossy.node("node1"), Operation.RESTART)
 
     assert f"no other node has the files of {stream.name}" in obstacle("node1")
     assert obstacle("node1", "node2") == ""
+
+
+def test_the_owner_of_a_name_does_not_stop_while_its_twin_runs():
+    """The twin would take its place in every Raft group, without its data."""
+    cluster = Operator("duplicate-server-name", "monitoring-port-ssh").cluster
+    config = cluster.node("node2").nats_config
+    corrected = replace(config.value, server_name=replace(config.value.server_name, value="node2"))
+    gate = Gate(changed(cluster, "node2", nats_config=replace(config, value=corrected)), is_preview=True)
+    assert not gate.stopping(("node1",)).keeps_quorum
+    assert (gate.serves(("node1",)), gate.serves(("node2",))) == (True, False)
