@@ -15,6 +15,7 @@ from msgspec import Struct
 from symphony_doctor.assemble.aliases import Listener, further_names, own_names
 from symphony_doctor.assemble.node_draft import NodeDraft
 from symphony_doctor.formats.nats.addresses import route_address
+from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
 from symphony_doctor.model.names import format_address
@@ -64,7 +65,7 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
     balancers = {each for each in addresses if _is_balancer(each, answering[each], own, listeners, probes)}
     for address in addresses:
         target = None if address in balancers else answering[address]
-        target = target or _configured(address, addresses, own, listeners) or _without_block(address, everyone)
+        target = target or _configured(address, addresses, own, listeners) or _without_port(address, everyone)
         if target is not None:
             targets[address] = target
     _eliminate(addresses, targets, own, listeners)
@@ -148,13 +149,18 @@ def _configured(
     return only if host in LOOPBACK_HOSTS or only not in listers or (alone and listers != {only}) else None
 
 
-def _without_block(address: str, members: Iterable[NodeDraft]) -> str | None:
-    """Return the node on the host of an address, if its nats.config has no cluster block to recognise it by."""
+def lacks_route_port(node: Node) -> bool:
+    """Tell whether a node's nats.config is known to have no cluster block, or one without a port."""
+    config = node.configured("cluster", "cluster.listen", "cluster.host", "cluster.port")
+    return isinstance(config, Seen) and (config.value.cluster is None or config.value.cluster.listen is None)
+
+
+def _without_port(address: str, members: Iterable[NodeDraft]) -> str | None:
+    """Return the node on the host of an address, if its nats.config has no route port to recognise it by."""
     host = split(address)[0].lower()
     for member in members:
-        config = member.node.configured("cluster")
         is_at_host = member.host.lower() in {host, host.partition(".")[0]}
-        if is_at_host and isinstance(config, Seen) and config.value.cluster is None:
+        if is_at_host and lacks_route_port(member.node):
             return member.node.name
     return None
 

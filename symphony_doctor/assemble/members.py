@@ -27,7 +27,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble.addresses import RouteMap, split
+from symphony_doctor.assemble.addresses import RouteMap, lacks_route_port, split
 from symphony_doctor.assemble.foreign import stored_peers
 from symphony_doctor.assemble.node_draft import NodeDraft, drafts_from_files, empty_draft
 from symphony_doctor.assemble.scope import Scope
@@ -221,13 +221,12 @@ def is_unplaced(member: NodeDraft, routes: RouteMap) -> bool:
         isinstance(node.nats_config, Seen)
         and node.nats_config.value.lacking("cluster.listen", "cluster.host", "cluster.port") is None
     )
-    return not routes.leads_to(node.name) and (not reported or member.server_name is None or _has_lost_block(node))
+    return not routes.leads_to(node.name) and (not reported or member.server_name is None or _has_lost_port(node))
 
 
-def _has_lost_block(node: Node) -> bool:
-    """Tell whether a node lacks its cluster block, and its store is not that of an instance which always ran alone."""
-    config = node.configured("cluster")
-    if isinstance(config, Missing) or config.value.cluster is not None:
+def _has_lost_port(node: Node) -> bool:
+    """Tell whether a node lacks its route port, and its store is not that of an instance which always ran alone."""
+    if not lacks_route_port(node):
         return False
     was_member = isinstance(node.store, Seen) and isinstance(node.store.value.meta, Seen)
     return was_member or not items_of(node.stream_directories)

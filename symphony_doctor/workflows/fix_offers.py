@@ -24,6 +24,7 @@ from symphony_doctor.remedies.plan import is_choice
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix_planner import Planner, WholePlan, permits_of
+from symphony_doctor.workflows.fix_together import without_partial_edits
 
 _ALIKE: Final = 3
 """From so many root findings of one check on, they share one command, as they share one place on the screen."""
@@ -66,6 +67,8 @@ def with_fix_commands(
         except Exception as error:  # noqa: BLE001 - a fault in one plan must not cost the diagnosis
             log_traceback(error)
             continue
+        # the edit of another finding can be needed on the same node
+        whole = replace(whole, plan=without_partial_edits(whole.plan, report))
         repaired = whole.repaired
         if whole.permits <= permits_of(given):
             repaired = repaired.difference(attempted)

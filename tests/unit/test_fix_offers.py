@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Finding, Remedy, Restart, Seen, Severity, Start, Subject, check
+from symphony_doctor.api import Cluster, Edit, Finding, Remedy, Restart, Seen, Severity, Start, Subject, check
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.paths import in_full
 from symphony_doctor.engine.diagnose import diagnose
@@ -135,3 +135,10 @@ def test_the_one_command_permits_a_restart_that_the_gate_objects_to_for_now() ->
     report = offered(changed(healthy(), "node3", jetstream=Missing.of(Reason.REQUEST_TIMED_OUT, "node3")), edit)
     assert commands(report) == ["symphony-doctor fix --select XX001 --ssh"]
     assert on_screen(report) == {"fix --restart --ssh"}
+
+
+def test_no_edit_is_offered_for_a_node_that_needs_another_one_by_hand() -> None:
+    parameters = {"file": "nats.config", "key": "max_payload", "nodes": "node2", "operation": "set", "value": "2MB"}
+    edit = Remedy("Edit", (), action="config.set", parameters=tuple(parameters.items()))
+    by_hand = Remedy("Correct it", (Edit(("nats.config",), node="node2"),))
+    assert on_screen(offered(healthy(), edit, by_hand)) == set()

@@ -97,3 +97,12 @@ def test_the_name_of_a_node_does_not_depend_on_a_name_given_to_its_twin():
     for given_name in (None, "node2"):
         made = cluster(first, replace(twins[0], given_name=given_name), twins[1], network=False)
         assert [node.name for node in made.nodes] == list(NODES)
+
+
+def test_a_node_whose_cluster_block_has_no_port_is_one_node():
+    node3 = on_host("node3", "node3")
+    config = node3.nats_config.get()
+    node3 = replace(node3, nats_config=Seen(replace(config, cluster=replace(config.cluster, listen=None)), "file"))
+    made = cluster(on_host("node1", "node1"), on_host("node2", "node2"), node3, network=False)
+    assert [node.name for node in made.nodes] == list(NODES)
+    assert {route.targets for route in made.node("node1").configured_routes.get()} == {("node2",), ("node3",)}
