@@ -100,6 +100,12 @@ def test_a_finding_is_not_gone_while_the_files_of_its_node_are_unread(tmp_path: 
     assert verdicts(walk(tmp_path, [one, one, unread], does)) == [Verdict.NOT_FIXED]
 
 
+def test_the_step_for_a_symptom_is_skipped_if_the_repair_of_its_cause_changes_it(tmp_path: Path) -> None:
+    both = report(found("a"), found("b", cause="a"))
+    changed = report(replace(found("other"), id="b"))
+    assert verdicts(walk(tmp_path, [both, both, changed], does)) == [Verdict.FIXED, Verdict.LEFT_OUT]
+
+
 def test_a_new_error_makes_it_worse_and_ends_the_plan(tmp_path: Path) -> None:
     both = report(found("a"), found("b"))
     outcomes = walk(tmp_path, [both, both, report(found("b"), found("new"))], does)
