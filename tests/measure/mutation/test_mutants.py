@@ -42,7 +42,7 @@ def test_checks_are_imported_as_part_of_the_package_and_tried_by_the_tests_that_
 def test_what_checks_share_is_tried_by_the_tests_of_these_checks() -> None:
     tests = [path.stem for path in unit_tests_of(ROOT / "checks" / "common" / "ongoing_complaints.py")]
     assert "test_logs" in tests
-    assert "test_quorum" not in tests
+    assert "test_certificates" not in tests
 
 
 def test_a_run_without_arguments_has_every_module_of_the_checks_and_tests_for_each() -> None:

@@ -202,6 +202,7 @@ ELSEWHERE: Mapping[str, str] = {
     "LG005 edit": "tests/integration/checks/test_complaints.py",
     "SV017 edit": "tests/integration/checks/test_closed_connections.py",
     "LB012 edit": "tests/integration/checks/test_closed_connections.py",
+    "CF011 _newer_files": "tests/hosts/test_changed_settings.py",
     "SV006 _files": "tests/integration/checks/test_account_states.py",
     **dict.fromkeys(
         ("SY001 edit", "SY002 edit", "SY003 _restrict", "SY005 edit", "SY005 restart"),
