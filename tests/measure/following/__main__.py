@@ -12,17 +12,27 @@ import tempfile
 import time
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from pathlib import Path
+from typing import Any, NamedTuple
 
 from tests.hosts.faults import FAULTS
 from tests.hosts.machine import why_impossible
 
-from .seeded import HARM, follow_seed
-from .trial import follow
+from .seeded import HARM, SeededTrial, follow_seed
+from .trial import Trial, follow
 
 _FAILED = "FAILED"
+
+
+class _Row(NamedTuple):
+    """A finished trial, as the table shows and counts it."""
+
+    trial: Trial | SeededTrial
+    title: str
+    failures: list[str]
+    counted_as: str
 
 
 def main() -> int:
@@ -39,9 +49,9 @@ def main() -> int:
     if why := why_impossible():
         parser.error(why)
     asked.screens.mkdir(parents=True, exist_ok=True)
-    subject, attempt, cases = "fault", _try, asked.faults or FAULTS
+    subject, attempt, cases = "fault", _follow_fault, asked.faults or FAULTS
     if asked.seeds:
-        subject, attempt, cases = "seed", _try_seed, asked.seeds
+        subject, attempt, cases = "seed", _follow_seed, asked.seeds
     _print(f"| {subject} | result | commands | writes | seconds | failures |\n|---|---|---|---|---|---|")
     results: Counter[str] = Counter()
     # not threads: one fault changes the user of its process
@@ -49,7 +59,7 @@ def main() -> int:
         _busy_processes(2 * len(os.sched_getaffinity(0)) if asked.overload else 0),
         ProcessPoolExecutor(asked.jobs, multiprocessing.get_context("fork")) as pool,
     ):
-        for each in as_completed([pool.submit(attempt, case, asked.screens) for case in cases]):
+        for each in as_completed([pool.submit(_try, attempt, case, asked.screens) for case in cases]):
             result, row = each.result()
             results[result] += 1
             _print(row)
@@ -73,47 +83,38 @@ def _busy_processes(count: int) -> Iterator[None]:
         yield
 
 
-def _try_seed(seed: int, screens: Path) -> tuple[str, str]:
-    since, transcript = time.monotonic(), screens / f"{seed}.txt"
+def _try(follow_case: Callable[[Any, Path], _Row], case: str | int, screens: Path) -> tuple[str, str]:
+    """Run the trial of a fault or a seed, and return the result to count and its line in the table."""
+    since, transcript = time.monotonic(), screens / f"{case}.txt"
     transcript.write_text("")
     try:
-        with tempfile.TemporaryDirectory(prefix="following-", ignore_cleanup_errors=True) as folder:
-            trial = follow_seed(seed, Path(folder), transcript)
+        row = follow_case(case, transcript)
     except Exception as error:  # noqa: BLE001 - the other trials go on
         transcript.write_text(f"{transcript.read_text()}\n{traceback.format_exc()}")
-        return _FAILED, f"| {seed} | not finished | | | | {repr(error)[:200]} |"
-    transcript.write_text(f"{trial.transcript}{trial.result}\n")
-    cells = (
-        f"{seed}: {'; '.join(trial.mistakes)}",
-        trial.result,
-        ", ".join(f"`{screen.command}`" for screen in trial.screens),
-        trial.written,
-        round(time.monotonic() - since),
-        "; ".join([*trial.harm, *trial.lost_by_mistake, *trial.left][:4]),
-    )
-    return trial.result, f"| {' | '.join(map(str, cells))} |"
+        return _FAILED, f"| {case} | not finished | | | | {repr(error)[:200]} |"
+    commands = ", ".join(f"`{screen.command}`" for screen in row.trial.screens)
+    seconds = round(time.monotonic() - since)
+    cells = (row.title, row.trial.result, commands, row.trial.written, seconds, "; ".join(row.failures[:4]))
+    return row.counted_as, f"| {' | '.join(map(str, cells))} |"
 
 
-def _try(fault: str, screens: Path) -> tuple[str, str]:
-    since, transcript = time.monotonic(), screens / f"{fault}.txt"
-    transcript.write_text("")
-    try:
-        with tempfile.TemporaryDirectory(prefix="following-", ignore_cleanup_errors=True) as folder:
-            trial = follow(fault, Path(folder), transcript)
-    except Exception as error:  # noqa: BLE001 - the other trials go on
-        transcript.write_text(f"{transcript.read_text()}\n{traceback.format_exc()}")
-        return _FAILED, f"| {fault} | not finished | | | | {repr(error)[:200]} |"
+def _follow_fault(fault: str, transcript: Path) -> _Row:
+    with _folder() as folder:
+        trial = follow(fault, Path(folder), transcript)
     transcript.write_text("\n".join((trial.transcript, trial.result, *trial.failures, "")))
-    commands = ", ".join(f"`{each.command}`" for each in trial.screens)
-    cells = (
-        fault,
-        trial.result,
-        commands,
-        trial.written,
-        round(time.monotonic() - since),
-        "; ".join(trial.failures[:4]),
-    )
-    return _FAILED if trial.failures else trial.result, f"| {' | '.join(map(str, cells))} |"
+    return _Row(trial, fault, trial.failures, _FAILED if trial.failures else trial.result)
+
+
+def _follow_seed(seed: int, transcript: Path) -> _Row:
+    with _folder() as folder:
+        trial = follow_seed(seed, Path(folder), transcript)
+    transcript.write_text(f"{trial.transcript}{trial.result}\n")
+    failures = [*trial.harm, *trial.lost_by_mistake, *trial.left]
+    return _Row(trial, f"{seed}: {'; '.join(trial.mistakes)}", failures, trial.result)
+
+
+def _folder() -> tempfile.TemporaryDirectory[str]:
+    return tempfile.TemporaryDirectory(prefix="following-", ignore_cleanup_errors=True)
 
 
 def _print(text: str) -> None:
