@@ -134,7 +134,7 @@ def _precedes_start(complaint: Complaint, end: float | None, starts: Iterable[fl
     if last_at is None or end is None:
         return False
     earliest = max(last_at - AFTER_START, own_start + AFTER_START)
-    # a start after the end of the log says nothing about a copy
+    # the log can be an old copy, so ignore starts after its end
     return any(earliest < start <= end + timing.SAME_START for start in starts)
 
 

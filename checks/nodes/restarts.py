@@ -46,11 +46,11 @@ def server_crashing(
     move. The usual causes are too little memory and a watchdog or probe that kills the server.
 
     How it is seen: within recent_seconds, the log contains at least most_restarts starts without a preceding shutdown.
-    There is no finding if the server has since run three times as long as before its crashes, or was restarted in
-    order. Starts that failed do not count after one has succeeded. If the server runs, and the log ends with 'address
-    already in use', a second process of the node fails to start. This happens when a former process still runs, or when
-    both a container and a service use one nats.config. If the server was stopped at least twice while it was loading
-    streams, it does not get enough time to start.
+    There is no finding after a clean restart, or once the server has run three times as long as before its crashes.
+    Failed starts do not count after a successful one. If the server runs, and the log ends with 'address already in
+    use', a second process of the node fails to start. This happens when a former process still runs, or when both a
+    container and a service use one nats.config. If the server was stopped at least twice while it was loading streams,
+    it does not get enough time to start.
 
     What else it could be: a test of failures that kills the server on purpose.
 
@@ -137,7 +137,7 @@ def _without_failed_starts(log: Log) -> list[float]:
 
 
 def _goes_on(log: Log, crashes: list[float], now: float, *, is_running: bool) -> bool:
-    """Return whether the server could still crash: nobody has stopped it, and it has not outlasted its former runs."""
+    """Return whether the crashes may continue. A clean stop ends them, and so does a much longer run."""
     if log.stopped or (log.starts and log.starts[-1] not in log.crashes):
         return False
     longest = max([_SHORTEST_RUN, *(later - earlier for earlier, later in pairwise(crashes))])

@@ -32,7 +32,7 @@ _MOST_BYTES: Final = 4 * 1024 * 1024
 
 
 class Work(Struct, frozen=True, kw_only=True):
-    """What a command sets out to do. ``command`` is ``restart`` or ``fix``, and ``at`` is in Unix seconds."""
+    """The planned work of a command. ``command`` is ``restart`` or ``fix``, and ``at`` is in Unix seconds."""
 
     command: str
     identity: str

@@ -377,7 +377,7 @@ class Executor(Struct, frozen=True):
             return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
         steps = repair_of(found, cluster, self.actions, self.repair_access, self.frame.options.parameters)
         if planned.cause is not None and not isinstance(steps, DeclinedStep) and planned.step not in steps:
-            return Outcome(planned, Verdict.LEFT_OUT, "the repair of its cause has changed what is needed")
+            return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
         if isinstance(steps, DeclinedStep):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
         if all(each.action != planned.step.action for each in steps):

@@ -32,7 +32,7 @@ _TAGS: Final = {
 }
 
 _RUNTIME_PREFIX: Final = lazy_pattern(r"\d{4}-\d\d-\d\dT[\d:.,+Z-]{8,30} (?:std(?:out|err) [FP] )?")
-"""What `docker logs --timestamps` and the container runtimes of Kubernetes write before a line."""
+"""The line prefix of `docker logs --timestamps` and of the container runtimes of Kubernetes."""
 _DEFAULT_LOGGER: Final = lazy_pattern(r"\d{4}/\d\d/\d\d [\d:.]{8,18} (DEBUG|INFO|WARN|ERROR)(?:[+-]\d{1,3})? ")
 _PAIR: Final = lazy_pattern(r'([\w.@-]{1,100})=(?:"((?:[^"\\]|\\.)*+)(?:"|\\?$)|([^\s"]*+))(?: +|$)')
 """A value may lack its closing quote, because long lines are truncated."""
