@@ -87,7 +87,7 @@ def command(
         ssh://node3/opt/symphony
       symphony-doctor join node1 node2 node3 --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.join.configuration import read_nodes
+    from symphony_doctor.derivation.node_files import read_nodes
     from symphony_doctor.model.action import RepairRefused
     from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.join import JoinRequest, Mode, join

@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
-from symphony_doctor.join.configuration import NodeFiles, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
 from symphony_doctor.join.replicas import without_room
 from symphony_doctor.join.site import find_endpoint, request_for, require_tested, with_own_data

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.frame import Change, Frame, GateRefused, Outdated
 from symphony_doctor.changes.temporary_keys import KeyRecord
+from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
 from symphony_doctor.errors import InputError, NotDoneError
 from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.concurrency import for_each
@@ -20,7 +21,6 @@ from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
 from symphony_doctor.jetstream.login import Endpoint
 from symphony_doctor.jetstream.renewing import Renew, connect_renewing
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
-from symphony_doctor.join.configuration import NodeFiles, PlannedNode
 from symphony_doctor.join.memory import bring_back, carry_out, hold, obstacle, restart_losses, volatile, with_refills
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
 from symphony_doctor.join.stops import consent_of_join

@@ -13,12 +13,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.derivation.nats_config import without_tag
+from symphony_doctor.derivation.node_files import NATS, PlannedNode
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.join.configuration import NATS, PlannedNode
 from symphony_doctor.join.memory import create_again
-from symphony_doctor.join.nats_config import without_tag
 from symphony_doctor.join.record import Phase
 from symphony_doctor.join.replicas import Replication
 from symphony_doctor.join.site import JoinFailed, Site

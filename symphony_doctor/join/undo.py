@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
+from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.jetstream import scaling
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord, read_state, read_streams
-from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.join.record import REVERSIBLE, Phase
 from symphony_doctor.join.replicas import compare_with_earlier, ledger_of, present, recorded, vanished, without_room

@@ -17,10 +17,10 @@ from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restarter import RestartFailed
 from symphony_doctor.changes.system_access import KeyFailed, adding_key
+from symphony_doctor.derivation.node_files import compose_files
 from symphony_doctor.engine.gating import Gating
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
-from symphony_doctor.join.configuration import compose_files
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster

@@ -16,8 +16,8 @@ from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.system_access import lacks_system_account
+from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
 from symphony_doctor.errors import DoctorError, InputError, UsageError
-from symphony_doctor.join.configuration import plan_nodes, read_nodes
 from symphony_doctor.join.memory import NamedLoss, refilled
 from symphony_doctor.join.plan import on_disk, plan_join
 from symphony_doctor.join.record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile

@@ -9,9 +9,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.changes.frame import Frame
+from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError
-from symphony_doctor.join.configuration import PlannedNode
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.stops import cannot_return, stranded
 from symphony_doctor.model.cluster import Cluster

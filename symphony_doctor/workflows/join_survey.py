@@ -14,7 +14,7 @@ from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user, with_working_directory
 from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account
-from symphony_doctor.join.configuration import read_nodes
+from symphony_doctor.derivation.node_files import read_nodes
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.safety.node_store import stream_directories

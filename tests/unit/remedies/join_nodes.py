@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 from symphony_doctor.changes.node_shell import NodeShell
-from symphony_doctor.join.configuration import PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.derivation.node_files import PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.identity import Identity, create_identity
 from symphony_doctor.lab.layout import NodeAddress

@@ -10,8 +10,8 @@ import pytest
 
 from symphony_doctor.changes.lock import locked
 from symphony_doctor.cli import main
-from symphony_doctor.join.configuration import read_config
-from symphony_doctor.join.nats_config import NodeNetwork, joining_config, without_tag
+from symphony_doctor.derivation.nats_config import NodeNetwork, joining_config, without_tag
+from symphony_doctor.derivation.node_files import read_config
 from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
 from symphony_doctor.lab.identity import Identity, create_identity
 

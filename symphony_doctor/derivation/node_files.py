@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.derivation.nats_config import NodeNetwork, clustered_config, joining_config, with_host
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import json_places
 from symphony_doctor.formats.json_edit import JsonEditError, replace_value
@@ -23,7 +24,6 @@ from symphony_doctor.formats.nats.config import parse
 from symphony_doctor.formats.nats.edit import EditError, source_at
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import NOT_JSON, FormatError
-from symphony_doctor.join.nats_config import NodeNetwork, clustered_config, joining_config, with_host
 from symphony_doctor.model.configuration import NatsConfig, RouteAddress
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.safety.room import is_about_room
