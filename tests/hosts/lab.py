@@ -84,6 +84,7 @@ class HostLab(Lab):
         super().__init__(*arguments)
         self.machines: dict[str, Machine] = {}
         self._booted = self.stack.enter_context(contextlib.ExitStack())
+        self._power: dict[str, contextlib.ExitStack] = {}
 
     def __getitem__(self, name: str) -> Machine:
         return self.machines[name]
@@ -160,16 +161,24 @@ class HostLab(Lab):
         if self.has_monitoring:
             with (self.root / name / layout.NATS_CONFIG).open("a") as file:
                 file.write(MONITORING)
-        files, binds = self.installed(name)
+        self.machines[name] = self.power_on(name)
+        return self[name]
+
+    def power_on(self, host: str) -> Machine:
+        """Boot a new machine at the address of a host. Its service does not run yet."""
+        files, binds = self.installed(host)
         if not (self.root.parent / "symphony").exists():
             shutil.copy(self.state.server, self.root.parent / "symphony")
-        namespace, key = self.network.namespace(name), self.root.parent / "key"
-        self.machines[name] = self._booted.enter_context(
-            booted(name, self.root.parent / name, namespace, key, files, binds)
-        )
+        namespace, key = self.network.namespace(host), self.root.parent / "key"
+        self._power[host] = self._booted.enter_context(contextlib.ExitStack())
+        machine = self._power[host].enter_context(booted(host, self.root.parent / host, namespace, key, files, binds))
         # see ``block``
-        self[name].sh("ip rule add pref 10 table local; ip rule del pref 0 table local", check=False)
-        return self[name]
+        machine.sh("ip rule add pref 10 table local; ip rule del pref 0 table local", check=False)
+        return machine
+
+    def power_off(self, host: str) -> None:
+        """Kill all processes of a machine, and discard its root directory with its journal."""
+        self._power.pop(host).close()
 
     def set_system_seed(self, *, is_there: bool) -> None:
         """Add the seed of the system account to each symphony.config with the lab's identity, or remove it."""
@@ -237,18 +246,22 @@ def lab_of_hosts(
     tls: bool = False,
     monitoring: bool = False,
     bridged: bool = False,
+    spare: int = 0,
     base: type[HostLab] = HostLab,
 ) -> Iterator[HostLab]:
-    """Boot hosts and start a filled cluster on them. Skips the test where that is not possible."""
+    """Boot hosts and start a filled cluster on them. Skips the test where that is not possible.
+
+    ``spare`` further hosts have a name and an address, but no machine.
+    """
     if why := why_impossible():
         pytest.skip(why)
     # hosts cannot write bytecode, so each command there would compile the changed modules again
     for package in ("symphony_doctor", "checks"):
         compileall.compile_dir(ROOT / package, quiet=2)
     sshd.key(folder / "key")
-    with hosts(size, bridged=bridged) as network, contextlib.ExitStack() as stack:
+    with hosts(size + spare, bridged=bridged) as network, contextlib.ExitStack() as stack:
         kind: Any = type("HostLab", (base,), {"network": network, "stack": stack, "has_monitoring": monitoring})
-        addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()]
+        addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()[:size]]
         lab = asyncio.run(kind.create(folder / "lab", addresses=addresses, tls=tls))
         stack.callback(lambda: asyncio.run(lab.stop()))
         yield lab

@@ -84,6 +84,10 @@ class Hosts:
                 if other != name:
                     self.between(name, other, drop=True)
 
+    def unplug(self, name: str) -> None:
+        """Disconnect a host for good. Unlike ``cut_off``, this works on a bridge too."""
+        subprocess.run([_PROGRAM, "-n", self.namespace("hub"), "link", "set", name, "down"], check=True)
+
     def far_apart(self, seconds: float) -> None:
         """Let everything take its time, in each direction."""
         for source in self.names:

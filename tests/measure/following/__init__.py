@@ -37,15 +37,22 @@ logs in Symphony's format. A seed draws:
 - in a quarter of the trials, a bucket with one replica on a node whose files get no mistake;
 - one or two mistakes of `mistakes.py`, each on any host, and with or without a restart.
 
+From seed 2000 on, one mistake in five is the loss of a machine instead (`losses.py`). A blank machine follows it, with
+the setup wizard and an empty journal. It has the old address after a wipe, and a new one after a replacement. Sometimes
+two machines are lost together. The operator works on the first host that is left, and fills the new addresses into a
+`join --replace` on the screen.
+
 Clients write from before the mistakes. The operator types at most five commands, without `--timeout`, and stops at a
 healthy screen that offers no further diagnosis. `judge.py` then looks at the cluster without the doctor. If it seems
 healthy, each node is restarted, and the cluster must recover.
 
 - HARM: An acknowledged key is lost, or a node without a mistake has other settings or another store. Keys that were
   gone before the first command are reported, but do not count. A key must be on a disk, and its bucket must list it if
-  it responds. The signing key that a repair adds to the system account is no other setting.
-- done: After at most three commands, the last screen is healthy. Clients work through every node, all replicas are
-  equal, the settings are those of before, and the service owns its data.
+  it responds. The signing key that a repair adds to the system account is no other setting, nor is a route that
+  follows a replaced machine.
+- done: After at most three commands, the last screen is healthy. Clients work through every node, each bucket has three
+  equal replicas, the settings are those of before, and the service owns its data. A new machine has the settings of the
+  lost one, but may have its own server name. No route names a dead machine.
 - no effect: The doctor changed nothing and reports no problem, and the cluster works before and after the restarts. A
   changed symphony.config always has an effect, because the stand-in ignores most of it.
 - not done: Anything else.

@@ -14,18 +14,20 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from symphony_doctor.lab import buckets, sample_data
+from symphony_doctor.lab import buckets, control, sample_data
+from tests.hosts.lab import DOMAIN
 from tests.hosts.machine import SERVICE_USER
 from tests.measure.remedies import contents
 
 from .entries import FORMATS
 from .hosts import Site
-from .symphony import UNAVAILABLE, Key, stored
+from .symphony import UNAVAILABLE, Key, sample_buckets, stored
 
 T = TypeVar("T")
 
 _SEED = re.compile(r"S[A-Z2-7]{57}")
 _ROUTE = re.compile(r'[^\s,"\[\]]+')
+_ROUTE_HOST = re.compile(r"[^/@]+(?=:\d+$)")
 _SUBJECT = re.compile(rb"\$KV\.\w+\.(?:node\d\.\d+|record-\d+)")
 _LOGGED_SUBJECT = re.compile(rb"\$KV\.\w+\.node\d\.\d+(?=.\x00_INBOX)", re.DOTALL)
 """In a Raft log, the length of the reply subject follows, and can look like a further digit."""
@@ -40,23 +42,59 @@ class NodeState:
 
 
 def state_of(site: Site, node: str) -> NodeState:
-    """Read a node, without the signing key that a repair may add to the system account."""
-    settings: dict[str, object] = {}
-    for name, reader in FORMATS.items():
-        with contextlib.suppress(OSError, ValueError):
-            values = reader((site.configuration_of(node) / name).read_text()).values()
-            settings |= {f"{name} {'.'.join(map(str, key))}": value for key, value in values.items()}
+    """Read a node, without the signing key that a repair may add to the system account.
+
+    In routes and in its own server name, a new machine counts as the one that it replaces.
+    """
+    settings = _settings_of(site, node)
+    if settings.get("nats.config server_name") in _names_of(site, site[node].name):
+        settings["nats.config server_name"] = node
     system_jwt = f"nats.config resolver_preload.{site.keys.identity.system.key}"
     if str(settings.get(system_jwt, "")).startswith("ey"):
         settings[system_jwt] = "a JWT"
     # neither the order of routes nor a route to the node itself has an effect
-    routes = [settings.pop(key) for key in list(settings) if key.startswith("nats.config cluster.routes")]
-    urls = _ROUTE.findall(" ".join(map(str, routes)))
+    urls = [_with_first_machine(site, url) for url in _pop_routes(settings)]
     settings["nats.config cluster.routes"] = sorted({url for url in urls if f"//{node}." not in url})
     data = site.data_of(node)
     patterns = ("accounts", "storage", "storage/jetstream", "storage/jetstream/*/_js_/_meta_")
     inodes = {str(path.relative_to(data)): path.stat().st_ino for pattern in patterns for path in data.glob(pattern)}
     return NodeState(settings, inodes)
+
+
+def _settings_of(site: Site, node: str) -> dict[str, object]:
+    settings: dict[str, object] = {}
+    for name, reader in FORMATS.items():
+        with contextlib.suppress(OSError, ValueError):
+            values = reader((site.configuration_of(node) / name).read_text()).values()
+            settings |= {f"{name} {'.'.join(map(str, key))}": value for key, value in values.items()}
+    return settings
+
+
+def _pop_routes(settings: dict[str, object]) -> list[str]:
+    routes = [settings.pop(key) for key in list(settings) if key.startswith("nats.config cluster.routes")]
+    return _ROUTE.findall(" ".join(map(str, routes)))
+
+
+def _names_of(site: Site, host: str) -> tuple[str, ...]:
+    return host, f"{host}.{DOMAIN}", site.network.address(host)
+
+
+def _leads_to(site: Site, url: str, host: str) -> bool:
+    found = _ROUTE_HOST.search(url)
+    return found is not None and found[0] in _names_of(site, host)
+
+
+def _with_first_machine(site: Site, url: str) -> str:
+    for node, host in site.replacements.items():
+        if _leads_to(site, url, host):
+            return _ROUTE_HOST.sub(f"{node}.{DOMAIN}", url)
+    return url
+
+
+def dead_routes(site: Site, node: str) -> list[str]:
+    """Return the replaced machines that the routes of a node still name."""
+    urls = _pop_routes(_settings_of(site, node))
+    return [dead for dead in site.replacements if any(_leads_to(site, url, dead) for url in urls)]
 
 
 def changed_settings(before: NodeState, now: NodeState) -> list[str]:
@@ -109,9 +147,25 @@ async def _trouble(site: Site) -> str:
             await asyncio.wait_for(_work_through(site, node.name), 20)
         step = "the replicas"
         await sample_data.wait_current(site, within=3)
-        return "; ".join((await contents.differing_copies(site))[:2])
+        return "; ".join([*await _scaled_down(site), *await contents.differing_copies(site)][:2])
     except UNAVAILABLE as error:
         return f"{step}: {str(error)[:160] or type(error).__name__}"
+
+
+async def _scaled_down(site: Site) -> list[str]:
+    """Return the buckets that began with a replica on each node, and have fewer now."""
+    async with site.system_client() as system:
+        servers = await control.streams(system, expect=len(site.nodes))
+    accounts, scaled_down = _account_keys(site), []
+    for account, stream in sorted(sample_buckets(site)):
+        replicas = sum(stream in held.get(accounts[account], ()) for held in servers.values())
+        if replicas < len(site.nodes):
+            scaled_down.append(f"{account} > {stream} has {replicas} replicas")
+    return scaled_down
+
+
+def _account_keys(site: Site) -> dict[str, str]:
+    return {account.name: account.key for account in site.keys.users} | {"symphony": site.keys.identity.symphony.key}
 
 
 def _ready_url(host: str) -> str:
@@ -139,7 +193,7 @@ def missing_keys(site: Site, keys: set[Key], within: float) -> set[Key]:
     def look() -> set[Key]:
         wanted, responding, listed = {bucket for bucket, _ in keys}, set(), set()
         for node in site.machines:
-            if not keys <= listed:
+            if not keys <= listed and site.server_of(site[node]).alive:
                 listed |= asyncio.run(stored(site, wanted, node, responding))
         unlisted = {key for key in keys - listed if key[0] in responding}
         return unlisted | (keys - _on_disks(site, wanted))
@@ -149,8 +203,7 @@ def missing_keys(site: Site, keys: set[Key], within: float) -> set[Key]:
 
 def _on_disks(site: Site, wanted: set[contents.Name]) -> set[Key]:
     """Return the keys in the files of some buckets, or in a Raft log, on any node."""
-    accounts = {account.name: account.key for account in site.keys.users}
-    accounts["symphony"] = site.keys.identity.symphony.key
+    accounts = _account_keys(site)
     stores = [site.data_of(node) / "storage/jetstream" for node in site.machines]
     logged = _subjects(_LOGGED_SUBJECT, (path for store in stores for path in store.glob("*/_js_/S-*/msgs/*")))
     found: set[Key] = set()

@@ -17,6 +17,7 @@ from tests.hosts.machine import SERVICE_USER
 
 from .entries import FORMATS, draw_change, misspelled
 from .hosts import Site
+from .losses import Loss
 from .symphony import UNAVAILABLE
 
 _FULL_FOR = 4.0
@@ -54,6 +55,15 @@ class Mistakes:
             # an earlier mistake, or the server, can have removed or broken what was drawn
             with contextlib.suppress(FileNotFoundError, ValueError, IndexError):
                 return kind(node)
+
+    def lose(self, loss: Loss) -> Mistake:
+        """Wipe or replace machines."""
+        if not loss.is_replaced:
+            self._site.wipe(loss.nodes)
+            return Mistake(loss.nodes, "wipe the machine")
+        self._site.replace(loss.nodes)
+        hosts = ", ".join(self._site.replacements[node] for node in loss.nodes)
+        return Mistake(loss.nodes, f"replace the machine by {hosts}")
 
     def _change_entry(self, node: str) -> Mistake:
         """Drop, empty, misspell or copy a key or a block."""

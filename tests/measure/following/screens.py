@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-_OFFER = re.compile(r"symphony-doctor (?!fix (?:undo|log))((?:run|fix|credentials|restart)\b[^`&\n]*)")
+_OFFER = re.compile(
+    r"symphony-doctor (?!fix (?:undo|log))((?:run|fix|credentials|restart|join(?=.* --replace))\b[^`&\n]*)"
+)
+_REPLACED = re.compile(r"--replace[ =](\S+)")
+_PLACEHOLDER = re.compile(r"\bNEW[\w-]*")
+_CONFIRMATIONS = re.compile(r"To confirm [^,.]+, use((?: --yes-destructive \S+)+)")
 _REFUSAL = re.compile(r"Nothing (?:will be|was) changed|was refused|^\S+ refused:", re.MULTILINE)
 _HEALTHY = re.compile(r"^(Healthy|No problem found)", re.MULTILINE)
 _USAGE_ERROR = 2
@@ -51,14 +56,31 @@ def changes(command: str) -> bool:
     return not command.startswith("run")
 
 
-def next_offer(screens: Sequence[Screen], only: str = "") -> str | None:
+def asked_confirmations(text: str) -> list[str]:
+    """Return the names that a terminal would have asked the operator to type."""
+    options = "".join(_CONFIRMATIONS.findall(" ".join(text.split())))
+    return [name.rstrip(".") for name in options.split()[1::2]]
+
+
+def filled_in(offer: str, new_addresses: Mapping[str, str]) -> str | None:
+    """Return an offer with the addresses of the new machines, or None if it replaces a node that has none."""
+    replaced = [name.partition(".")[0] for name in _REPLACED.findall(offer)]
+    if not new_addresses.keys() >= {*replaced}:
+        return None
+    for node in replaced:
+        offer = _PLACEHOLDER.sub(new_addresses[node], offer, count=1)
+    return offer
+
+
+def next_offer(screens: Sequence[Screen], only: str = "", new_addresses: Mapping[str, str] | None = None) -> str | None:
     """Return the first command of the last screen that is new, and begins with ``only``.
 
-    After a change, a diagnosis is new again.
+    After a change, a diagnosis is new again. ``new_addresses`` are those of the machines that replace dead nodes.
     """
     typed: set[str] = set()
     for each in screens:
         if changes(each.command) and not each.flaws:
             typed = set(filter(changes, typed))
         typed.add(each.command)
-    return next((each for each in screens[-1].offers if each not in typed and each.startswith(only)), None)
+    commands = filter(None, (filled_in(offer, new_addresses or {}) for offer in screens[-1].offers))
+    return next((command for command in commands if command not in typed and command.startswith(only)), None)

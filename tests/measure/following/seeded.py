@@ -11,11 +11,12 @@ from typing import cast
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.errors import LabError
-from tests.hosts.lab import lab_of_hosts
+from tests.hosts.lab import DOMAIN, lab_of_hosts
 from tests.measure.remedies.contents import Name
 
 from . import judge
 from .hosts import Site
+from .losses import Loss, draw_losses, lost_nodes
 from .mistakes import Mistake, Mistakes
 from .screens import Screen, changes, next_offer, transcript_of
 from .symphony import Key, in_use, sample_buckets, stored
@@ -68,21 +69,25 @@ def follow_seed(seed: int, folder: Path, transcript: Path) -> SeededTrial:
     targets = random.choices(_NODES, k=random.choice((1, 2)))
     has_single_copy = random.random() < 0.25
     trial.setting = [f"{log_format} log", "two directories" if is_split else "one directory"]
-    with lab_of_hosts(folder, bridged=True, base=type("Site", (Site,), {"log_format": log_format})) as lab:
+    losses, targets = draw_losses(seed, _NODES, targets)
+    blank = lost_nodes(losses)
+    kind = type("Site", (Site,), {"log_format": log_format})
+    with lab_of_hosts(folder, bridged=True, spare=len(blank), base=kind) as lab:
         site = cast("Site", lab)
         if is_split:
             site.split()
         written = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
         if has_single_copy:
-            trial.setting.append(f"a single copy on {asyncio.run(_add_single_copy(site, avoided=targets))}")
+            holder = asyncio.run(_add_single_copy(site, avoided=[*targets, *blank]))
+            trial.setting.append(f"a single copy on {holder}")
             written.append(_SINGLE_COPY)
         keys = _keys_of(site, sample_buckets(site) | set(written))
         before = {node: judge.state_of(site, node) for node in _NODES}
         with in_use(site, written) as acknowledged:
-            mistakes = _make(site, random, targets, trial)
+            mistakes = _make(site, random, targets, losses, trial)
             time.sleep(_NOTICED_AFTER)
             lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
-            _operate(site, trial, transcript)
+            _operate(site, blank, trial, transcript)
             mistaken = {node for mistake in mistakes for node in mistake.nodes}
             for node in sorted({*_NODES} - mistaken):
                 trial.harm += [
@@ -124,7 +129,7 @@ def _keys_of(site: Site, wanted: set[Name]) -> set[Key]:
     return keys
 
 
-def _make(site: Site, random: Random, targets: list[str], trial: SeededTrial) -> list[Mistake]:
+def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], trial: SeededTrial) -> list[Mistake]:
     maker, made = Mistakes(site, random), []
     for node in targets:
         is_restarted = random.random() < 0.6
@@ -133,15 +138,22 @@ def _make(site: Site, random: Random, targets: list[str], trial: SeededTrial) ->
         if is_restarted and mistake.may_restart:
             site.systemctl(node, "restart")
             trial.mistakes[-1] += ", and restart"
+    # last, because a blank machine has no files for another mistake
+    for loss in losses:
+        made.append(mistake := maker.lose(loss))
+        trial.mistakes.append(f"{', '.join(mistake.nodes)}: {mistake.words}")
     return made
 
 
-def _operate(site: Site, trial: SeededTrial, transcript: Path) -> None:
+def _operate(site: Site, blank: list[str], trial: SeededTrial, transcript: Path) -> None:
+    """Type what the screens offer on the first machine that is not blank: a new one has no doctor."""
+    node = min({*_NODES} - {*blank})
+    new_addresses = {lost: f"{site[lost].name}.{DOMAIN}" for lost in blank}
     command: str | None = "run"
     while command is not None and len(trial.screens) < _GIVES_UP_AFTER:
-        trial.screens.append(screen := type_command(site, command, is_patient=False))
+        trial.screens.append(screen := type_command(site, command, node, is_patient=False))
         transcript.write_text(trial.transcript)
-        command = next_offer(trial.screens)
+        command = next_offer(trial.screens, new_addresses=new_addresses)
         if screen.is_healthy:
             # its notes need no repair, but it can offer to read the other nodes
             command = next_offer(trial.screens, only="run")
@@ -155,6 +167,8 @@ def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.Node
     for node, before in mistaken.items():
         settings += [f"{node}: {key}" for key in judge.changed_settings(before, judge.state_of(site, node))]
         files += [f"{node}: {words}" for words in judge.damaged_files(site, node)]
+    for node in _NODES:
+        files += [f"{node}: a route names the dead machine {dead}" for dead in judge.dead_routes(site, node)]
     for node in _NODES:
         if is_healthy and not trouble:
             site.systemctl(node, "restart")

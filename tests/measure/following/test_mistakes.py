@@ -14,8 +14,10 @@ from symphony_doctor.lab.layout import NodeAddress
 from tests.hosts.lab import lab_of_hosts
 
 from . import judge
-from .entries import NatsConfig, SymphonyConfig
+from .entries import FORMATS, NatsConfig, SymphonyConfig
 from .hosts import Site
+from .losses import FIRST_SEED, draw_losses, lost_nodes
+from .screens import Screen, asked_confirmations, next_offer
 from .seeded import follow_seed
 from .symphony import stored
 
@@ -74,6 +76,52 @@ def test_the_judge_notices_each_kind_of_harm(tmp_path):
         for node in ("node1", "node3"):
             site[node].sh("rm -r /opt/symphony/storage")
         assert judge.missing_keys(site, remaining, 0) == remaining
+
+
+@pytest.mark.cluster
+def test_the_judge_accepts_only_routes_that_follow_a_replaced_machine(tmp_path):
+    with lab_of_hosts(tmp_path, bridged=True, spare=1, base=Site) as lab:
+        site = cast("Site", lab)
+        before = {node: judge.state_of(site, node) for node in site.machines}
+        files = {name: (site.configuration_of("node3") / name).read_text() for name in FORMATS}
+
+        site.replace(["node3"])
+        assert site.replacements == {"node3": "node4"}
+        assert site["node3"].sh("ls -A /opt/symphony; journalctl --quiet --grep=JetStream", check=False).out == ""
+        assert site["node1"].sh("ssh -o ConnectTimeout=1 node3 true", check=False).status
+        assert judge.trouble(site, 0)
+        assert judge.dead_routes(site, "node1") == ["node3"]
+
+        for name, text in files.items():
+            site["node3"].write(f"/opt/symphony/{name}", text)
+        site.systemctl("node3", "restart")
+        for node in ("node1", "node2"):
+            site[node].sh("sed -i s/node3.example/node4.example/ /opt/symphony/nats.config")
+        assert judge.trouble(site, 90) == ""
+        assert judge.changed_settings(before["node3"], judge.state_of(site, "node3")) == []
+        assert (judge.replaced_parts(site, "node1", before["node1"]), judge.dead_routes(site, "node1")) == ([], [])
+
+        site["node1"].sh("sed -i /node2.example/d /opt/symphony/nats.config")
+        assert judge.replaced_parts(site, "node1", before["node1"]) == ["nats.config cluster.routes"]
+
+
+@pytest.mark.quick
+def test_one_mistake_in_five_loses_a_machine_and_one_node_stays_intact():
+    nodes, targets = ("node1", "node2", "node3"), ["node1"]
+    drawn = [draw_losses(seed, nodes, targets)[0] for seed in range(FIRST_SEED, FIRST_SEED + 1000)]
+    assert 170 < sum(map(len, drawn)) < 230
+    assert {len(lost_nodes(losses)) for losses in drawn} == {0, 1, 2}
+    for seed in range(FIRST_SEED, FIRST_SEED + 1000):
+        assert "node3" not in lost_nodes(draw_losses(seed, nodes, ["node1", "node2"])[0])
+    assert all(draw_losses(seed, nodes, targets) == ([], targets) for seed in range(FIRST_SEED))
+
+
+@pytest.mark.quick
+def test_the_operator_replaces_only_machines_that_are_lost():
+    screens = [Screen("run", "  symphony-doctor join ssh://NEW_HOST/opt --replace node3\n  symphony-doctor fix\n")]
+    assert next_offer(screens, new_addresses={"node3": "node4"}) == "join ssh://node4/opt --replace node3"
+    assert next_offer(screens, new_addresses={"node2": "node4"}) == "fix"
+    assert asked_confirmations("To confirm the loss, use --yes-destructive a\n --yes-destructive b") == ["a", "b"]
 
 
 @pytest.mark.quick

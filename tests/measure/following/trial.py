@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections import Counter
 from dataclasses import dataclass, field
@@ -20,7 +19,7 @@ from tests.measure.remedies.following import roots, wait_healthy
 from tests.measure.remedies.scenarios import SCENARIOS
 from tests.support.program import Done
 
-from .screens import Screen, changes, next_offer, transcript_of
+from .screens import Screen, asked_confirmations, changes, next_offer, transcript_of
 from .symphony import Key, in_use, sample_buckets, stored
 
 MOST_COMMANDS = 3
@@ -124,21 +123,21 @@ def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
                 return
 
 
-def type_command(lab: HostLab, command: str, *, is_patient: bool = True) -> Screen:
-    """Run a command on node1, and agree to all that it would ask in a terminal. Patience is a longer ``--timeout``."""
+def type_command(lab: HostLab, command: str, node: str = "node1", *, is_patient: bool = True) -> Screen:
+    """Run a command on a node, and agree to all that it would ask in a terminal. Patience is a longer ``--timeout``."""
 
     def run(*words: str) -> Done:
         line = " ".join((command, *words, "2>&1"))
         if is_patient:
-            return lab["node1"].doctor(line)
+            return lab[node].doctor(line)
         # the trial is judged even if the operator gives up on a command
-        return lab["node1"].sh(f"timeout --kill-after=30 {_WAITS_FOR} symphony-doctor {line}", check=False)
+        return lab[node].sh(f"timeout --kill-after=30 {_WAITS_FOR} symphony-doctor {line}", check=False)
 
     answers = ["--yes"] * changes(command)
     answers += [f"--yes-destructive {name}" for name in lab.machines if command.startswith(("fix", "restart"))]
     done = run(*answers)
     text = done.out
-    if asked := re.findall(r"To\s+confirm\s+it,\s+use\s+--yes-destructive\s+(\S+)", text):
+    if asked := asked_confirmations(text):
         done = run(*answers, *(f"--yes-destructive {name}" for name in asked))
         text = f"[confirmed {', '.join(asked)}]\n{done.out}"
     return Screen(command, text.replace(PATIENCE, ""), done.status)
