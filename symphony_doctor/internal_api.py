@@ -39,10 +39,13 @@ from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
+from symphony_doctor.safety.file_damage import nats_models, unusable_listeners
 from symphony_doctor.safety.next_start import store_in_use
+from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import assignments_in, held_by, meta_logs
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
+from symphony_doctor.steps.rebuild import rebuild
 from symphony_doctor.steps.stream_edit import edit_stream, is_plain_bucket
 
 T = TypeVar("T")
@@ -140,7 +143,9 @@ __all__ = [
     "login_fault",
     "meta_leader",
     "meta_logs",
+    "meta_peers",
     "meta_view",
+    "nats_models",
     "node_finding",
     "node_of",
     "one_sample",
@@ -148,6 +153,7 @@ __all__ = [
     "own_subjects",
     "plain_issuer",
     "read_at",
+    "rebuild",
     "reported_at",
     "reported_streams",
     "require",
@@ -159,5 +165,6 @@ __all__ = [
     "stored_subjects",
     "texts",
     "timing",
+    "unusable_listeners",
     "with_condition",
 ]

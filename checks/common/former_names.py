@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from symphony_doctor.api import Cluster, Seen, held_streams, name_of_peer, peer_id
-from symphony_doctor.internal_api import assignments_in, items_of, meta_logs, meta_view, node_of, route_addresses
+from symphony_doctor.internal_api import assignments_in, items_of, meta_logs, meta_peers, node_of, route_addresses
 
 from .route_targets import host_of
 
@@ -16,7 +16,7 @@ def former_name(cluster: Cluster, name: str) -> str | None:
     ``None`` if no such peer exists, or if it could be another node.
     """
     borne = {node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen)}
-    left = {peer: known for peer, known in _peers(cluster).items() if peer not in set(map(peer_id, borne))}
+    left = {peer: known for peer, known in meta_peers(cluster).items() if peer not in set(map(peer_id, borne))}
     if peer_id(name) in left:
         return name
     # a node of which no name is known may be that peer
@@ -61,17 +61,3 @@ def _has_host_named(cluster: Cluster, node: str, server_name: str) -> bool:
     """Tell whether a node's host, or its address in the routes, begins with a server name."""
     hosts = (node, *map(host_of, route_addresses(cluster, node)))
     return any(f"{host}.".startswith(f"{server_name}.") for host in hosts)
-
-
-def _peers(cluster: Cluster) -> dict[str, str | None]:
-    """Return the peers of the meta group by id, with their names if a server reports them."""
-    found: dict[str, str | None] = {}
-    for node in cluster.nodes:
-        if isinstance(node.store, Seen) and isinstance(node.store.value.meta, Seen):
-            for peer in node.store.value.meta.value.peers:
-                found.setdefault(peer, None)
-    for node in cluster.nodes:
-        view = meta_view(node)
-        for replica in view.replicas if view is not None else ():
-            found[replica.peer or peer_id(replica.name)] = replica.name if replica.has_name else None
-    return found

@@ -13,6 +13,7 @@ from symphony_doctor.engine.fallback import without_explained
 from symphony_doctor.engine.lasting import run_lasting
 from symphony_doctor.engine.mute import mute
 from symphony_doctor.engine.overview import overview_of
+from symphony_doctor.engine.rebuilds import with_rebuilds
 from symphony_doctor.engine.run import DEADLINE, Outcome
 from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.model.check import Check
@@ -71,7 +72,7 @@ def report_of(
         nodes=coverage(cluster),
         results=tuple(outcome.result for outcome in outcomes),
         findings=safeguard(
-            explain(outcomes),
+            with_rebuilds(explain(outcomes), cluster if later is None else later),
             cluster if later is None else later,
             {each.code for each in selected_checks if each.protects_data},
             {each.code for each in selected_checks if each.repairs_start},

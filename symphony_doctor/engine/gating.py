@@ -18,7 +18,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
-from symphony_doctor.model.steps import AnyStep, CopyConfiguration, Edit, OkToStop
+from symphony_doctor.model.steps import AnyStep, CopyConfiguration, DeriveConfiguration, Edit, OkToStop
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.gate import Gate, Ground, Objection
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
@@ -79,7 +79,8 @@ class Gating:
         if step.operation is Operation.STOP:
             # the title names the loss, and ``fix`` wants it confirmed; a stopped pod keeps its volumes
             yield from (Ground.MEMORY, Ground.VOLUME, *(() if self._gate.has_quorum else (Ground.QUORUM,)))
-            if any(isinstance(each, Edit | CopyConfiguration) and each.node == step.node for each in steps):
+            edits = (each for each in steps if isinstance(each, Edit | CopyConfiguration | DeriveConfiguration))
+            if any(edit.node == step.node for edit in edits):
                 yield from COMING_BACK
 
     def _decide(

@@ -16,6 +16,8 @@ from symphony_doctor.model.steps import AnyStep
 PROCEDURE: Final = "nodes.procedure"
 """The action that applies the steps of a remedy which names no action."""
 
+REBUILDS: Final = "rebuilds"
+"""The parameter of a procedure that derives a node from its peers. Its value is the node."""
 PROVISIONAL: Final = ("provisional", "true")
 """The parameter of a step that was planned without the state of its stream. Such a step is never applied."""
 
@@ -67,6 +69,11 @@ class Step(Struct, frozen=True):
         return tuple(filter(None, dict(self.parameters).get("nodes", "").split(",")))
 
     @property
+    def rebuilds(self) -> str:
+        """Return the node that the step derives from its peers; empty for other steps."""
+        return dict(self.parameters).get(REBUILDS, "")
+
+    @property
     def is_provisional(self) -> bool:
         """Tell whether the step was planned without the state of its stream, and must be planned again with it."""
         return PROVISIONAL in self.parameters
@@ -91,6 +98,9 @@ class NodeControl(Protocol):
 
     def path(self, relative: str) -> str:
         """Resolve a path relative to the node's directory."""
+
+    def data_path(self, relative: str) -> str:
+        """Resolve a path from nats.config, which is relative to the server's working directory."""
 
     async def control(self, action: str) -> None:
         """Start or stop the node by its service manager."""

@@ -94,6 +94,8 @@ class Remedy(Struct, frozen=True):
     """the remedy with only its own restarts, if several findings share theirs"""
     values_of: tuple[str, ...] = ()
     """the nodes whose value this remedy gives to the others, if the operator chooses it with ``fix --value-of``"""
+    rebuilds: str = ""
+    """the node that this remedy derives from its peers. `fix` prefers such a remedy, and applies it once for a node"""
 
     @property
     def fix_command(self) -> str:

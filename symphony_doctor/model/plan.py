@@ -59,6 +59,8 @@ class PlannedStep(Struct, frozen=True):
     problem: str
     step: Step
     cause: str | None = None
+    difference: tuple[str, ...] = ()
+    """the lines that show how files change, if only reading them tells"""
 
     @property
     def changes(self) -> tuple[str, ...]:

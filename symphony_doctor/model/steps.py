@@ -155,6 +155,34 @@ class CopyConfiguration(RemedyStep, frozen=True):
     source: str
 
 
+class DamagedFile(Struct, frozen=True):
+    """A configuration file to derive from those of the nodes ``sources``. The first of them is the model."""
+
+    file: str
+    sources: tuple[str, ...]
+    faulty_lines: tuple[int, ...] = ()
+    """the lines whose settings the server refuses, although they can be parsed"""
+
+
+class DeriveConfiguration(RemedyStep, frozen=True):
+    """Complete the damaged files of a node from those of its peers. Its own values and comments stay.
+
+    The other fields are what the cluster knows of the node. ``address`` and ``routes`` are ``host:port`` of its own
+    route port and of the others. ``store`` is the store_dir that has its data; empty if unknown.
+    """
+
+    files: tuple[DamagedFile, ...]
+    server_name: str
+    address: str
+    routes: tuple[str, ...]
+    store: str = ""
+
+    @property
+    def shares_machine(self) -> bool:
+        """Tell whether another node has the same host, so that the ports of the two must differ."""
+        return self.address.rpartition(":")[0] in {route.rpartition(":")[0] for route in self.routes}
+
+
 class Edit(RemedyStep, frozen=True):
     """Edit files. The doctor can do it if ``change`` has the new value; otherwise the remedy's title describes it."""
 
@@ -300,7 +328,7 @@ class Verbatim(RemedyStep, frozen=True):
 
 AnyStep: TypeAlias = (
     Stop | Start | Restart | OkToStop | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait
-    | Pause | Nats | ScaleStream | Doctor | Run | Inspect | ReadLog | ByHand | Verbatim
+    | Pause | Nats | ScaleStream | Doctor | Run | Inspect | ReadLog | ByHand | Verbatim | DeriveConfiguration
 )  # fmt: skip
 
 WAIT_HEALTHY: Final = Command(

@@ -113,7 +113,12 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
 
 def first_remedy(found: ReportedFinding) -> Remedy | None:
     """Return the first remedy of a finding, with only its own restarts."""
-    return next((each.alone or each for each in found.finding.remedies), None)
+    return _rebuild_of(found) or next((each.alone or each for each in found.finding.remedies), None)
+
+
+def _rebuild_of(found: ReportedFinding) -> Remedy | None:
+    """Return the rebuild among the remedies of a finding. It is there only if no smaller repair fits."""
+    return next((remedy for remedy in found.finding.remedies if remedy.rebuilds), None)
 
 
 def proposals(found: ReportedFinding, value_of: str = "") -> list[Remedy]:
@@ -121,6 +126,8 @@ def proposals(found: ReportedFinding, value_of: str = "") -> list[Remedy]:
     remedies = [each.alone or each for each in found.finding.remedies]
     if chosen := [remedy for remedy in remedies if value_of in remedy.values_of]:
         return chosen
+    if rebuild := _rebuild_of(found):
+        return [rebuild]
     actions = [each for each in remedies if each.action or each.refused_action]
     procedures = [each for each in remedies[:1] if each not in actions and is_procedure(each)]
     every = [*procedures, *actions[:1], *(each for each in actions[1:] if each.risk is Risk.SAFE)]

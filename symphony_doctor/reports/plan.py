@@ -144,6 +144,7 @@ def _step(planned: PlannedStep, same: str) -> list[str]:
     lines.append(f"    where: {one_line(step.where)}")
     changes = (f"the same as {same}",) if same else planned.changes
     lines += [f"    then:  {one_line(change)}" for change in changes]
+    lines += [f"    {one_line(line)}" for line in planned.difference]
     if planned.cause is not None:
         lines.append("    only if the finding remains after its cause is repaired")
     if step.risk is Risk.DESTRUCTIVE:

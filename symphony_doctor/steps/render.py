@@ -23,6 +23,7 @@ from symphony_doctor.model.steps import (
     ByHand,
     CopyConfiguration,
     CopyFiles,
+    DeriveConfiguration,
     Doctor,
     Edit,
     MakeDirectory,
@@ -41,6 +42,7 @@ from symphony_doctor.model.steps import (
     Verbatim,
     Wait,
 )
+from symphony_doctor.safety.file_damage import is_unusable
 from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import located
 from symphony_doctor.steps.managers import Program, manager_of
@@ -174,6 +176,8 @@ class _Pass:
                 return self._copy(step)
             case CopyConfiguration():
                 return self._copy_configuration(step)
+            case DeriveConfiguration():
+                return self._derive_configuration(step)
             case Edit():
                 return self._edit(step)
             case Wait():
@@ -288,6 +292,14 @@ class _Pass:
             for file, name in zip(theirs, CONFIGURATION, strict=True):
                 yield Command(("scp", f"{source}:{file}", self._path(node, name)), configuration_of=source)
         yield from self._edit(Edit(CONFIGURATION, node=node))
+
+    def _derive_configuration(self, step: DeriveConfiguration) -> Iterator[Command]:
+        """Yield the way by hand: copy both files if the node has neither, else edit the damaged ones."""
+        node = self._renderer.cluster.node(step.node or "")
+        if node is not None and is_unusable(node.nats_config) and is_unusable(node.symphony_config):
+            yield from self._copy_configuration(CopyConfiguration(step.files[0].sources[0], node=step.node))
+        else:
+            yield from self._edit(Edit(tuple(damaged.file for damaged in step.files), node=step.node))
 
     def _edit(self, step: Edit) -> Iterator[Command]:
         files = [self._renderer.path(step.node, file) for file in step.files]

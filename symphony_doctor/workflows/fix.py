@@ -51,6 +51,7 @@ from symphony_doctor.steps.render import Renderer
 from symphony_doctor.workflows.begun_work import FixWork
 from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_of
 from symphony_doctor.workflows.fix_agreement import Agreement
+from symphony_doctor.workflows.fix_differences import with_differences
 from symphony_doctor.workflows.fix_planner import Planner, WholePlan, declining, permits_of, with_permits
 from symphony_doctor.workflows.fix_restarts import applied, renamed_nodes, restart_nodes, restarts_for, with_new_files
 from symphony_doctor.workflows.fix_together import roll_back_partial_edits
@@ -195,7 +196,7 @@ class Repair:
             # a restart depends on more than the selected checks
             frame.report = judge(frame.request, frame.checks, frame.cluster)
         self._known |= {found.id for found in (*report.findings, *frame.report.findings)}
-        whole = self._plan(planner, name, report)
+        whole = await with_differences(self._plan(planner, name, report), frame.shells)
         self._show(whole)
         if frame.options.dry_run:
             return False

@@ -146,6 +146,9 @@ def _sample(findings: Sequence[ReportedFinding], most: int) -> tuple[ReportedFin
 
 def _offering(found: ReportedFinding, action: str | None, command: tuple[str, ...]) -> ReportedFinding:
     remedies = found.finding.remedies
+    if action in {PROCEDURE, None}:
+        # the screen shows the first remedy
+        remedies = tuple(sorted(remedies, key=lambda remedy: not remedy.rebuilds))
     chosen = next((each for each in remedies if (each.action or PROCEDURE) == action), remedies[0])
     offer = replace(chosen, fix_arguments=command, commands=chosen.commands or (Command(command),))
     return found.with_remedies(offer if each is chosen else each for each in remedies)

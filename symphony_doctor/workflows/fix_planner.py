@@ -28,7 +28,7 @@ from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix_restarts import renamed_nodes, restarts_for, with_new_files
-from symphony_doctor.workflows.fix_together import without_edits, without_partial_edits
+from symphony_doctor.workflows.fix_together import with_one_rebuild_each, without_edits, without_partial_edits
 
 _ACCESS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 
@@ -45,6 +45,8 @@ class WholePlan(Struct, frozen=True):
     waiting: frozenset[str] = frozenset()
     deferred: tuple[ReportedFinding, ...] = ()
     permits: frozenset[Permit] = frozenset()
+    covered: frozenset[str] = frozenset()
+    """the findings without a step of their own, because their node is rebuilt"""
 
     @property
     def has_work(self) -> bool:
@@ -60,7 +62,8 @@ class WholePlan(Struct, frozen=True):
     def repaired(self) -> frozenset[str]:
         """Return the IDs of the findings that the plan deals with."""
         restarted = (name for each in self.restarts if each.is_possible for name in each.findings)
-        return frozenset((*(each.finding for each in self.plan.steps), *(it.id for it in self.deferred), *restarted))
+        with_steps = (planned.finding for planned in self.plan.steps)
+        return frozenset((*with_steps, *(found.id for found in self.deferred), *restarted, *self.covered))
 
 
 def permits_of(options: RepairOptions) -> frozenset[Permit]:
@@ -173,11 +176,12 @@ class Planner:
         plan = make_plan(name, report, self.cluster, self._actions.values(), access, extra=self._options.parameters)
         plan = without_partial_edits(plan, report)
         plan = replace(plan, steps=tuple(it for it in plan.steps if (it.finding, it.step.action) not in tried))
+        plan, covered = with_one_rebuild_each(plan)
         logins = {each.id: each.step.access.account for each in plan.steps if each.step.access is not None}
         keyless = {account for account in set(logins.values()) if not access.has_key(account, self.cluster)}
         waiting = frozenset(step for step, it in logins.items() if gets_key and (it in keyless or it == self._system))
         waiting |= {each.id for each in plan.steps if gets_key and each.step.is_provisional}
-        roots = [each for each in roots if each.id not in skipped]
+        roots = [each for each in roots if each.id not in skipped | covered]
         restarts = (
             tuple(self._restarts(plan.steps, waiting, roots, permits, tried)) if Permit.RESTART in permits else ()
         )
@@ -194,7 +198,7 @@ class Planner:
         plan = replace(
             plan, declined=tuple(each for each in plan.declined if each.finding not in restarted or self._options.lost)
         )
-        return WholePlan(plan, restarts, None, waiting, deferred, permits & used)
+        return WholePlan(plan, restarts, None, waiting, deferred, permits & used, covered)
 
     def _needed_for_quorum(self, restarts: Iterable[PlannedRestart]) -> dict[str, str]:
         """Return the running nodes whose restart the quorum forbids, each with the reason not to edit its files."""
@@ -239,7 +243,9 @@ class Planner:
             is_serving = self._gate.serves((name,)) and name not in renamed
             return operations.get(name) is not Operation.START, is_serving, name
 
-        for name in sorted({*operations, *later}, key=position):
+        # a rebuild starts its node
+        rebuilt = {planned.step.rebuilds for planned in steps}
+        for name in sorted({*operations, *later} - rebuilt, key=position):
             waived = {*COMING_BACK, Ground.NEXT_START} if name in edited else set()
             # the gate decides again right before each stop, when the earlier nodes are back
             waived |= set() if is_first else {Ground.QUORUM, Ground.REPLICAS}

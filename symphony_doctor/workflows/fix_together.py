@@ -26,6 +26,25 @@ def edited_node(planned: PlannedStep) -> str | None:
     return step["node"] if step.action in _EDITS and step.waits else None
 
 
+def with_one_rebuild_each(plan: Plan) -> tuple[Plan, frozenset[str]]:
+    """Keep one rebuild of a node, and no edit of its files. Also return the findings that the rebuilds cover.
+
+    The next diagnosis shows whether an edit is still needed.
+    """
+    rebuilds: dict[str, PlannedStep] = {}
+    for planned in plan.steps:
+        if planned.step.rebuilds:
+            rebuilds.setdefault(planned.step.rebuilds, planned)
+
+    def is_covered(planned: PlannedStep) -> bool:
+        node = planned.step.rebuilds or edited_node(planned) or ""
+        return rebuilds.get(node, planned) is not planned
+
+    covered = frozenset(planned.finding for planned in plan.steps if is_covered(planned))
+    steps = tuple(planned for planned in plan.steps if not is_covered(planned) and planned.cause not in covered)
+    return replace(plan, steps=steps), covered
+
+
 def without_partial_edits(plan: Plan, report: Report) -> Plan:
     """Decline the edits of a node that has an error for which the doctor cannot make the edit."""
     refused = {declined.finding for declined in plan.declined if declined.action in _EDITS}

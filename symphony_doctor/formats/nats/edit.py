@@ -265,6 +265,48 @@ def set_source(text: str, file: str, path: Path, written: str) -> str:
     return text[: found.start] + written + text[found.end :]
 
 
+def append_source(text: str, key: str, written: str) -> str:
+    """Add a key with the verbatim source text ``written`` at the end of a file."""
+    end = "\r\n" if "\r\n" in text else "\n"
+    before = text if not text or text.endswith("\n") else text + end
+    return f"{before}{end}{key} {written}{end}" if written.startswith("{") else f"{before}{key}: {written}{end}"
+
+
+def rename_key(text: str, file: str, path: Path, name: str) -> str:
+    """Give a key another name, and keep its value."""
+    found = _find(text, file, path)
+    if found is None:
+        return text
+    start = text.index(found.key, found.key_start)
+    return text[:start] + name + text[start + len(found.key) :]
+
+
+def keys_in(text: str, file: str, block: Path) -> list[str] | None:
+    """Return the keys of a block as they appear in a path; ``None`` if there is no such block."""
+    found = _find(text, file, block) if block else _spans(text, file)
+    if found is None or found.kind != "MAP_START":
+        return None
+    return [_name_in(block, child) for child in found.children]
+
+
+def key_on_line(text: str, file: str, line: int) -> Path | None:
+    """Return the innermost key whose name or value is on a line."""
+    path: Path = ()
+    block = _spans(text, file)
+    while inner := [child for child in block.children if _spans_line(text, child, line)]:
+        block = inner[0]
+        path = (*path, _name_in(path, block))
+    return path or None
+
+
+def _spans_line(text: str, span: _Span, line: int) -> bool:
+    return text.count("\n", 0, span.key_start) < line <= text.count("\n", 0, span.end) + 1
+
+
+def _name_in(block: Path, child: _Span) -> str:
+    return child.key if block[:1] == (_CASE_SENSITIVE,) else canonical_key(child.key)
+
+
 def remove_key(text: str, file: str, path: Path) -> str:
     """Remove a key with its value, and its line if that becomes empty."""
     found = _find(text, file, path)

@@ -16,9 +16,19 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.frame import GateRefused
+from symphony_doctor.derivation.rebuilding import derive_files
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.action import PROCEDURE, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import (
+    PROCEDURE,
+    REBUILDS,
+    Action,
+    ActionIO,
+    Refusal,
+    RepairFailed,
+    RepairRefused,
+    Step,
+)
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.plan import UNNUMBERED
@@ -27,6 +37,7 @@ from symphony_doctor.model.steps import (
     Aside,
     CopyConfiguration,
     CopyFiles,
+    DeriveConfiguration,
     Edit,
     MakeDirectory,
     Move,
@@ -39,7 +50,7 @@ from symphony_doctor.model.steps import (
     Verbatim,
     Wait,
 )
-from symphony_doctor.model.words import plural
+from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.remedies.actions.config import edited
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.refusal import danger_words
@@ -48,7 +59,8 @@ from symphony_doctor.steps.render import tar_members
 
 _Executable: TypeAlias = (
     Stop | Start | Restart | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait | Pause
-)
+    | DeriveConfiguration
+)  # fmt: skip
 _EDITS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
 _IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:streams|_js_))(?:/|$)")
 _NO_VERSION: Final = (
@@ -85,9 +97,10 @@ def parameters_of(remedy: Remedy) -> dict[str, str]:
         if isinstance(step, _Executable):
             found.append(replace(step, heading="", discards=None))
     try:
-        return {"title": remedy.title, "risk": remedy.risk, "steps": msgspec.json.encode(found).decode()}
+        steps = msgspec.json.encode(found).decode()
     except UnicodeEncodeError:
         return {"refused": "a file name is not valid UTF-8. Do this by hand"}
+    return {"title": remedy.title, "risk": remedy.risk, "steps": steps, REBUILDS: remedy.rebuilds}
 
 
 def _why_by_hand(step: AnyStep) -> str:
@@ -103,6 +116,11 @@ def _why_by_hand(step: AnyStep) -> str:
     if isinstance(step, _Executable) or step.only_reads:
         return ""
     return f"do this by hand: {step.heading}" if step.heading else "one of its commands needs a person"
+
+
+def steps_in(step: Step) -> tuple[_Executable, ...]:
+    """Return the typed steps of a planned step; none unless it is a procedure."""
+    return _decoded(step["steps"]) if step.action == PROCEDURE else ()
 
 
 def _decoded(text: str) -> tuple[_Executable, ...]:
@@ -135,6 +153,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
                 ("nodes", ",".join(nodes)),
                 ("running", ",".join(name for name in running if name in nodes)),
                 ("steps", parameters["steps"]),
+                *([(REBUILDS, parameters[REBUILDS])] if parameters.get(REBUILDS) else []),
             ),
             title=parameters["title"],
             where=", ".join(nodes) or "the cluster",
@@ -170,6 +189,8 @@ def _words(step: _Executable) -> Iterator[str]:
         yield f"copy {what}{_marked(step.path)} to {_marked(step.target)} on {step.to}"
     elif isinstance(step, CopyConfiguration):
         yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
+    elif isinstance(step, DeriveConfiguration):
+        yield from (f"derive {damaged.file} from {join_names(damaged.sources)}" for damaged in step.files)
     elif isinstance(step, Edit) and (change := step.change):
         yield f"{step.files[0]}: {change.operation} {change.key} {change.value}"
     elif isinstance(step, Wait):
@@ -213,6 +234,8 @@ async def _contents(every: Sequence[_Executable], action_io: ActionIO) -> list[M
     for each in every:
         if isinstance(each, CopyConfiguration):
             found.append(await action_io.configuration(each.node or "", each.source, replaced))
+        elif isinstance(each, DeriveConfiguration):
+            found.append({file.path: file.content for file in await derive_files(each, action_io.node)})
         elif isinstance(each, Edit) and each.change is not None:
             node = action_io.node(each.node or "")
             path = node.path(each.files[0])
@@ -271,7 +294,7 @@ async def _execute(step: _Executable, files: Mapping[str, bytes], action_io: Act
             await node.execute(("mkdir", "-p", node.path(step.path)))
         case CopyFiles():
             await _copy(step, action_io)
-        case CopyConfiguration() | Edit():
+        case CopyConfiguration() | DeriveConfiguration() | Edit():
             for path, content in files.items():
                 await node.write(path, content, f"{path}.before-{action_io.mark}")
         case _:

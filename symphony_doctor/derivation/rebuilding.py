@@ -1,0 +1,101 @@
+"""Reads the files of a damaged node and of its peers, and derives the node's new files. Nothing is written here."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.derivation.difference import difference
+from symphony_doctor.derivation.nats_merge import mended_config
+from symphony_doctor.derivation.nats_model import PeerFile, model_config, settings_of
+from symphony_doctor.derivation.symphony_merge import mended_settings
+from symphony_doctor.formats.position import FormatError
+from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.model.steps import DamagedFile, DeriveConfiguration
+from symphony_doctor.safety.file_damage import NATS
+
+
+class NodeReader(Protocol):
+    """Read access to the files of one node."""
+
+    def path(self, relative: str) -> str:
+        """Resolve a path relative to the node's directory."""
+
+    def data_path(self, relative: str) -> str:
+        """Resolve a path from nats.config."""
+
+    async def read(self, path: str) -> bytes | None:
+        """Return the content of a file; ``None`` if it does not exist."""
+
+    async def exists(self, path: str) -> bool:
+        """Tell whether there is anything at a path."""
+
+
+class DerivedFile(Struct, frozen=True):
+    """The new content of a file, and the lines that show its difference without secrets."""
+
+    path: str
+    content: bytes
+    difference: tuple[str, ...]
+
+    def __repr__(self) -> str:
+        """Return a representation without secrets."""
+        return f"DerivedFile({self.path!r})"
+
+
+async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], NodeReader]) -> list[DerivedFile]:
+    """Return the files that a step changes. Raises ``RepairRefused`` if they cannot be derived, or none changes."""
+    node, derived = reader_of(step.node or ""), []
+    if step.store and not await node.exists(node.data_path(f"{step.store}/jetstream")):
+        # the store has been moved since the log named it
+        step = replace(step, store="")
+    for damaged in step.files:
+        path = node.path(damaged.file)
+        raw = await node.read(path)
+        peers = [await _peer_file(reader_of(name), name, damaged.file) for name in damaged.sources]
+        own = _decoded(raw or b"")
+        try:
+            text = derived_text(step, damaged, own, node.path("."), peers)
+        except (FormatError, ValueError) as error:
+            raise RepairRefused(f"cannot derive {damaged.file} of {step.node}: {error}. Edit it by hand") from None
+        if damaged.file == NATS:
+            await _require_certificates(step, text, node)
+        if text.encode() != raw:
+            derived.append(DerivedFile(path, text.encode(), tuple(difference(damaged.file, own, text))))
+    if not derived:
+        raise RepairRefused(f"the peers of {step.node} have nothing that its files lack")
+    return derived
+
+
+def derived_text(
+    step: DeriveConfiguration, damaged: DamagedFile, own: str, directory: str, peers: Sequence[PeerFile]
+) -> str:
+    """Return the new text of one file in ``directory``. Raises ``FormatError`` or ``ValueError``."""
+    texts = [peer.text for peer in peers]
+    if damaged.file == NATS:
+        return mended_config(own, model_config(step, directory, peers), texts, damaged.faulty_lines, step.store)
+    return mended_settings(own, texts, shares_machine=step.shares_machine)
+
+
+async def _peer_file(peer: NodeReader, name: str, file: str) -> PeerFile:
+    raw = await peer.read(peer.path(file))
+    if not raw:
+        raise RepairRefused(f"{file} of {name} is gone or empty now")
+    return PeerFile(_decoded(raw), peer.path("."))
+
+
+def _decoded(raw: bytes) -> str:
+    """Return the text of a file without a byte order mark, and without the zeros that a crash can leave."""
+    is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return raw.decode("utf-16" if is_wide else "utf-8-sig", "replace").replace("\0", "")
+
+
+async def _require_certificates(step: DeriveConfiguration, text: str, node: NodeReader) -> None:
+    for certificate in settings_of(text).certificate_files:
+        path = node.data_path(certificate.path)
+        if not await node.exists(path):
+            raise RepairRefused(f"{path} does not exist on {step.node}. Install a certificate for this node first")

@@ -1,0 +1,61 @@
+"""Adds the rebuild of a node to the findings about its configuration files, where no smaller repair fits."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.finding import Remedy, Severity
+from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.steps import CopyConfiguration, Edit
+from symphony_doctor.safety.file_damage import damage_of, has_damaged_identity, is_unusable
+from symphony_doctor.steps.rebuild import rebuild
+
+_ABOUT_FILES: Final = frozenset(
+    {
+        "CF001", "CF002", "CF003", "CF004", "CF005", "CF006", "CF008", "CF009", "CF014", "CF015", "DL007",
+        "ID001", "ID002", "ID003", "ID005", "RT001", "RT002", "RT004",
+    }
+)  # fmt: skip
+"""The checks whose findings can follow from a damaged configuration file."""
+
+
+def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
+    """Return the findings, with the rebuild as a remedy of those about a node that needs one."""
+    about_files = [found for found in findings if found.code in _ABOUT_FILES and found.severity > Severity.INFO]
+    remedies: dict[str, Remedy] = {}
+    # a node that is down has nothing to lose by its stop, and the others may need it for theirs
+    for node in sorted(cluster.nodes, key=lambda node: not node.is_down):
+        own = [found for found in about_files if node.name in found.finding.nodes]
+        if own and _needs_rebuild(cluster, node, own) and (remedy := rebuild(cluster, node)) is not None:
+            for found in own:
+                remedies.setdefault(found.id, remedy)
+    return tuple(_with_remedy(found, remedies[found.id]) if found.id in remedies else found for found in findings)
+
+
+def _needs_rebuild(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -> bool:
+    """Tell whether the files of a node have damage that the edit of a single setting does not mend."""
+    if not damage_of(cluster, node):
+        return False
+    if is_unusable(node.nats_config) or is_unusable(node.symphony_config) or has_damaged_identity(cluster, node):
+        return True
+    return any(found.cause is None and not _has_exact_repair(found) for found in findings)
+
+
+def _has_exact_repair(found: ReportedFinding) -> bool:
+    return any(remedy.action is not None and not remedy.is_choice for remedy in found.finding.remedies) or any(
+        remedy.values_of for remedy in found.finding.remedies
+    )
+
+
+def _with_remedy(found: ReportedFinding, remedy: Remedy) -> ReportedFinding:
+    """Put the rebuild first, unless the first remedy tells a person which line or setting to edit."""
+    others = [other for other in found.finding.remedies if not _has_step(other, CopyConfiguration)]
+    if others and _has_step(others[0], Edit):
+        return found.with_remedies((*others, remedy))
+    return found.with_remedies((remedy, *others))
+
+
+def _has_step(remedy: Remedy, kind: type) -> bool:
+    return any(isinstance(step, kind) for step in remedy.commands)

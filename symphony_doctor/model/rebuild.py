@@ -1,0 +1,17 @@
+"""The parts of the rebuild of a node."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from symphony_doctor.model.steps import AnyStep
+
+
+class Part(Struct, frozen=True):
+    """The changes that a rebuild makes to the files, or to the data, of a stopped node. Without steps it makes none."""
+
+    names: tuple[str, ...] = ()
+    """the things that are rebuilt, for the title: ``nats.config``, ``the store``"""
+    steps: tuple[AnyStep, ...] = ()
+    obstacle: str = ""
+    """why the node must not be rebuilt now, as a sentence without a full stop"""

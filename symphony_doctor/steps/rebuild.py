@@ -1,0 +1,40 @@
+"""The one repair that derives a node from its peers: stop it, change what is broken, and start it again."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import Operation
+from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.rebuild import Part
+from symphony_doctor.model.steps import AnyStep, Start, Stop, Wait
+from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.prediction import Danger, Loss, Prediction
+from symphony_doctor.steps.rebuild_data import data_repair
+from symphony_doctor.steps.rebuild_files import file_repair
+
+_FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPARATION})
+"""Dangers of a start that derived files remove: they have the store, the name and the identity of before."""
+
+
+def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
+    """Return the repair of everything on a node that its peers know; ``None`` if there is nothing, or an obstacle."""
+    files, data = file_repair(cluster, node), data_repair(cluster, node)
+    if files.obstacle or data.obstacle or not (files.steps or data.steps):
+        return None
+    if _start_loses_data(cluster, node, files):
+        return None
+    steps: list[AnyStep] = [Stop(node=node.name), *files.steps, *data.steps, Start(node=node.name, is_prepared=True)]
+    if not any(other.is_down for other in cluster.nodes if other is not node):
+        # with another node down, no wait would end
+        steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
+    names = join_names([*files.names, *data.names])
+    return Remedy(f"Rebuild {names} of {node.name} from its peers", tuple(steps), Risk.DISRUPTIVE, rebuilds=node.name)
+
+
+def _start_loses_data(cluster: Cluster, node: Node, files: Part) -> bool:
+    """Tell whether the start of a node would destroy data, even after the rebuild."""
+    removed = _FROM_FILES if files.steps else frozenset()
+    risks = Prediction(cluster).forecast(Operation.START, (node.name,)).risks
+    return any(not isinstance(risk, Loss) or risk.danger not in removed for risk in risks)
