@@ -39,7 +39,7 @@ from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
-from symphony_doctor.safety.file_damage import nats_models, unusable_listeners
+from symphony_doctor.safety.file_damage import is_empty, nats_models, reserved_ui_port, unusable_listeners
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import assignments_in, held_by, meta_logs
@@ -134,6 +134,7 @@ __all__ = [
     "held_by",
     "host_port",
     "is_absent",
+    "is_empty",
     "is_new",
     "is_plain_bucket",
     "is_refused_login",
@@ -157,6 +158,7 @@ __all__ = [
     "reported_at",
     "reported_streams",
     "require",
+    "reserved_ui_port",
     "retention",
     "route_addresses",
     "routes_between",

@@ -192,7 +192,7 @@ def _recode(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
     name="jetstream-disabled",
     severity=Severity.ERROR,
     needs=(Kind.JETSTREAM_ENABLED,),
-    explained_by=(*on_same_node("CF006"), *STORE_FAILS),
+    explained_by=(*on_same_node("CF006", "CF001"), *STORE_FAILS),
 )
 def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
     """JetStream is off on a node: the node has no replicas.

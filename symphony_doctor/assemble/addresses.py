@@ -17,7 +17,7 @@ from symphony_doctor.assemble.node_draft import NodeDraft
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Seen
-from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
+from symphony_doctor.model.listeners import ALL_INTERFACES, FIRST_FREE_PORT, LOOPBACK_HOSTS
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import RouteGreeting
 
@@ -160,9 +160,15 @@ def _without_port(address: str, members: Iterable[NodeDraft]) -> str | None:
     host = split(address)[0].lower()
     for member in members:
         is_at_host = member.host.lower() in {host, host.partition(".")[0]}
-        if is_at_host and lacks_route_port(member.node):
+        if is_at_host and (lacks_route_port(member.node) or _has_mistyped_port(member.node, address)):
             return member.node.name
     return None
+
+
+def _has_mistyped_port(node: Node, address: str) -> bool:
+    """Tell whether a node's route port is below 1024, unlike that of an address on its host."""
+    block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
+    return block is not None and block.listen is not None and block.listen.port < FIRST_FREE_PORT <= split(address)[1]
 
 
 def _eliminate(

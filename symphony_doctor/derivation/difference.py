@@ -20,7 +20,7 @@ from symphony_doctor.safety.file_damage import NATS
 
 _MASK: Final = "(not shown)"
 _JWT: Final = "(a JWT)"
-_LONGEST_KEY: Final = 40
+_LONGEST_KEY: Final = 60
 
 
 class _Entry(Struct, frozen=True):

@@ -78,7 +78,7 @@ def derived_text(
     texts = [peer.text for peer in peers]
     if damaged.file == NATS:
         return mended_config(own, model_config(step, directory, peers), texts, damaged.faulty_lines, step.store)
-    return mended_settings(own, texts, shares_machine=step.shares_machine)
+    return mended_settings(own, texts, shares_machine=step.shares_machine, keeps_port=not damaged.faulty_lines)
 
 
 async def _peer_file(peer: NodeReader, name: str, file: str) -> PeerFile:

@@ -19,10 +19,10 @@ _WRITTEN_UI_PORT: Final = re.compile(r'"uiport"\s*:\s*(\d{1,5})\s*[,}\n]')
 _ABSENT: Final = object()
 
 
-def mended_settings(own: str, peers: Sequence[str], *, shares_machine: bool) -> str:
+def mended_settings(own: str, peers: Sequence[str], *, shares_machine: bool, keeps_port: bool) -> str:
     """Return the text of a node's symphony.config with its damage mended. The first of the ``peers`` is the model."""
     documents = [json.loads(peer) for peer in peers]
-    port = _ui_port(own, documents, shares_machine=shares_machine)
+    port = _ui_port(own if keeps_port else "", documents, shares_machine=shares_machine)
     model = peers[0].encode()
     if port is not None:
         model = replace_value(model, SYMPHONY, _UI_PORT, str(port), adds=True)
@@ -31,7 +31,9 @@ def mended_settings(own: str, peers: Sequence[str], *, shares_machine: bool) -> 
         return model.decode()
     merger = _Merger(own.encode(), model, documents)
     try:
-        merger.complete((), document, json.loads(model))
+        if not keeps_port:
+            merger.content = replace_value(merger.content, SYMPHONY, _UI_PORT, None)
+        merger.complete((), json.loads(merger.content), json.loads(model))
     except JsonEditError:
         # a key is there twice, so its value is not certain
         return model.decode()
@@ -40,8 +42,8 @@ def mended_settings(own: str, peers: Sequence[str], *, shares_machine: bool) -> 
 
 def _ui_port(own: str, peers: Sequence[Any], *, shares_machine: bool) -> int | None:
     """Return the node's own port if it can be read, else a free one; ``None`` if that of the model fits."""
-    if found := _WRITTEN_UI_PORT.search(own):
-        return int(found[1]) or None
+    if (found := _WRITTEN_UI_PORT.search(own)) and int(found[1]):
+        return int(found[1])
     taken = [port for peer in peers if isinstance(port := _value_at(peer, _UI_PORT), int)]
     return max(taken) + 1 if taken and shares_machine else None
 

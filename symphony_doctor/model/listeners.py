@@ -9,6 +9,8 @@ from msgspec import Struct
 from symphony_doctor.model.evidence import Evidence
 
 DEFAULT_UI_PORT = 8080
+FIRST_FREE_PORT: Final = 1024
+"""Only a privileged process can listen on a lower port."""
 ALL_INTERFACES = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 LOOPBACK_HOSTS: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 """The usual names of the local machine."""

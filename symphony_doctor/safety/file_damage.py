@@ -12,6 +12,7 @@ from symphony_doctor.model.configuration import Listen, NatsConfig, Setting, Sym
 from symphony_doctor.model.edits import IDENTITY
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.listeners import FIRST_FREE_PORT
 from symphony_doctor.model.steps import DamagedFile
 from symphony_doctor.safety.next_start import cannot_start, first_problem
 
@@ -28,8 +29,7 @@ ALTERNATIVES: Final = (
 OF_ONE_MACHINE: Final = frozenset({"server_tags", "server_metadata"})
 """Settings that describe a machine, so that no other node's value fits."""
 
-_EMPTY: Final = frozenset({"", '""', "null", "[]", "{}"})
-_FIRST_FREE_PORT: Final = 1024
+_EMPTY: Final = frozenset({"", '""', "null", "[]", "{}", "secret:empty"})
 _NUMERIC_HOST: Final = re.compile(r"[0-9.]+")
 _LINE: Final = re.compile(r":(\d+):\d+$")
 _SEVERAL: Final = 2
@@ -39,6 +39,11 @@ def damage_of(cluster: Cluster, node: Node) -> tuple[DamagedFile, ...]:
     """Return the files of a node that are damaged, each with the peers to derive it from; none if a peer is lacking."""
     found = [damaged for damaged in (_nats_damage(cluster, node), _symphony_damage(cluster, node)) if damaged]
     return tuple(found) if all(damaged.sources for damaged in found) else ()
+
+
+def is_empty(setting: Setting) -> bool:
+    """Tell whether a setting has no value."""
+    return setting.shown.strip() in _EMPTY
 
 
 def is_unusable(evidence: Seen[NatsConfig] | Seen[SymphonyConfig] | Missing) -> bool:
@@ -117,7 +122,7 @@ def _with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
     """Return the paths of the settings that have a value, and of their blocks. A list counts as one setting."""
     paths: set[KeyPath] = set()
     for setting in settings:
-        if setting.shown.strip() in _EMPTY:
+        if is_empty(setting):
             continue
         for length, name in enumerate(setting.path, 1):
             if name.isdecimal():
@@ -159,7 +164,7 @@ def unusable_listeners(node: Node, own: NatsConfig, models: Sequence[NatsConfig]
         settings = {setting.path[-1]: setting.where for setting in own.settings if setting.path[:-1] == block}
         if listen.host and _is_malformed(listen.host):
             places.append(settings.get("listen") or settings.get("host", ""))
-        is_reserved = 0 < listen.port < _FIRST_FREE_PORT and all(it and it.port >= _FIRST_FREE_PORT for it in usual)
+        is_reserved = 0 < listen.port < FIRST_FREE_PORT and all(it and it.port >= FIRST_FREE_PORT for it in usual)
         if is_reserved and not _has_started_with(node, own):
             places.append(settings.get("listen") or settings.get("port", ""))
     return [place for place in places if place]
@@ -182,7 +187,7 @@ def _is_malformed(host: str) -> bool:
     return False
 
 
-def _has_started_with(node: Node, config: NatsConfig) -> bool:
+def _has_started_with(node: Node, config: NatsConfig | SymphonyConfig) -> bool:
     """Tell whether a server may be running with the present file."""
     started_at = node.instance.value.started_at if isinstance(node.instance, Seen) else None
     if node.has_process and started_at is not None and config.written_at is not None:
@@ -229,7 +234,22 @@ def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
         return None
     shared = set.intersection(*(_with_blocks(config.settings) for config in configs))
     is_damaged = shared - _with_blocks(own.settings) or has_damaged_identity(cluster, node)
+    if (port := reserved_ui_port(cluster, node)) is not None:
+        return DamagedFile(SYMPHONY, sources, (_line_of(port.where),))
     return DamagedFile(SYMPHONY, sources) if is_damaged else None
+
+
+def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
+    """Return network.uiport of a node if it is below 1024, unlike that of its peers, and is not known to work."""
+    models = [config for _, config in _symphony_models(cluster, node)]
+    if not models or not isinstance(node.symphony_config, Seen):
+        return None
+    own = node.symphony_config.value
+    is_usual = any(0 < (model.ui_port or 0) < FIRST_FREE_PORT for model in models)
+    if is_usual or not 0 < (own.ui_port or 0) < FIRST_FREE_PORT:
+        return None
+    is_closed = isinstance(node.ui, Missing) and node.ui.state is State.UNREACHABLE and node.has_process
+    return own.setting("network.uiport") if is_closed or not _has_started_with(node, own) else None
 
 
 def _symphony_models(cluster: Cluster, node: Node) -> list[tuple[str, SymphonyConfig]]:

@@ -129,7 +129,18 @@ def _addresses(cluster: Cluster, name: str, reader: Node) -> list[str]:
         for route in items_of(node.configured_routes):
             if route.targets == (name,):
                 counts[route.address] += weight
-    return [address for address, _ in counts.most_common()]
+    return [address for address, _ in counts.most_common()] or _unclaimed_addresses(cluster, name)
+
+
+def _unclaimed_addresses(cluster: Cluster, name: str) -> list[str]:
+    """Return the address in the routes that is left for a node whose own file does not show its route port."""
+    routes = [route for node in cluster.nodes for route in items_of(node.configured_routes)]
+    unclaimed = list(dict.fromkeys(route.address for route in routes if not route.targets and not route.is_foreign))
+    named = [address for address in unclaimed if name in {address.rpartition(":")[0], address.partition(".")[0]}]
+    placed = {route.targets[0] for route in routes if len(route.targets) == 1}
+    is_last = all(node.name in placed for node in cluster.nodes if node.name != name)
+    found = named or (unclaimed if is_last else [])
+    return found if len(found) == 1 else []
 
 
 def known_store(node: Node) -> str:

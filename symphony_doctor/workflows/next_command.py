@@ -16,6 +16,7 @@ from symphony_doctor.model.keys import has_seed, has_system_key, operator_keys
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report
+from symphony_doctor.safety.file_damage import is_unusable
 from symphony_doctor.sources.request import Request
 
 _RUN = ("symphony-doctor", "run")
@@ -55,7 +56,24 @@ def _to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) ->
     if "--ssh" in request.options:
         return (*again, "--sudo") if Reason.REMOTE_PERMISSION_DENIED in reasons and "--sudo" not in again else ()
     unread = {node.name for node in cluster.nodes if node.directory is None} & {gap.node for gap in gaps}
-    return (*again, "--ssh") if unread and has_other_hosts(cluster, request) else ()
+    has_peers = (unread and has_other_hosts(cluster, request)) or (request.network and _has_lost_routes(cluster))
+    return (*again, "--ssh") if has_peers else ()
+
+
+def _has_lost_routes(cluster: Cluster) -> bool:
+    """Tell whether the one node that was read is an instance of this host that had peers, and has no routes now."""
+    read = [node for node in cluster.nodes if node.directory is not None]
+    if len(read) != 1 or "://" in (read[0].directory or "") or not isinstance(read[0].instance, Seen):
+        return False
+    config = read[0].nats_config
+    if isinstance(config, Seen):
+        block = config.value.cluster
+        has_none = config.value.lacking("cluster.routes") is None and (block is None or not block.routes)
+    else:
+        has_none = is_unusable(config)
+    # a cluster that was reduced to one node on purpose has no replicated streams left
+    has_replicas = any(stream.config.num_replicas > 1 for stream in cluster.streams)
+    return has_none and has_replicas
 
 
 def _to_log_in(report: Report, reasons: set[Reason | None], cluster: Cluster, request: Request) -> tuple[str, ...]:

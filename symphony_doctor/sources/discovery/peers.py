@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -13,11 +14,12 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.nats.addresses import route_address
+from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT, route_address
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.raft import name_of_peer
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
 from symphony_doctor.sources.discovery.search import FILES, Search
 from symphony_doctor.sources.discovery.systemd import units
@@ -26,6 +28,7 @@ from symphony_doctor.sources.host.environment import server_directories, server_
 from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory, NodeReader
+from symphony_doctor.sources.node.store_state import read_meta_head
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SshHost, is_host_name
@@ -35,6 +38,7 @@ if TYPE_CHECKING:
 
 _HERE: Final = "this machine"
 
+_ROUTE_URL: Final = re.compile(r"""^[^#\n]*?(nats-route://[^\s,"'\]]+:\d+)[\s,"'\]]""", re.MULTILINE)
 _FAILURE_LASTS: Final = 2.0
 """Seconds for which a host that could not be read is not tried again: the diagnosis follows at once."""
 
@@ -58,6 +62,8 @@ async def find_peers(
     async with node_hosts((), environment) as hosts:
         configs = await asyncio.gather(*(_config(each, hosts.files(each), hosts, seconds) for each in known))
         routes = [route for config in configs for route in _routes(config)] or await _advertised(servers, seconds)
+        for node in known if not routes else ():
+            routes += await _former_routes(node, hosts, seconds)
         search = _PeerSearch(hosts, login, [each.directory for each in known if each.container is None], seconds)
         for node in known:
             await search.is_new(node.host.host if isinstance(node.host, SshHost) else "localhost")
@@ -136,10 +142,37 @@ class _PeerSearch:
 
 
 async def _config(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seconds: float) -> NatsConfig | None:
-    environment = partial(server_environment, node, files)
-    reader = NodeReader(node, *hosts.readers(lambda _: ""), lambda _: "", environment, files, read_data=False)
-    found = (await reader.collect(Deadline.after(seconds))).nats_config
+    found = (await _reader(node, files, hosts, read_data=False).collect(Deadline.after(seconds))).nats_config
     return found.value if isinstance(found, Seen) else None
+
+
+def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_data: bool) -> NodeReader:
+    environment = partial(server_environment, node, files)
+    return NodeReader(node, *hosts.readers(lambda _: ""), lambda _: "", environment, files, read_data=read_data)
+
+
+async def _former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -> list[tuple[str, int]]:
+    """Return the peers of a node of this machine whose nats.config has lost its routes.
+
+    They are in the remains of the file, in the store by their names, or in the greeting of a server that still runs.
+    """
+    if node.host is not None or node.container is not None:
+        return []
+    files = hosts.files(node)
+    remains = files.read_file(node.directory / "nats.config", CONFIG_LIMIT)
+    urls = _ROUTE_URL.findall(remains.value.decode("utf-8", "replace")) if isinstance(remains, Seen) else []
+    if written := list(filter(None, map(route_address, urls))):
+        return written
+    found = await _reader(node, files, hosts, read_data=True).collect(Deadline.after(seconds))
+    meta = read_meta_head(found.store.value, None, files) if isinstance(found.store, Seen) else None
+    own_names = [*filter(None, (found.server_name,)), socket.gethostname().partition(".")[0]]
+    names = {name_of_peer(peer, own_names) for peer in meta.value.peers} if isinstance(meta, Seen) else set()
+    # a server name need not be a host name
+    named = [name for name in sorted(filter(None, names)) if await _identities(name, seconds) != {name.lower()}]
+    if len(named) > 1:
+        return [(name, DEFAULT_ROUTE_PORT) for name in named]
+    is_running = isinstance(found.instance, Seen) and found.instance.value.is_running
+    return await _advertised([Address("127.0.0.1", DEFAULT_CLIENT_PORT)], seconds) if is_running else []
 
 
 def _routes(config: NatsConfig | None) -> list[tuple[str, int]]:

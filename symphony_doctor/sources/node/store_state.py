@@ -353,11 +353,18 @@ def _former(store: Store, system: str | None, files: FileSystem) -> str | None:
     return others[0] if others else None
 
 
+def _only_system_account(store: Store, files: FileSystem) -> str | None:
+    """Return the one account whose directory has a meta group, for a node whose nats.config does not name it."""
+    found = [account for account in store.accounts if files.exists(f"{store.path}/{account}/_js_/_meta_/peers.idx")]
+    return found[0] if len(found) == 1 else None
+
+
 def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evidence[MetaStore]:
     """Read what the store has of the meta group in which ``system`` is the system account, without its streams.
 
     It is absent where a server would start a new meta group: with an empty store, or with another system account.
     """
+    system = system or _only_system_account(store, files)
     if system is None:
         return Missing.of(Reason.UNREADABLE, store.path, "its system account is unknown")
     folder = f"{store.path}/{system}/_js_/_meta_"

@@ -1,0 +1,108 @@
+"""Settings that may differ between nodes, but with which a node cannot serve like the others."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    NatsConfig,
+    Node,
+    Seen,
+    Setting,
+    Severity,
+    Subject,
+    check,
+)
+from symphony_doctor.internal_api import (
+    gaps_of,
+    is_empty,
+    nats_models,
+    node_finding,
+    one_sample,
+    reserved_ui_port,
+    unusable_listeners,
+)
+
+from ..common.causes import on_same_node
+from ..remedies.commands import edit
+
+_IF_EMPTY = {
+    "operator": "With an empty value, the server does not start.",
+    "jetstream.store_dir": "With an empty value, the server starts without its data, in a temporary directory.",
+}
+
+
+@one_sample("only an operator changes a setting")
+@check(
+    "CF015",
+    name="setting-unusable",
+    severity=Severity.ERROR,
+    needs=(Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG),
+    explained_by=on_same_node("CF001", "CF006"),
+    repairs_start=True,
+    compares=True,
+)
+def setting_unusable(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node lacks a port or a path that the other nodes have, or has an address on which it cannot listen.
+
+    What it means: without a WebSocket port, browsers cannot use this node. Without a cluster block, it runs alone after
+    its next start. With an empty store_dir, it starts without its data. With an empty operator, a malformed host or a
+    port below 1024, it does not start.
+
+    How it is seen: all other nodes whose nats.config is whole have the setting, and this one does not. A host of digits
+    and dots is malformed if it is not an IP address. A port below 1024, also network.uiport, counts if no other node
+    uses one, and the node does not run with this file.
+
+    What else it could be: a node that has no WebSocket port on purpose, or a service that may use ports below 1024.
+
+    By hand: set the value as on the other nodes, and restart the node.
+
+    Verify: `symphony-doctor run --ssh` shows no CF015.
+    """
+    yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG)
+    for node in cluster.nodes:
+        models = [config for _, config in nats_models(cluster, node)]
+        if models and isinstance(node.nats_config, Seen):
+            yield from _findings(node, node.nats_config.value, models)
+        if (port := reserved_ui_port(cluster, node)) is not None:
+            yield _cannot_listen(node, "symphony.config", port)
+
+
+def _findings(node: Node, own: NatsConfig, models: list[NatsConfig]) -> Iterator[Finding]:
+    if own.websocket is None and own.lacking("websocket") is None and all(model.websocket for model in models):
+        yield _lacking(node, own, "websocket.port", "Browsers cannot use this node once it runs with this file.")
+    if own.cluster is None and own.lacking("cluster") is None:
+        yield _lacking(node, own, "cluster", "With this file, the node runs alone and does not replicate.")
+    elif own.cluster is not None and own.cluster.listen is None and own.lacking("cluster") is None:
+        yield _lacking(node, own, "cluster.listen", "With this file, the node has no port for routes.")
+    unusable = unusable_listeners(node, own, models)
+    for setting in own.settings:
+        if setting.where in unusable:
+            yield _cannot_listen(node, "nats.config", setting)
+        elif is_empty(setting) and setting.key in _IF_EMPTY:
+            yield _lacking(node, own, setting.key, _IF_EMPTY[setting.key])
+
+
+def _cannot_listen(node: Node, file: str, setting: Setting) -> Finding:
+    return node_finding(
+        title=f"{node.name} cannot listen on {setting.key} {setting.shown}",
+        detail=f"The node does not start with this value in {file}.",
+        subject=Subject("setting", f"{node.name}/{setting.key}"),
+        evidence=EvidenceEntry(node.name, setting.where, "a valid host, and a port from 1024", setting.shown),
+        remedies=edit(file, (node.name,), f"set {setting.key} as on the other nodes"),
+    )
+
+
+def _lacking(node: Node, own: NatsConfig, key: str, consequence: str) -> Finding:
+    what = "the cluster block" if key == "cluster" else key
+    return node_finding(
+        title=f"nats.config of {node.name} lacks {what}",
+        detail=f"The other nodes have it. {consequence}",
+        subject=Subject("setting", f"{node.name}/{key}"),
+        evidence=EvidenceEntry(node.name, own.path, key, "not set"),
+        remedies=edit("nats.config", (node.name,), f"add {what} as on the other nodes"),
+    )
