@@ -60,6 +60,9 @@ _ENCODING = re.compile(r"(?P<path>.+?):1:1: .*?(?:(?P<wide>UTF-(?:16|32))$|a byt
 _LACKING = frozenset(
     {State.NOT_ASKED, State.DENIED, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED, State.CONTRADICTORY}
 )
+_WIZARD = "It is a blank machine, and shows the setup wizard"
+_NO_WIZARD = "Do not run the wizard there, because it would create a second identity."
+
 _NOT_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
 
 
@@ -141,6 +144,7 @@ def _without_files(node: Node, source: str) -> Finding:
     return replace(
         nats,
         title=f"{node.name} has neither symphony.config nor nats.config",
+        detail=f"{_WIZARD if node.has_process else 'Without them, it shows the setup wizard'}. {_NO_WIZARD}",
         evidence=(*symphony.evidence, *nats.evidence),
         remedies=(with_condition(f"If the machine of {node.name} is new:", copy), *nats.remedies),
     )
@@ -298,10 +302,7 @@ def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
         source = _with_identity(cluster)
         yield node_finding(
             title=f"{node.name} is not set up: its configuration contains no identity",
-            detail=(
-                f"{node.name} still shows the setup wizard and does not count toward the quorum. "
-                "Do not run the wizard there, because it would create a second identity."
-            ),
+            detail=(f"{node.name} still shows the setup wizard and does not count toward the quorum. {_NO_WIZARD}"),
             evidence=EvidenceEntry(
                 node.name,
                 symphony.where if isinstance(symphony, Seen) else nats.where,

@@ -131,13 +131,19 @@ class _PeerSearch:
         await self.follow(route for _, config in found for route in _routes(config))
 
     def _directories(self, files: RemoteFiles) -> list[Path]:
-        """Return the directories of the nodes on a host. One that this user cannot read counts, too."""
+        """Return the directories of the nodes on a host. One that this user cannot read counts, too.
+
+        A host with a service of Symphony and no configuration is a blank machine. Its node is where the service looks.
+        """
         named = [each for unit in units(Search(Path("/"), files=files), by_name=True) for each, _ in unit.directories]
         paths = [*map(Path, (*named, *server_directories(files.processes()))), *self._likely]
         read = [(path, files.read_file(path / name, CONFIG_LIMIT)) for path in paths for name in FILES]
         found = [path for path, each in read if isinstance(each, Seen)]
         denied = [path for path, each in read if isinstance(each, Missing) and each.state is State.DENIED]
         denied = [path for path in denied if files.kind(path) == "directory"]
+        if not found and not denied:
+            usual_first = sorted(map(Path, named), key=lambda path: path != self._likely[0])
+            return [path for path in usual_first if files.kind(path) == "directory"][:1]
         return list({files.resolve(each): each for each in reversed(found or denied)}.values())[::-1]
 
 
