@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from pathlib import PurePath
 
 from msgspec.structs import replace
 
@@ -34,6 +35,7 @@ from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key, items_of, meta_view
@@ -70,6 +72,7 @@ def find_members(
         _place_failed(members, answered)
     _name_by_servers(members)
     _name_by_hosts(members)
+    _name_blank_container(members)
     _from_routes(members, unreachable, foreign, scope)
     return members
 
@@ -101,6 +104,20 @@ def _name_by_hosts(members: list[NodeDraft]) -> None:
             continue
         for index, host in hosts.items():
             members[index] = replace(members[index], node=replace(members[index].node, name=host))
+
+
+def _name_blank_container(members: list[NodeDraft]) -> None:
+    """Call the one container without a nats.config by the one peer of the meta group that no other node is."""
+    unnamed = [index for index, member in enumerate(members) if member.server_name is None]
+    if len(unnamed) != 1:
+        return
+    blank = members[unnamed[0]]
+    is_named_by_directory = blank.node.name == PurePath(blank.directory or "").name
+    if not (is_in_container(blank.node) and is_named_by_directory and isinstance(blank.node.nats_config, Missing)):
+        return
+    peers = (_meta_peers(members) or _stored_names(members, ())) - {member.server_name for member in members}
+    if len(peers) == 1 and peers.isdisjoint(member.node.name for member in members):
+        members[unnamed[0]] = replace(blank, node=replace(blank.node, name=peers.pop()))
 
 
 def _is_nameless(member: NodeDraft) -> bool:

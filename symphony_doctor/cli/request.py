@@ -112,7 +112,7 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
         "sudo": sudo, "inventory": target.inventory, "profile": target.profile, "no-inventory": target.no_inventory,
         "server": given.servers, "creds": given.creds, "nkey": given.nkey, "context": given.context,
         "no-seeds": target.no_seeds, "offline": offline, "tlsca": given.tlsca, "tlscert": given.tlscert,
-        "tlskey": given.tlskey, "url": target.urls,
+        "tlskey": given.tlskey, "url": target.urls, "debug-pods": target.debug_pods,
     }  # fmt: skip
     # only existence is checked here; the report names files that cannot be read or parsed
     balancers = tuple(dict.fromkeys(map(balancer_file, target.load_balancers)))

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Gap, Severity
@@ -18,6 +18,7 @@ from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report
 from symphony_doctor.safety.file_damage import is_unusable
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.containers import fails_to_start, pod_of
 
 _RUN = ("symphony-doctor", "run")
 _LONGER_TIMEOUT = 60
@@ -49,6 +50,8 @@ def _to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) ->
     again = (*(_RUN if verification is None else ("symphony-doctor", "verify", *verification.names)), *request.options)
     if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0:
         return ("sudo", *again)
+    if request.debug_image is None and any(map(_has_unread_volumes, cluster.nodes)):
+        return (*again, "--debug-pods")
     running = {node.name for node in cluster.nodes if node.is_up}
     is_slow = any(gap.node in running and gap.missing.reason in SLOW_READS for gap in gaps)
     if is_slow and "--ssh" in request.options and request.seconds < _LONGER_TIMEOUT:
@@ -74,6 +77,13 @@ def _has_lost_routes(cluster: Cluster) -> bool:
     # a cluster that was reduced to one node on purpose has no replicated streams left
     has_replicas = any(stream.config.num_replicas > 1 for stream in cluster.streams)
     return has_none and has_replicas
+
+
+def _has_unread_volumes(node: Node) -> bool:
+    """Tell whether the node is a pod that keeps failing, so that only a second pod can read its files."""
+    pod = pod_of(node)
+    has_unread_store = isinstance(node.store, Missing) and not node.store.is_absence
+    return pod is not None and fails_to_start(pod) and has_unread_store
 
 
 def _to_log_in(report: Report, reasons: set[Reason | None], cluster: Cluster, request: Request) -> tuple[str, ...]:

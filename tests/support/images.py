@@ -17,11 +17,47 @@ BUSYBOX = shutil.which("busybox")
 IMAGE = "symphony:test"
 PAUSE = "pause:1"
 """The same under the name by which containerd holds the namespaces of a pod."""
+INSTANCE = "symphony:instance"
+INSTANCE_USER = 990
+
+_INSTANCE_PROGRAM = b"""#!/bin/sh
+mkdir -p /tmp/ui/api/v1
+if [ -e "${2%/*}/symphony.config" ]; then
+    for name in ping health ready symphonyinfo; do echo '{"message": "pong"}' > /tmp/ui/api/v1/$name; done
+    httpd -p 8080 -h /tmp/ui
+    exec nats-server "$@"
+fi
+[ "$WIZARD" = yes ] || { echo "symphony: open ${2%/*}/symphony.config: no such file or directory"; exit 1; }
+echo "No configuration found, starting the setup wizard"
+for name in ping health ready symphonyinfo; do
+    echo '<!doctype html><title>Symphony setup</title>' > /tmp/ui/api/v1/$name
+done
+trap exit TERM
+httpd -f -p 8080 -h /tmp/ui &
+wait
+"""
 
 
 def save(path: Path) -> Path:
     """Write the image, which sleeps unless it is told otherwise; return the path."""
     return save_layer(path, _layer(), {"Env": ["PATH=/bin"], "Cmd": ["sleep", "100000000"]}, IMAGE, PAUSE)
+
+
+def save_instance(path: Path) -> Path:
+    """Write an image with the program ``symphony -c FILE``, whose user is not root; return the path.
+
+    Without symphony.config, the program shows the setup wizard if ``WIZARD`` is ``yes``, and fails otherwise.
+    """
+    layer = io.BytesIO(_layer())
+    with tarfile.open(fileobj=layer, mode="a") as archive:
+        _add(archive, "bin/symphony", _INSTANCE_PROGRAM)
+        for name in ("bin", "opt", "opt/symphony", "var", "var/lib", "var/lib/symphony"):
+            directory = tarfile.TarInfo(name)
+            directory.type, directory.mode = tarfile.DIRTYPE, 0o755
+            directory.uid = directory.gid = INSTANCE_USER if name.endswith("symphony") else 0
+            archive.addfile(directory)
+    settings = {"Env": ["PATH=/bin"], "User": f"{INSTANCE_USER}:{INSTANCE_USER}"}
+    return save_layer(path, layer.getvalue(), settings, INSTANCE)
 
 
 def save_without_shell(path: Path, name: str) -> Path:

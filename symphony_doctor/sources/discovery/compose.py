@@ -59,11 +59,7 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
         return search
     described = _described(files, project, docker, search)
     places = _Places(search, files, described, described.name or "", docker)
-    nodes = [
-        _as_running(found, docker, _control(files, project, service.name))
-        for service in described.services
-        for found in _of_service(places, service)
-    ]
+    nodes = [_as_running(found, docker, _control(files, project, service.name)) for service, found in _nodes_of(places)]
     complete = [found for found in nodes if _is_file(found.node.nats_config) or _has_container(found.node)]
     if complete and len(complete) < len(nodes):
         # a service that others extend, most often
@@ -261,14 +257,25 @@ def _clean(path: Path) -> Path:
     return Path(os.path.normpath(path))
 
 
-def _of_service(places: _Places, service: compose_file.Service) -> Iterator[FoundNode]:
-    """Yield the node of a service, if one of its mounts contains a node's configuration."""
-    looks_like = bool(SYMPHONY.search(service.name) or SYMPHONY.search(service.image))
+def _nodes_of(places: _Places) -> Iterator[tuple[compose_file.Service, FoundNode]]:
+    """Yield the services that are nodes, each with its node."""
+    services = places.project.services
+    containers = {service.name: _container_of(places, service) for service in services}
+    configured = {service.name: _with_files(places, service, containers[service.name]) for service in services}
+    for service in services:
+        peers = (configured[other.name] for other in services if _runs_same_program(service, other))
+        found = configured[service.name] or _without_files(containers[service.name], filter(None, peers))
+        if found is not None:
+            by = f"mounted by service {service.name} in {places.files.paths[0]}"
+            yield service, FoundNode(found.node, f"{found.why} {by}")
+        elif SYMPHONY.search(service.name) or SYMPHONY.search(service.image):
+            _note_no_node(places, containers[service.name])
+
+
+def _container_of(places: _Places, service: compose_file.Service) -> Container:
     if not service.mounts:
-        if looks_like:
-            places.search.note(f"service {service.name} of {places.files.paths[0]}, which has no mounts")
-        return
-    container = Container(
+        return Container(service=service.name)
+    return Container(
         service.names,
         tuple(places.mounted(each) for each in service.mounts),
         service.ports,
@@ -278,23 +285,47 @@ def _of_service(places: _Places, service: compose_file.Service) -> Iterator[Foun
         service=service.name,
         working_directory=service.directory or "",
     )
-    by = f"mounted by service {service.name} in {places.files.paths[0]}"
+
+
+def _with_files(places: _Places, service: compose_file.Service, container: Container) -> FoundNode | None:
+    """Return the node of a service, if one of its mounts contains a node's configuration."""
+    if not container.mounts:
+        return None
     node = _by_mounted_files(service.name, container)
     if node is not None:
-        yield FoundNode(node, f"{node.nats_config.name} {by}")
-        return
+        return FoundNode(node, node.nats_config.name)
     for directory, said in _candidates(places, service, container):
         if places.search.is_node(directory):
-            yield FoundNode(NodeDirectory(directory, service.name, container), f"{said} {by}")
-            return
-    if looks_like:
-        # do not quote its arguments and variables, which may contain secrets
-        for mount in container.mounts:
-            if mount.source is not None:
-                places.search.note(f"{mount.source} (mounted by service {service.name} of {places.files.paths[0]})")
-        places.search.notices.append(
-            f"service {service.name} looks like a node, but none of its mounts contains nats.config"
-        )
+            return FoundNode(NodeDirectory(directory, service.name, container), said)
+    return None
+
+
+def _runs_same_program(service: compose_file.Service, other: compose_file.Service) -> bool:
+    return service.image == other.image and service.words[:1] == other.words[:1]
+
+
+def _without_files(container: Container, peers: Iterable[FoundNode]) -> FoundNode | None:
+    """Return the node whose volume was replaced: it has a mount where a peer has its configuration."""
+    for peer in peers:
+        inside = peer.node.container.inside(peer.node.directory) if peer.node.container is not None else None
+        directory = container.outside(str(inside), Path("/")) if inside is not None else None
+        if isinstance(directory, Path) and is_directory(directory):
+            return FoundNode(NodeDirectory(directory, container.service, container), f"{inside}, without nats.config,")
+    return None
+
+
+def _note_no_node(places: _Places, container: Container) -> None:
+    """Record where the configuration of a service was searched. Its arguments and variables may contain secrets."""
+    service = f"service {container.service} of {places.files.paths[0]}"
+    if not container.mounts:
+        places.search.note(f"{service}, which has no mounts")
+        return
+    for mount in container.mounts:
+        if mount.source is not None:
+            places.search.note(f"{mount.source} (mounted by {service})")
+    places.search.notices.append(
+        f"service {container.service} looks like a node, but none of its mounts contains nats.config"
+    )
 
 
 def _by_mounted_files(name: str, container: Container) -> NodeDirectory | None:

@@ -50,7 +50,7 @@ class Container(Struct, frozen=True):
         """
         inside = PurePosixPath(written)
         if not inside.is_absolute():
-            home = self._inside(directory)
+            home = self.inside(directory)
             if home is None:
                 return None
             inside = home / written
@@ -66,7 +66,8 @@ class Container(Struct, frozen=True):
             return Missing.of(Reason.NOT_READ, str(inside), f"cannot be read in the container: {mount.why}")
         return mount.source / inside.relative_to(mount.target)
 
-    def _inside(self, directory: Path) -> PurePosixPath | None:
+    def inside(self, directory: Path) -> PurePosixPath | None:
+        """Translate a directory on this machine to its path in the container; ``None`` if it is not mounted."""
         for each in self.mounts:
             if each.source is not None and directory.is_relative_to(each.source):
                 return each.target / directory.relative_to(each.source)
