@@ -120,6 +120,12 @@ class NodeShell(Struct, frozen=True):
 
     def data_path(self, relative: str) -> str:
         """Resolve a path from nats.config, which is relative to the server's working directory."""
+        container = self.place.container
+        if container is not None and self.place.host is None:
+            # the server sees the paths of its container, and the doctor works on the sources of the mounts
+            inside = PurePosixPath(container.working_directory.rstrip("/"), relative)
+            if isinstance(outside := container.outside(str(inside), self.place.directory), Path):
+                return str(Path.cwd() / outside)
         return self.path(os.path.join(self.place.working_directory or "", relative))  # noqa: PTH118 - of another host
 
     def service_command(self, action: str) -> str:

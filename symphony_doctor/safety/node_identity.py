@@ -146,7 +146,9 @@ def _unclaimed_addresses(cluster: Cluster, name: str) -> list[str]:
 def known_store(node: Node) -> str:
     """Return the store_dir that has the data of a node, as its server sees it; empty if unknown."""
     store = store_in_use(node)
-    if not store and stream_directories(node) and isinstance(node.store, Seen) and not is_in_container(node):
+    # the doctor reads a Compose service at the source of its volume, which the server does not see
+    has_other_paths = is_in_container(node) or isinstance(node.pod, Seen)
+    if not store and stream_directories(node) and isinstance(node.store, Seen) and not has_other_paths:
         store = node.store.value.path
     if not store:
         store = next((log.store_directories[-1] for log in items_of(node.log) if log.store_directories), "")

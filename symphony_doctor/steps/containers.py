@@ -38,6 +38,11 @@ def fails_to_start(pod: Pod) -> bool:
     return bool(pod.waiting and pod.last_exit and pod.files_manifest) and not pod.is_stopped
 
 
+def needs_second_pod(pod: Pod) -> bool:
+    """Return whether the volumes of a pod can be reached now, but not through its own container."""
+    return fails_to_start(pod) or (pod.is_stopped and bool(pod.files_manifest))
+
+
 def stop_container(pod: Pod) -> tuple[Command, Command]:
     """Return the commands that stop the container of a pod, and wait for its end."""
     return _set_image(pod, pod.image + STOPPED), Command(_until(pod, "waiting.reason"))
@@ -64,6 +69,10 @@ def remove_files_pod(pod: Pod) -> Command:
 
 def start_pod(pod: Pod) -> tuple[Command, ...]:
     """Return the commands that delete the second pod, and start the stopped container."""
+    has_scratch_files = any(mount.kind == "emptyDir" for mount in pod.mounts)
+    if fails_to_start(pod) and keeps_name(pod) and not has_scratch_files:
+        # the kubelet would wait up to five minutes before it starts this pod again, but starts a new one at once
+        return remove_files_pod(pod), *restart_pod(pod)
     return remove_files_pod(pod), _set_image(pod, pod.image), Command(_until(pod, "running.startedAt"))
 
 

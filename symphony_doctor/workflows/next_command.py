@@ -18,7 +18,7 @@ from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report
 from symphony_doctor.safety.file_damage import is_unusable
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.containers import fails_to_start, pod_of
+from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
 _RUN = ("symphony-doctor", "run")
 _LONGER_TIMEOUT = 60
@@ -80,10 +80,10 @@ def _has_lost_routes(cluster: Cluster) -> bool:
 
 
 def _has_unread_volumes(node: Node) -> bool:
-    """Tell whether the node is a pod that keeps failing, so that only a second pod can read its files."""
+    """Tell whether the node is a pod that keeps failing or is stopped, so that only a second pod can read its files."""
     pod = pod_of(node)
     has_unread_store = isinstance(node.store, Missing) and not node.store.is_absence
-    return pod is not None and fails_to_start(pod) and has_unread_store
+    return pod is not None and needs_second_pod(pod) and has_unread_store
 
 
 def _to_log_in(report: Report, reasons: set[Reason | None], cluster: Cluster, request: Request) -> tuple[str, ...]:

@@ -249,3 +249,15 @@ def test_containers_that_are_given_by_name_are_rebuilt(install: Install, tmp_pat
         assert follow(site, f"run {nodes}")[-1].says(f"fixed: Rebuild .* of {LOST} from its peers")
 
         assert_healthy(site)
+
+
+def test_an_emptied_file_is_rebuilt_with_the_paths_of_the_container(install: Install, tmp_path: Path) -> None:
+    with install(tmp_path, WIZARD).running() as site, surviving(site):
+        config, store = site.volume(LOST) / "nats.config", site.volume(LOST) / "storage/jetstream"
+        inode = store.stat().st_ino
+        config.write_text("")
+
+        assert follow(site, f"run {site.access}")[-1].says(f"fixed: Rebuild nats.config of {LOST} from its peers")
+
+        assert 'store_dir: "storage"' in config.read_text()
+        assert store.stat().st_ino == inode

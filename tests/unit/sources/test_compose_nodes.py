@@ -6,7 +6,9 @@ import os
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
+from symphony_doctor.changes.node_shell import shell_of
 from symphony_doctor.errors import InputError
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.sources.discovery.compose import find_docker
@@ -428,3 +430,32 @@ def test_a_service_is_controlled_from_any_directory(tmp_path: Path) -> None:
     found = [each.node.service for each in place.find().found]
     options = f"-f '{file}' -f '{file.with_name('compose.override.yaml')}'"
     assert found == [f"docker compose {options} {{action}} {name}" for name in ("node1", "node2")]
+
+
+class RunningServices(Docker):
+    """A daemon in which each service has a container."""
+
+    def as_running(self, described):
+        return replace(described, output_of=described.service, working_directory="/opt/symphony")
+
+
+def test_a_service_with_an_empty_volume_is_a_node_like_its_peers(tmp_path: Path) -> None:
+    place = Place(tmp_path)
+    place.write(THREE.replace("./nginx:/etc/nginx:ro", "./nginx:/opt/symphony"))
+    first = place.node(place.project / "node1")
+    for name in ("node2", "nginx"):
+        (place.project / name).mkdir()
+
+    assert place.found(docker=RunningServices(None, {})) == [("node1", first), ("node2", place.project / "node2")]
+    # without a container, it can be a service that others only extend
+    assert [directory for _, directory in place.found()] == [first]
+
+
+def test_the_paths_of_a_server_lead_to_the_sources_of_its_mounts(tmp_path: Path) -> None:
+    place = Place(tmp_path)
+    place.write(THREE.replace('"./node1:/opt/symphony"', '"./node1:/opt/symphony", "./keys:/keys"'))
+    first = place.node(place.project / "node1")
+    shell = shell_of("node1", place.find(docker=RunningServices(None, {})).found[0].node, {}, "")
+
+    assert shell.data_path("storage") == shell.data_path("/opt/symphony/storage") == str(first / "storage")
+    assert shell.data_path("/keys/server.pem") == str(place.project / "keys/server.pem")
