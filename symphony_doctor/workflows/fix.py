@@ -309,6 +309,7 @@ class Repair:
         if not plan.steps:
             return ()
         edited = {dict(each.step.parameters).get("node") for each in plan.steps if each.step.access is None}
+        edited |= {each.step.rebuilds for each in plan.steps if each.step.rebuilds}
         nodes: list[NodeShell | Path] = [*access.directories.values(), *access.remote.values()] if edited else []
         async with frame.change("", nodes=nodes) as change, AsyncExitStack() as stack:
             for shell in (each for each in access.remote.values() if each.name in edited):

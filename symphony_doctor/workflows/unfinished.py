@@ -19,6 +19,7 @@ from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import Report, Status, UnfinishedCommand
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.recovery import still_runs
+from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
 
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
@@ -47,7 +48,7 @@ def _of_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> Unfi
     if down := _left_down(work, cluster):
         if step := _half_done_step(work, down, journal):
             return _of_half_done_step(work, step, down, cluster)
-        return _unfinished(work, _still_down(down), _with_start(work.arguments))
+        return _unfinished(work, _still_down(down), _with_volumes(_with_start(work.arguments), cluster))
     ids = {found.id for found in report.findings}
     if remaining := _codes([finding for finding in work.findings if finding in ids]):
         state = f"{join_names(remaining)} {'are' if remaining[1:] else 'is'} not repaired"
@@ -112,6 +113,13 @@ def _with_start(arguments: tuple[str, ...]) -> tuple[str, ...]:
         return ()
     selection = ("--select", "QU") if any(word.startswith("--select") for word in arguments) else ()
     return (*arguments, *selection, *(() if "--restart" in arguments else ("--restart",)))
+
+
+def _with_volumes(arguments: tuple[str, ...], cluster: Cluster) -> tuple[str, ...]:
+    """Let a repair read the pods that it has left stopped."""
+    is_needed = any(pod and needs_second_pod(pod) for pod in map(pod_of, cluster.nodes))
+    is_given = any(word.startswith("--debug-pods") for word in arguments)
+    return (*arguments, "--debug-pods") if arguments and is_needed and not is_given else arguments
 
 
 def _unfinished(work: Work, state: str, arguments: Sequence[str]) -> UnfinishedCommand:

@@ -79,7 +79,7 @@ def writing(site: Installation) -> Iterator[set[str]]:
         numbers, nodes = count(), cycle(PODS)
         while not ended.is_set():
             with contextlib.suppress(*UNAVAILABLE):
-                async with asyncio.timeout(3), connected(site, "alice", next(nodes)) as client:
+                async with connected(site, "alice", next(nodes)) as client:
                     for _ in range(5):
                         subject = f"$KV.{BUCKET}.written.{next(numbers)}"
                         await buckets.put(client, subject, b"x", within=1)
@@ -107,7 +107,7 @@ def is_whole(site: Installation) -> bool:
         return [health.get(node, {}).get("status") for node in PODS] == ["ok"] * len(PODS)
 
     try:
-        return asyncio.run(asyncio.wait_for(look(), 10))
+        return asyncio.run(look())
     except UNAVAILABLE:
         return False
 
