@@ -185,6 +185,17 @@ class UnusedStore(Struct, frozen=True):
     streams: tuple[Position, ...]
 
 
+class StoreLayout(Struct, frozen=True):
+    """The structure of a store.
+
+    ``raft_groups`` have directories for their log and their snapshots. ``without_blocks`` are the streams, by account
+    and name, whose directory has no message block. Even an empty stream has one.
+    """
+
+    raft_groups: frozenset[str]
+    without_blocks: tuple[tuple[str, str], ...] = ()
+
+
 class Store(Struct, frozen=True):
     """``<store_dir>/jetstream`` of one node: the accounts that have a directory in it, and its disk.
 
@@ -209,6 +220,8 @@ class Store(Struct, frozen=True):
     real_path: str = ""
     unmounted: str = ""
     not_at_boot: str = ""
+    layout: StoreLayout | None = None
+    """``None`` if the store was not listed completely"""
 
 
 class Replica(Struct, frozen=True, gc=False):

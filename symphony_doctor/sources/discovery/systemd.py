@@ -27,6 +27,7 @@ FOLDERS = (
 _LIMIT = 256 * 1024
 _MOST = 20_000
 _SERVICE = lazy_pattern(r"(?P<prefix>[^@]+)(?:@(?P<instance>[^@]*))?\.service")
+_USER_ID = lazy_pattern(r"[0-9]{1,10}")
 _VARIABLE = lazy_pattern(r"\$(?:\{(\w+)\}|(\w+))")
 
 
@@ -43,6 +44,10 @@ class SymphonyUnit(Struct, frozen=True):
     environment: Mapping[str, str]
     working_directory: str = ""
     program: str = ""
+    user: int | None = None
+    """the user that ``User`` names; ``None`` without that setting, or if /etc/passwd lacks the name"""
+    has_other_rights: bool = False
+    """the owners of files do not show what it may use: it has capabilities, or systemd changes these owners"""
 
 
 def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:
@@ -114,7 +119,23 @@ def _unit(search: Search, unit: Unit, file: Path, name: str, instance: str | Non
     if stem == "symphony":
         # the program may have its directory built in
         directories += tuple((each, "a common directory") for each in USUAL_DIRECTORIES)
-    return SymphonyUnit(file, stem, instance, directories, variables, working or "", program(unit.words("ExecStart")))
+    return SymphonyUnit(
+        file,
+        stem,
+        instance,
+        directories,
+        variables,
+        working or "",
+        program(unit.words("ExecStart")),
+        _user_id(search, read(unit.last("User"))),
+        _has_other_rights(unit),
+    )
+
+
+def _has_other_rights(unit: Unit) -> bool:
+    capabilities = " ".join(unit.words("AmbientCapabilities")).upper()
+    is_dynamic = unit.last("DynamicUser").lower() in {"yes", "true", "on", "1"}
+    return is_dynamic or "CAP_DAC_OVERRIDE" in capabilities or "~" in capabilities
 
 
 def _directories(
@@ -142,9 +163,18 @@ def _environment(search: Search, unit: Unit, read: Callable[[str], str]) -> dict
 
 
 def _home(search: Search, user: str) -> str | None:
+    return _passwd_field(search, user, 5) or None
+
+
+def _user_id(search: Search, user: str) -> int | None:
+    number = user if not user or user.isdecimal() else _passwd_field(search, user, 2)
+    return int(number) if _USER_ID.fullmatch(number) else None
+
+
+def _passwd_field(search: Search, user: str, index: int) -> str:
     lines = _text(search, search.at("/etc/passwd")).splitlines()
     rows = (line.split(":") for line in lines)
-    return next((row[5] for row in rows if len(row) > 5 and row[0] == user and row[5]), None)  # noqa: PLR2004
+    return next((row[index] for row in rows if len(row) > index and row[0] == user), "")
 
 
 def _names(search: Search, folder: Path) -> Iterable[str]:

@@ -11,6 +11,7 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import AccountStreams, FileSystem, Kind, OpenLog
 from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.tree import Tree
 
 T = TypeVar("T")
 
@@ -68,6 +69,10 @@ class DelegatingFiles(FileSystem):
     def changed_at(self, path: Path) -> float | None:
         """Return when the content, the owner or the mode at a path last changed."""
         return self.files.changed_at(path)
+
+    def tree(self, path: Path) -> Tree | None:
+        """Return all that is below a directory."""
+        return self.files.tree(path)
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on."""

@@ -20,6 +20,7 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files import reading as files
 from symphony_doctor.sources.files.links import Entry, local_entry
+from symphony_doctor.sources.files.tree import Tree, local_tree
 
 T = TypeVar("T")
 
@@ -148,6 +149,10 @@ class FileSystem(ABC):
         """Return when the content, the owner or the mode at a path last changed, in Unix seconds, if that is known."""
         return None
 
+    def tree(self, path: Path) -> Tree | None:  # noqa: ARG002 - optional
+        """Return all that is below a directory; ``None`` if that is unknown."""
+        return None
+
     @abstractmethod
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on; ``None`` if it is unknown."""
@@ -272,6 +277,14 @@ class LocalFiles(FileSystem):
         """Return when the content, the owner or the mode at a path last changed."""
         try:
             return path.stat().st_ctime
+        except (OSError, ValueError):
+            return None
+
+    def tree(self, path: Path) -> Tree | None:
+        """Return all that is below a directory."""
+        try:
+            with self.opened(path) as directory:
+                return local_tree(directory)
         except (OSError, ValueError):
             return None
 

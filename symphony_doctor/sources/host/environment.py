@@ -25,6 +25,7 @@ from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.discovery.search import FILES, Search, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
+from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.files.reading import list_directory, read_file, read_link, text_of
 from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
@@ -106,7 +107,19 @@ def local_instance(node: NodeDirectory, servers: LocalServers) -> Instance | Non
     if found is None:
         return None
     has_own_network = any(_has_own_network(server.process) for server in own)
-    return replace(found, has_own_network=has_own_network, started_at=_latest(_start_of(one.process) for one in own))
+    started_at = _latest(_start_of(server.process) for server in own)
+    user = _user_of(unit, [LOCAL.entry(server.process) for server in own])
+    return replace(found, has_own_network=has_own_network, started_at=started_at, user=user)
+
+
+def _user_of(unit: SymphonyUnit | None, processes: Iterable[Entry | None]) -> int | None:
+    """Return the user of a server: as its unit starts it, else the owner of its directories in /proc."""
+    if unit is not None and unit.has_other_rights:
+        return None
+    if unit is not None and unit.user and _SERVER.fullmatch(unit.program):
+        return unit.user
+    users = {process.user for process in processes if process is not None}
+    return users.pop() if len(users) == 1 else None
 
 
 def _start_of(process: Path) -> float | None:
@@ -135,7 +148,9 @@ def remote_instance(node: NodeDirectory, files: RemoteFiles) -> Instance | None:
     is_listed = bool(own) or (unit is not None and any(map(_is_server, files.processes())))
     working = {each.directory for each in own if each.directory}
     found = _instance(unit, working, has_process=bool(own), sees_all=files.by_root and not is_listed)
-    return found and replace(found, started_at=_latest(process.started_at for process in own))
+    processes = (files.entry(Path("/proc", str(process.number))) for process in own)
+    user = _user_of(unit, processes) if isinstance(node.host, SshHost) else None
+    return found and replace(found, started_at=_latest(process.started_at for process in own), user=user)
 
 
 def _instance(

@@ -34,7 +34,7 @@ class ResolverDirectory(PartialRead):
     def __init__(self, directory: Path, read_token: TokenReader, files: FileSystem) -> None:
         """Store the arguments, without reading anything."""
         super().__init__(files)
-        self._directory = directory
+        self.directory = directory
         self._read_token = read_token
         self._names: Evidence[tuple[str, ...]] | None = None
         self._found: dict[str, AccountFile | None] = {}
@@ -45,7 +45,7 @@ class ResolverDirectory(PartialRead):
         """Return all accounts, with the unread ones marked. ``over`` is why reading ended after ``seconds``."""
         names = self._names
         if names is None or (isinstance(names, Missing) and not self.is_complete):
-            return over or Missing.of(Reason.READ_TIMED_OUT, str(self._directory))
+            return over or Missing.of(Reason.READ_TIMED_OUT, str(self.directory))
         if isinstance(names, Missing):
             return names
         known = self._found.copy()
@@ -55,7 +55,7 @@ class ResolverDirectory(PartialRead):
         unread = sum(name not in known or _is_late(known[name]) for name in names.value)
         if not unread:
             files = tuple(file for name in names.value if (file := known[name]) is not None)
-            return Seen(self._read_token.once(files), str(self._directory), _refused(files))
+            return Seen(self._read_token.once(files), str(self.directory), _refused(files))
         total = len(names.value)
         what = f"{total - unread:,} of {total:,} account JWTs"
         lacking = partly(what, total - unread, total, None if self.is_complete else over, seconds)
@@ -64,12 +64,12 @@ class ResolverDirectory(PartialRead):
             AccountFile(name, 0, flaw) if name not in known or _is_late(known[name]) else known[name]
             for name in names.value
         )
-        return Seen(tuple(file for file in every if file is not None), str(self._directory), lacking)
+        return Seen(tuple(file for file in every if file is not None), str(self.directory), lacking)
 
     def _read(self, mine: Reading) -> None:
         if not isinstance(self._names, Seen):
             # the listing is never skipped as hung, because nothing can be read without it
-            names = self.files.list_directory(self._directory, MOST_ENTRIES)
+            names = self.files.list_directory(self.directory, MOST_ENTRIES)
             if isinstance(names, Missing):
                 self._names = names
                 return
@@ -96,13 +96,13 @@ class ResolverDirectory(PartialRead):
         """Return the JWTs that a resolver keeps of deleted accounts."""
         found = (
             self._read_token(each.value)
-            for each in self.files.read_files(self._directory, names[:_MOST_DELETED], SMALL_LIMIT)
+            for each in self.files.read_files(self.directory, names[:_MOST_DELETED], SMALL_LIMIT)
             if isinstance(each, Seen)
         )
         return tuple(each for each in found if isinstance(each, Token))
 
     def _contents(self, mine: Reading, names: Sequence[str]) -> Iterator[tuple[str, Evidence[bytes]]]:
-        contents = iter(self.files.read_files(self._directory, names, SMALL_LIMIT))
+        contents = iter(self.files.read_files(self.directory, names, SMALL_LIMIT))
         for name in names:
             self.files.give_way()
             self._check(mine)
@@ -123,7 +123,7 @@ class ResolverDirectory(PartialRead):
         """Return the result of the second read. A file with a different flaw than before is marked as changing."""
         if again is None or not isinstance(again.token, Flaw) or again == before:
             return again
-        why = f"{self._directory / again.name} changed while it was read"
+        why = f"{self.directory / again.name} changed while it was read"
         return replace(again, token=Flaw(State.CONTRADICTORY.value, why))
 
 

@@ -22,8 +22,8 @@ from symphony_doctor.model.certificate import PortCertificate
 from symphony_doctor.model.configuration import ConfigProblem, NatsConfig, Setting, SymphonyConfig
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Flaw, Located, Token
-from symphony_doctor.model.instance import Instance
-from symphony_doctor.model.jetstream import Store, UnusedStore
+from symphony_doctor.model.instance import DeniedData, Instance
+from symphony_doctor.model.jetstream import Store, StoreLayout, UnusedStore
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import Container
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, UnreachedError
@@ -31,8 +31,10 @@ from symphony_doctor.sources.files.partial_read import PartialRead, settle
 from symphony_doctor.sources.node.accounts import SMALL_LIMIT, ResolverDirectory
 from symphony_doctor.sources.node.certificates import locate_client_tls, read_certificates, read_route_trust
 from symphony_doctor.sources.node.file_access import is_in_container_of_server, may_be_public, read_access
+from symphony_doctor.sources.node.ownership import denied_in_resolver, denied_in_store
 from symphony_doctor.sources.node.paths import NodePaths
 from symphony_doctor.sources.node.store import AGAIN, StoreDirectory, unused_stores
+from symphony_doctor.sources.node.store_layout import layout_of
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader, token_of
 from symphony_doctor.sources.observation import NodeFiles
@@ -143,6 +145,8 @@ class NodeReader:
         self._accounts: ResolverDirectory | Missing | None = None
         self._store: StoreDirectory | Missing | None = None
         self._unused: tuple[UnusedStore, ...] = ()
+        self._layout: StoreLayout | None = None
+        self._denied: tuple[DeniedData, ...] = ()
         self._over: dict[PartialRead | None, Missing] = {}
         self._deadline = Deadline(0.0)
         self._may_be_public = False
@@ -162,6 +166,24 @@ class NodeReader:
             parts = [each for each in (self._store, self._accounts) if isinstance(each, PartialRead)]
             others = (self._read_certificates, self._read_unused_stores)
             await asyncio.gather(*(self._settle(each, deadline) for each in (*others, *parts)))
+            # after the streams: a server creates the Raft group of a stream before its directory
+            if not self._over:
+                await self._settle(self._read_trees, deadline)
+
+    def _read_trees(self) -> None:
+        """Read the layout of the store, and find the data that belongs to another user than the server."""
+        user = self._instance.value.user if isinstance(self._instance, Seen) else None
+        denied: list[DeniedData] = []
+        layout = None
+        if isinstance(self._store, StoreDirectory):
+            store = self._store.path
+            tree = self.files.tree(store)
+            layout = layout_of(tree) if tree is not None else None
+            denied += denied_in_store(store, tree, user, self.files) if user else ()
+        if isinstance(self._accounts, ResolverDirectory) and user:
+            resolver = self._accounts.directory
+            denied += denied_in_resolver(resolver, self.files.tree(resolver), user, self.files)
+        self._layout, self._denied = layout, tuple(denied)
 
     def found(self, over: Missing | None = None) -> NodeFiles:
         """Return the evidence read so far. ``over`` is the reason why the rest is missing."""
@@ -180,11 +202,16 @@ class NodeReader:
             else store or over,
             store=self._found_store(over),
             certificates=self._certificates,
-            instance=self._instance or over,
+            instance=self._found_instance(over),
             host=self._host(),
             log_base=self._log_base,
             is_presumed=self.node.is_presumed,
         )
+
+    def _found_instance(self, over: Missing) -> Evidence[Instance]:
+        if isinstance(self._instance, Seen) and None not in self._over:
+            return replace(self._instance, value=replace(self._instance.value, denied=self._denied))
+        return self._instance or over
 
     def _host(self) -> str:
         if isinstance(self.node.host, SshHost):
@@ -316,8 +343,8 @@ class NodeReader:
             return self._store or over
         found = self._store.store(self._over.get(self._store, over))
         deleted = self._accounts.deleted if isinstance(self._accounts, ResolverDirectory) else ()
-        if deleted and isinstance(found, Seen):
-            found = replace(found, value=replace(found.value, deleted_accounts=deleted))
+        if isinstance(found, Seen):
+            found = replace(found, value=replace(found.value, deleted_accounts=deleted, layout=self._layout))
         if not self._unused:
             return found
         if isinstance(found, Missing):

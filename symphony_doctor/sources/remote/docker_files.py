@@ -105,6 +105,8 @@ class _Archives:
                 facts.processes = ()
             elif ask.verb == "O":
                 facts.entries[ask.path] = None
+            elif ask.verb == "Y":
+                facts.trees[ask.path] = None
             elif ask.verb == "M":
                 facts.changed[ask.path] = None
             elif ask.path:

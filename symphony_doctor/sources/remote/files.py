@@ -21,6 +21,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import (
+    MOST_ENTRIES,
     FileSystem,
     Kind,
     OpenLog,
@@ -29,6 +30,7 @@ from symphony_doctor.sources.files.file_system import (
 )
 from symphony_doctor.sources.files.links import Entry, trusted_target
 from symphony_doctor.sources.files.reading import link_error, too_large
+from symphony_doctor.sources.files.tree import Tree
 from symphony_doctor.sources.remote.script import (
     FILE_LIMIT,
     AnswerError,
@@ -160,6 +162,11 @@ class RemoteFiles(FileSystem):
     def changed_at(self, path: Path) -> float | None:
         """Return when the content, the owner or the mode at a path last changed, by the clock of its host."""
         return self._fact("M", self._key(path), self.facts.changed)
+
+    def tree(self, path: Path) -> Tree | None:
+        """Return all that is below a directory, unless an untrusted link leads to it."""
+        is_listed = isinstance(self.list_directory(path, MOST_ENTRIES), Seen)
+        return self._fact("Y", self._key(path), self.facts.trees) if is_listed else None
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on, as df reports it on the host."""

@@ -8,6 +8,7 @@ queries ends with a line that has only a dot. The answers come in the same order
     L path      the status, and the name and type of each directory entry
     C path      the path without links
     O path      its line of ls: type, permissions, owner, and the content of a link
+    Y path      the lines of ls for all that is below it, the upper levels first; a plus sign if none is missing
     M path      its ctime: in seconds, and as a date with their fraction
     S path      its size in bytes
     D path      the line of df for its disk, its total and free inodes, the type of its file system; its inode and ctime
@@ -49,6 +50,7 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
 from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.files.packed import packing_of
+from symphony_doctor.sources.files.tree import MOST_IN_TREE, Tree
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
 """Size limit of one file, in bytes. A larger file is not transferred."""
@@ -110,6 +112,11 @@ blocks() {
   QUOTING_STYLE=literal find "$@" \( -name msgs -o -type f -name '*.blk' \) -exec ls -ldn {} + && echo +
   find "$@" -type f -name '*.blk' -size -"$left"c -exec sha256sum {} +
 }
+tree() {
+  t=; command -v timeout >/dev/null 2>&1 && t="timeout 5"; QUOTING_STYLE=literal; export QUOTING_STYLE
+  set -- \( -name lost+found -o -name "*$n*" \) -prune -o -exec ls -ldn {} +
+  $t find . -maxdepth 2 "$@"; $t find . -mindepth 3 ! -path './lost+found/*' ! -path "*$n*" "$@" && echo +
+}
 entries() {
   t=; command -v timeout >/dev/null 2>&1 && t="timeout $1"; c=$2; shift 2
   $t journalctl "$@" 2>/dev/null | head -c "$c" | grep '^{'; echo .
@@ -121,6 +128,7 @@ answer() {
   L) what "$2"; [ -x "$2" ] || r=-; echo "$k$r$h" >&3; [ "$k$r" != dr ] || names "$2" >&3; echo >&3;;
   C) line "$(real "$2" 2>/dev/null)" >&3;;
   O) line "$(QUOTING_STYLE=literal ls -ldn "$2" 2>/dev/null)" >&3;;
+  Y) (cd "$2" && tree | head -n MOST_IN_TREE) >&3 2>/dev/null; echo . >&3;;
   M) line "$(stat -Lc '%Z %z' "$2" 2>/dev/null || stat -Lf %c "$2" 2>/dev/null)" >&3;;
   S) set -- $(ls -Lldn "$2" 2>/dev/null); line "$5" >&3;;
   D) line "$(df -Pk "$2" 2>/dev/null | tail -n 1) $(stat -f -c '%c %d %T' "$2" 2>/dev/null)|$(
@@ -279,6 +287,7 @@ class HostFacts(Struct):
     names: dict[str, tuple[tuple[str, str], ...]] = field(default_factory=dict)
     real: dict[str, str] = field(default_factory=dict)
     entries: dict[str, Entry | None] = field(default_factory=dict)
+    trees: dict[str, Tree | None] = field(default_factory=dict)
     changed: dict[str, float | None] = field(default_factory=dict)
     sizes: dict[str, int | None] = field(default_factory=dict)
     disks: dict[str, Disk | None] = field(default_factory=dict)
@@ -300,6 +309,7 @@ def script(mark: str) -> bytes:
     text = _SCRIPT
     for each in (journal.RECENT, journal.LONG, journal.KERNEL):
         text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.seconds), str(each.most_bytes), *each.options)))
+    text = text.replace("MOST_IN_TREE", str(MOST_IN_TREE))
     return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
 
 
@@ -321,7 +331,7 @@ def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes) -> None:
     _unpack(facts, {ask.path for ask in asks if ask.verb == "R"}, data[reader.tell() :])
 
 
-def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # noqa: C901 - one case for each verb
+def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # noqa: C901, PLR0912 - one case for each verb
     if ask.verb in {"P", "R", "L"}:
         facts.status[ask.path] = _status(_line(reader))
     match ask.verb:
@@ -333,6 +343,8 @@ def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # no
             facts.real[ask.path] = _line(reader)
         case "O":
             facts.entries[ask.path] = _entry(_line(reader), ask.path)
+        case "Y":
+            facts.trees[ask.path] = _tree(_block(reader))
         case "M":
             time = re.match(r"(\d{1,20})(?: [-\d]+ [:\d]+(\.\d{1,9}))?", _line(reader))
             facts.changed[ask.path] = float(time.expand(r"\1\2")) if time else None
@@ -391,6 +403,16 @@ def _entry(text: str, path: str) -> Entry | None:
     rights = int("".join("0" if each in "-ST" else "1" for each in found[2]), 2)
     sticky = stat.S_ISVTX if found[2][-1] in "tT" else 0
     return Entry(kind | sticky | rights, int(found[3]), int(found[4]), text.partition(f" {path} -> ")[2])
+
+
+def _tree(listing: bytes) -> Tree | None:
+    lines = os.fsdecode(listing).split("\n")
+    entries: dict[str, Entry] = {}
+    for line in lines:
+        name = re.search(r" \.(?:/(.*))?$", line)
+        if name is not None and (entry := _entry(line, "")) is not None:
+            entries[name[1] or ""] = entry
+    return Tree(entries, "+" in lines) if entries else None
 
 
 def _disk(text: str, path: str) -> Disk | None:

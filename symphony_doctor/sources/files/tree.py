@@ -1,0 +1,67 @@
+"""A bounded listing of all that is below a directory, with types, modes and owners. It follows no link."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections import deque
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.sources.files.links import Entry
+
+MOST_IN_TREE: Final = 10_000
+"""Entries of one listing, which is enough for about 500 streams."""
+
+
+class Tree(Struct, frozen=True):
+    """The entries of a directory by their relative paths. The directory itself has the empty path.
+
+    The upper levels are listed first. ``is_complete`` is false if the listing was cut off, or a part was unreadable.
+    """
+
+    entries: Mapping[str, Entry]
+    is_complete: bool
+
+
+def local_tree(directory: int) -> Tree:
+    """List the directory with an open descriptor. Raises ``OSError``."""
+    entries = {"": _entry_of(os.fstat(directory))}
+    waiting, is_complete = deque([""]), True
+    while waiting and len(entries) < MOST_IN_TREE:
+        parent = waiting.popleft()
+        try:
+            children = _children(directory, parent, MOST_IN_TREE - len(entries))
+        except FileNotFoundError:
+            continue
+        except OSError:
+            is_complete = False
+            continue
+        entries |= children
+        waiting.extend(path for path, entry in children.items() if stat.S_ISDIR(entry.mode))
+    return Tree(entries, is_complete and len(entries) < MOST_IN_TREE)
+
+
+def _children(directory: int, parent: str, most: int) -> dict[str, Entry]:
+    children: dict[str, Entry] = {}
+    handle = os.open(parent or ".", os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
+    try:
+        with os.scandir(handle) as listing:
+            for child in listing:
+                if len(children) == most:
+                    break
+                try:
+                    status = child.stat(follow_symlinks=False)
+                except FileNotFoundError:
+                    continue
+                if child.name != "lost+found":
+                    children[f"{parent}/{child.name}" if parent else child.name] = _entry_of(status)
+    finally:
+        os.close(handle)
+    return children
+
+
+def _entry_of(status: os.stat_result) -> Entry:
+    return Entry(status.st_mode, status.st_uid, status.st_gid)

@@ -1,0 +1,78 @@
+"""Finds the data of a node that the user of its server cannot use, because another user owns it."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.model.instance import DeniedData
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.names import is_account_key
+from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem
+from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.tree import Tree
+
+_IN_STORE: Final = lazy_pattern(
+    r"(?:A[A-Z2-7]{55}(?:/(?:streams|_js_)(?:/[^./]+)*"
+    r"(?:/(?:meta\.(?:inf|sum|key)|\d+\.(?:blk|key)|index\.db|o\.dat|(?:peers|tav)\.idx|snap\.\d+\.\d+))?)?)?"
+)
+"""The paths that a server uses in its store. Copies and notes of an operator have other names."""
+
+_IN_RESOLVER: Final = lazy_pattern(r"(?:A[A-Z2-7]{55}\.jwt)?")
+_MOST_TIMES: Final = 5
+"""Entries whose time of change is read."""
+
+
+def denied_in_store(store: Path, tree: Tree | None, user: int, files: FileSystem) -> Iterator[DeniedData]:
+    """Yield what ``user`` cannot use of ``store``, the directory ``jetstream``, and of the store_dir around it."""
+    denied = _denied_paths(tree, user, is_store=True)
+    store_dir = files.resolve(store.parent)
+    entry = files.entry(store_dir)
+    if entry is not None and entry.user != user:
+        is_closed = not entry.mode & (stat.S_IXGRP | stat.S_IXOTH)
+        must_create = not files.exists(store) and _is_denied(entry, user)
+        if (is_closed or must_create or "" in denied) and _holds_only_store(store_dir, files):
+            yield DeniedData(str(store_dir), str(store_dir), entry.user, files.changed_at(store_dir), is_tree=False)
+    if tree is not None and denied:
+        yield _summary(store, tree, denied, files)
+
+
+def denied_in_resolver(directory: Path, tree: Tree | None, user: int, files: FileSystem) -> Iterator[DeniedData]:
+    """Yield what ``user`` cannot use of the directory of a resolver, unless that directory serves other purposes."""
+    denied = _denied_paths(tree, user, is_store=False)
+    if tree is None or not denied:
+        return
+    names = [path for path in tree.entries if path]
+    if all(is_account_key(name.partition(".")[0]) or ".jwt" in name for name in names) and (names or directory.name == "accounts"):
+        yield _summary(directory, tree, denied, files)
+
+
+def _denied_paths(tree: Tree | None, user: int, *, is_store: bool) -> list[str]:
+    """Return the relative paths that the server uses and may not change, the upper ones first."""
+    if tree is None:
+        return []
+    used = _IN_STORE if is_store else _IN_RESOLVER
+    denied = [path for path, entry in tree.entries.items() if _is_denied(entry, user) and used.fullmatch(path)]
+    return sorted(denied, key=lambda path: (path.count("/"), path))
+
+
+def _is_denied(entry: Entry, user: int) -> bool:
+    """Tell whether a user surely cannot write an entry. The bits of the group also show the mask of an ACL."""
+    return entry.user != user and not stat.S_ISLNK(entry.mode) and not entry.mode & (stat.S_IWGRP | stat.S_IWOTH)
+
+
+def _holds_only_store(store_dir: Path, files: FileSystem) -> bool:
+    """Tell whether a store_dir is not shared with other programs, as /var/lib is."""
+    listing = files.list_directory(store_dir, MOST_ENTRIES)
+    names = [name for name in items_of(listing) if name != "lost+found"]
+    return all(name.startswith("jetstream") for name in names) and (bool(names) or store_dir.name == "storage")
+
+
+def _summary(directory: Path, tree: Tree, denied: list[str], files: FileSystem) -> DeniedData:
+    real = files.resolve(directory)
+    times = [files.changed_at(real / path) for path in denied[:_MOST_TIMES]]
+    known_times = [time for time in times if time is not None]
+    return DeniedData(str(real), str(real / denied[0]), tree.entries[denied[0]].user, min(known_times, default=None))
