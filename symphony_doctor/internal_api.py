@@ -42,10 +42,12 @@ from symphony_doctor.model.subjects import covers, overlap, own_subjects, select
 from symphony_doctor.safety.file_damage import is_empty, nats_models, reserved_ui_port, unusable_listeners
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
-from symphony_doctor.safety.node_store import assignments_in, held_by, meta_logs
+from symphony_doctor.safety.node_store import assignments_in, denied_data, held_by, meta_logs
 from symphony_doctor.safety.scaling import is_single_by_rule
+from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
 from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
 from symphony_doctor.steps.rebuild import rebuild
+from symphony_doctor.steps.rebuild_data import owner_repair
 from symphony_doctor.steps.stream_edit import edit_stream, is_plain_bucket
 
 T = TypeVar("T")
@@ -120,11 +122,14 @@ __all__ = [
     "MetaStore",
     "ScaleStream",
     "Share",
+    "StoreDamage",
+    "StoreDamages",
     "action_of_edits",
     "assignments_in",
     "by_key",
     "cluster_finding",
     "covers",
+    "denied_data",
     "edit_stream",
     "failed_path",
     "format_address",
@@ -152,6 +157,7 @@ __all__ = [
     "one_sample",
     "overlap",
     "own_subjects",
+    "owner_repair",
     "plain_issuer",
     "read_at",
     "rebuild",

@@ -33,7 +33,7 @@ from ..remedies.commands import edit, read_log
     name="resolver-directory",
     severity=Severity.ERROR,
     needs=(Kind.LOG, Kind.ACCOUNTS),
-    explained_by=on_same_node("SV006", kind="node"),
+    explained_by=(*on_same_node("JS037"), *on_same_node("SV006", kind="node")),
 )
 def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A server cannot store or read account JWTs in its resolver directory.

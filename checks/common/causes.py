@@ -37,7 +37,7 @@ FULL_DISK = Because("JS009", Same.NODES, kind="file", severity=Severity.ERROR)
 STORE_FAILS = (
     FULL_DISK,
     *on_same_node("JS009", kind="node", severity=Severity.ERROR),
-    *on_same_node("JS017"),
+    *on_same_node("JS037", "JS038", "JS017"),
     *on_same_node("SV006", kind="node"),
     *on_same_node("SV007"),
     *on_same_node("SV009", kind="node"),

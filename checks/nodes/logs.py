@@ -35,7 +35,7 @@ _QUORUM = (
     *anywhere("QU001"),
     *DIVIDED,
     *anywhere("CF006"),
-    *on_same_node("CF002", "RT007", "RT008"),
+    *on_same_node("CF002", "RT007", "RT008", "JS037", "JS038"),
     REJECTED,
     *anywhere("RT001", "RT004", "RT006", "RT003", "RT011", "JS006"),
     *on_same_node("SV003", severity=Severity.ERROR),
@@ -95,7 +95,7 @@ def log_quorum_wait(
         *of_same_account("AC004", "AC001", "AC003", "AC002", "AC012"),
         *anywhere("CF002"),
         *DIVIDED,
-        *on_same_node("AC001", "AC003", "AC006"),
+        *on_same_node("JS037", "AC001", "AC003", "AC006"),
         *anywhere("AC004", "QU001", "JS006"),
     ),
 )

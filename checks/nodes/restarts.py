@@ -35,7 +35,7 @@ from ..remedies.starting import list_loading
     name="server-crashing",
     severity=Severity.ERROR,
     needs=(Kind.LOG,),
-    explained_by=on_same_node("K8001", "SV012"),
+    explained_by=on_same_node("K8001", "SV012", "JS037"),
 )
 def server_crashing(
     cluster: Cluster, *, most_restarts: int = 3, recent_seconds: float = 3600

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
-
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -15,11 +12,9 @@ from symphony_doctor.api import (
     Goal,
     Iterable,
     Iterator,
-    MakeDirectory,
     MoveAside,
     Node,
     Pause,
-    Prediction,
     Remedy,
     Risk,
     Seen,
@@ -31,7 +26,6 @@ from symphony_doctor.api import (
     quorum_of,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import retention, timing
 
 from ..common.wording import account_words, listing, verb
 from .commands import (
@@ -47,9 +41,6 @@ from .procedures import MOST_STREAMS, discard, owner, step, while_stopped
 from .scaling import can_replicate, config_of, missing_tier, scale_down_and_back, scale_later
 
 _ALL_REPLICATED = Wait(f"{Goal.CURRENT.value},JS001", 5)
-
-_GROUP = re.compile(r"S-[\w-]{1,62}")
-"""The name of a stream's Raft group, which becomes part of a path."""
 
 _MOST_REMEDIES = 5
 """Streams that a finding has a remedy of their own for: the next report has the next ones."""
@@ -139,43 +130,6 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
         ),
         Risk.DISRUPTIVE,
     )
-
-
-def rejoin_empty(cluster: Cluster, node: Node, streams: Sequence[Stream]) -> Remedy | None:
-    """Let a node copy the streams whose files it lacks, whether or not it leads them; ``None`` if that is not safe.
-
-    With its Raft logs it can win an election, or replay only a part of the messages. Without them it could vote for a
-    replica that is behind, so the others must elect their leaders first.
-    """
-    store, system, assignments = node.store, node.system_account, Prediction(cluster).assignments or {}
-    keys = (StreamKey(each.account, each.name) for each in streams if each.state is None)
-    groups = [each.state.raft_group for each in streams if each.state is not None]
-    groups += (assignments[key].raft_group if key in assignments else "" for key in keys)
-    if not isinstance(store, Seen) or not isinstance(system, Seen) or system.value not in store.value.accounts:
-        return None
-    if any(map(_is_interest, streams)):
-        return None
-    can_elect = all(2 * len(each.directories) > each.config.num_replicas for each in streams)
-    if not can_elect or not all(map(_GROUP.fullmatch, groups)) or not all(each.is_up for each in cluster.nodes):
-        return None
-    logs, kept = f"{store.value.path}/{system.value}/_js_", f"{beside_store(node, store.value.path)}/raft-logs"
-    moves: list[AnyStep] = []
-    for each in sorted(groups):
-        # a replica that never started has no log
-        moves += MakeDirectory(f"{logs}/{each}"), MoveAside(f"{logs}/{each}", Aside(kept, f"/{each}"))
-    heading = "2. Move the Raft logs of the missing streams aside, and wait for the elections"
-    return Remedy(
-        f"Stop {node.name} until other nodes lead its streams, then let it copy the missing ones from them",
-        while_stopped(
-            (node.name,), *step(heading, *moves, node=node.name), *step(heading, Pause(int(timing.ELECTION)))
-        ),
-        Risk.DISRUPTIVE,
-    )
-
-
-def _is_interest(stream: Stream) -> bool:
-    """Tell whether a new replica drops the messages that arrive before it has the consumers."""
-    return retention.setting(stream.config, "retention") == "interest"
 
 
 def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Remedy:

@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     cannot_start,
     on_each,
 )
-from symphony_doctor.internal_api import items_of
+from symphony_doctor.internal_api import StoreDamages, denied_data, items_of, rebuild
 
 from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
@@ -40,10 +40,17 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
 
     A node whose configuration keeps its server from starting is left out: that is repaired first. Where the log ends
     with a fatal line, its reason is removed before the start. A server that still loads its streams is left alone.
+    A node with a torn store is rebuilt, after the others have started.
     """
     every = [node for node in map(cluster.node, nodes) if node is not None]
     loading = [node.name for node in every if node.loading]
-    able = [node for node in every if node.name not in loading and not cannot_start(node)]
+    able = [node for node in every if node.name not in loading and not cannot_start(node) and not denied_data(node)]
+    damages = StoreDamages(cluster)
+    torn = [node for node in able if damages.of(node).streams]
+    if torn and len(torn) < len(able):
+        able = [node for node in able if node not in torn]
+    elif remedy := next(filter(None, (rebuild(cluster, node) for node in torn)), None):
+        return (remedy,)
     failed = {node.name: fatal for node in able if (fatal := fatal_line(node)) is not None}
     damaged = [node for node in able if node.name in failed and failed[node.name].reason is FatalReason.SNAPSHOT]
     whole = [node for node in cluster.nodes if node.is_up and isinstance(node.system_account, Seen)]

@@ -26,7 +26,17 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import is_new, node_finding, node_of, read_at, reported_at, require, timing
+from symphony_doctor.internal_api import (
+    StoreDamages,
+    is_new,
+    node_finding,
+    node_of,
+    read_at,
+    rebuild,
+    reported_at,
+    require,
+    timing,
+)
 
 from ..common.causes import AT_RISK, DOWN, ISOLATED, STORE_OUTDATED, STORED, anywhere, on_same_node
 from ..common.clocks import is_young
@@ -95,6 +105,7 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
     # only few nodes are asked about the streams that their server lists
     listed = cache(lambda node: {(each.account, each.config.name) for each in values[node].value.streams})
     start = cache(partial(bring_up, cluster))
+    refill_store = cache(partial(_refill_store, cluster, StoreDamages(cluster)))
     for stream in cluster.streams:
         state = stream.state
         if state is None or not stream.by_leader:
@@ -141,9 +152,17 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
                 ),
                 remedies=refill(cluster, stream)
                 if diverged.intersection(bad)
-                else _replica_remedies(cluster, stream, bad, start, absent=absent),
+                else (not absent and refill_store(bad))
+                or _replica_remedies(cluster, stream, bad, start, absent=absent),
                 severity=Severity.WARNING if recovers else None,
             )
+
+
+def _refill_store(cluster: Cluster, damages: StoreDamages, names: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the rebuild of a running node whose store is torn. A plain restart could truncate its replicas."""
+    nodes = (node_of(cluster, name) for name in names)
+    remedies = (rebuild(cluster, node) for node in nodes if node.is_up and damages.of(node).can_refill)
+    return tuple(filter(None, remedies))[:1]
 
 
 def _follows(servers: Iterable[Seen[JetStream]], name: str) -> bool:

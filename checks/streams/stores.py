@@ -71,7 +71,7 @@ _WORDS = {
     name="store-failure",
     severity=Severity.ERROR,
     needs=(Kind.HEALTH,),
-    explained_by=(*DIVIDED, FULL_DISK),
+    explained_by=(*DIVIDED, FULL_DISK, *on_same_node("JS037", "JS038")),
 )
 def store_failure(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A running server cannot read or write its store, or is too old for one of its streams.

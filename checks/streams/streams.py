@@ -28,6 +28,7 @@ from symphony_doctor.api import (
     unlisted_accounts,
 )
 from symphony_doctor.internal_api import (
+    StoreDamages,
     gaps_of,
     is_absent,
     is_new,
@@ -35,6 +36,7 @@ from symphony_doctor.internal_api import (
     node_of,
     one_sample,
     read_at,
+    rebuild,
     retention,
     with_condition,
 )
@@ -58,8 +60,7 @@ from ..common.unread import find_out
 from ..common.wording import account_words, by_server_name, listing, login, short_key, verb
 from ..remedies.backups import back_up_stream, restore_stream
 from ..remedies.commands import nats, option, restart, restart_commands
-from ..remedies.procedures import MOST_STREAMS
-from ..remedies.replicas import refill, rejoin_empty
+from ..remedies.replicas import refill
 from ..remedies.scaling import can_replicate, resubmit, set_replicas
 
 
@@ -251,9 +252,10 @@ def _missing_directories(cluster: Cluster) -> Iterator[_Missing]:
 def _rejoin(cluster: Cluster, missing: tuple[_Missing, ...]) -> Remedy | None:
     """Return one remedy for all missing directories, if they are on one node: its stop concerns each of them."""
     nodes = {name for _, lacking, unread in missing for name in (*lacking, *unread)}
-    if len(nodes) != 1 or len(missing) > MOST_STREAMS:
+    if len(nodes) != 1:
         return None
-    return rejoin_empty(cluster, node_of(cluster, *nodes), [stream for stream, _, _ in missing])
+    node = node_of(cluster, *nodes)
+    return rebuild(cluster, node) if StoreDamages(cluster).of(node).can_refill else None
 
 
 def _ask_servers(lacking: Iterable[str]) -> Remedy:

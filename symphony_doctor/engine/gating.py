@@ -18,7 +18,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
-from symphony_doctor.model.steps import AnyStep, CopyConfiguration, DeriveConfiguration, Edit, OkToStop
+from symphony_doctor.model.steps import AnyStep, ChangeOwner, CopyConfiguration, DeriveConfiguration, Edit, OkToStop
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.gate import Gate, Ground, Objection
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
@@ -79,7 +79,9 @@ class Gating:
         if step.operation is Operation.STOP:
             # the title names the loss, and ``fix`` wants it confirmed; a stopped pod keeps its volumes
             yield from (Ground.MEMORY, Ground.VOLUME, *(() if self._gate.has_quorum else (Ground.QUORUM,)))
-            edits = (each for each in steps if isinstance(each, Edit | CopyConfiguration | DeriveConfiguration))
+            edits = (
+                each for each in steps if isinstance(each, Edit | CopyConfiguration | DeriveConfiguration | ChangeOwner)
+            )
             if any(edit.node == step.node for edit in edits):
                 yield from COMING_BACK
 

@@ -117,6 +117,9 @@ class NodeControl(Protocol):
     async def execute(self, arguments: Sequence[str]) -> None:
         """Run a program in the node's directory."""
 
+    async def run(self, script: str, *arguments: str, what: str, data: bytes = b"", seconds: float = ...) -> bytes:
+        """Run a shell script with the input ``data``, and return its output. ``what`` names it in an error."""
+
     async def copy(self, path: str, kept: str) -> None:
         """Copy a directory to ``kept``, unless that exists. Only a complete copy gets this name."""
 
@@ -150,8 +153,8 @@ class ActionIO(Protocol):
     async def join(self, nodes: Sequence[str]) -> str:
         """Join nodes into a cluster that keeps the data of the first one. Raises ``RepairFailed``."""
 
-    async def until_healthy(self, codes: Sequence[str], seconds: float) -> None:
-        """Wait until the checks with these codes find nothing. Raises ``RepairFailed`` after ``seconds``."""
+    async def until_healthy(self, codes: Sequence[str], seconds: float, node: str = "") -> None:
+        """Wait until the checks with these codes find nothing, or nothing on one ``node``. Raises ``RepairFailed``."""
 
     async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
         """Send a request as the step's account and return the response.

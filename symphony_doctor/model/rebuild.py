@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from symphony_doctor.model.steps import AnyStep
+from symphony_doctor.model.steps import AnyStep, ChangeOwner
 
 
 class Part(Struct, frozen=True):
@@ -15,3 +15,9 @@ class Part(Struct, frozen=True):
     steps: tuple[AnyStep, ...] = ()
     obstacle: str = ""
     """why the node must not be rebuilt now, as a sentence without a full stop"""
+    owners: tuple[ChangeOwner, ...] = ()
+    """changes of owners. They precede the stop, so that the server can still write what it has in memory"""
+    needs_start: bool = False
+    """the node needs a stop and a start even without ``steps``"""
+    refills: bool = False
+    """the steps keep the node from leading a stream whose files it has lost"""

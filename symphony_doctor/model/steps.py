@@ -131,6 +131,25 @@ class MoveAside(Move, frozen=True):
     target: Aside
 
 
+class MoveTorn(RemedyStep, frozen=True):
+    """Move those of some ``parts`` of a store that exist, in their order, to the same paths below ``target``.
+
+    The node copies them again from the other nodes. An undo leaves them there: a server could lead with a torn copy.
+    """
+
+    store: str
+    parts: tuple[str, ...]
+    target: Aside
+
+
+class ChangeOwner(RemedyStep, frozen=True):
+    """Give a directory to a ``user``; with ``is_tree`` also its content. No symbolic link is followed."""
+
+    path: str
+    user: int
+    is_tree: bool = True
+
+
 class MakeDirectory(RemedyStep, frozen=True):
     """Create a directory and its parents."""
 
@@ -329,6 +348,7 @@ class Verbatim(RemedyStep, frozen=True):
 AnyStep: TypeAlias = (
     Stop | Start | Restart | OkToStop | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait
     | Pause | Nats | ScaleStream | Doctor | Run | Inspect | ReadLog | ByHand | Verbatim | DeriveConfiguration
+    | MoveTorn | ChangeOwner
 )  # fmt: skip
 
 WAIT_HEALTHY: Final = Command(

@@ -117,15 +117,16 @@ class StepIO(ActionRequests):
             raise RepairRefused("nodes cannot be joined here")
         return await self._join(self._change, [self.node(name) for name in nodes])
 
-    async def until_healthy(self, codes: Sequence[str], seconds: float) -> None:
-        """Wait until the checks with these codes find nothing."""
+    async def until_healthy(self, codes: Sequence[str], seconds: float, node: str = "") -> None:
+        """Wait until the checks with these codes find nothing, or nothing on one ``node``."""
         frame, start = self._change.frame, polling.now()
 
         def problem(report: Report) -> str:
             # some checks are skipped during an election
             is_electing = report.is_unproven and polling.now() < start + timing.ELECTION
-            found = (f"{each.code} {each.finding.title}" for each in report.findings if each.code in codes)
-            return next(found, "some checks were skipped" if is_electing else "")
+            relevant = (found for found in report.findings if not node or node in found.finding.nodes)
+            titles = (f"{found.code} {found.finding.title}" for found in relevant if found.code in codes)
+            return next(titles, "some checks were skipped" if is_electing else "")
 
         if not await frame.wait_for(lambda report: not problem(report), seconds):
             raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {problem(frame.report)}")

@@ -15,7 +15,7 @@ from symphony_doctor.model.quorum import has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.next_start import cannot_start
-from symphony_doctor.safety.node_store import StreamKey, meta_store, stream_directories
+from symphony_doctor.safety.node_store import StreamKey, denied_data, meta_store, stream_directories
 
 
 def is_blind(cluster: Cluster) -> bool:
@@ -52,6 +52,8 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
         return f"{name} is not a peer of the meta group"
     if cannot_start(node):
         return f"{name} cannot start with its present configuration"
+    if denied_data(node):
+        return f"{name} cannot use a part of its data, because another user owns it"
     if is_cut_off(cluster, node):
         return f"{name} is cut off, so it could not pass the key on"
     if streams := _only_files(cluster, node):

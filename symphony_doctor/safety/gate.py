@@ -185,6 +185,9 @@ def objections(found: Stopping) -> Iterator[Objection]:
     for node in found.unstartable:
         text = f"{node} could not start again with its present configuration"
         yield Objection(Ground.CONFIGURATION, text, advice=_REPAIR)
+    for node in found.denied:
+        text = f"{node} may not start again, because another user owns a part of its data"
+        yield Objection(Ground.CONFIGURATION, text, advice=_REPAIR)
     for node, flaw in found.refused:
         yield Objection(Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {flaw}", advice=_REPAIR)
     for node in found.loading:

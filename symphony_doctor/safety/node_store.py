@@ -9,6 +9,7 @@ from msgspec import Struct
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.instance import DeniedData
 from symphony_doctor.model.jetstream import Assignment, MetaStore, UnusedStore
 from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
 from symphony_doctor.model.raft import peer_id
@@ -52,6 +53,11 @@ def stream_directories(node: Node) -> frozenset[StreamKey]:
     """Return the streams that have a directory with files in the configured store."""
     directories = items_of(node.stream_directories)
     return frozenset(StreamKey(each.account, each.name) for each in directories if not each.is_empty)
+
+
+def denied_data(node: Node) -> tuple[DeniedData, ...]:
+    """Return the data of a node that its server cannot use, because another user owns it."""
+    return node.instance.value.denied if isinstance(node.instance, Seen) else ()
 
 
 def unused_stores(node: Node) -> tuple[UnusedStore, ...]:

@@ -18,6 +18,7 @@ from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
 from symphony_doctor.safety.next_start import cannot_start
+from symphony_doctor.safety.node_store import denied_data
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 from symphony_doctor.safety.rejoining import route_certificate_doubt, route_certificate_flaw
@@ -72,6 +73,8 @@ class Stopping(Struct, frozen=True):
     """the quorum would be lost only if nodes whose state is unknown are down"""
     remote_peers: int = 0
     """the peers of the meta group behind gateways"""
+    denied: tuple[str, ...] = ()
+    """nodes whose server may not come back, because another user owns a part of its data"""
 
     @property
     def keeps_quorum(self) -> bool:
@@ -86,6 +89,7 @@ class Stopping(Struct, frozen=True):
             or self.consumers
             or self.dangers
             or self.unstartable
+            or self.denied
             or self.refused
             or self.volatile
             or self.loading
@@ -145,6 +149,7 @@ def _with_next_start(found: Stopping, cluster: Cluster, running: list[Node]) -> 
         down=tuple(node.name for node in named if node.is_down),
         loading=tuple(node.name for node in named if node.loading),
         unstartable=tuple(node.name for node in running if cannot_start(node)),
+        denied=tuple(node.name for node in running if denied_data(node)),
         refused=tuple((node.name, flaw) for node in running if (flaw := route_certificate_flaw(cluster, node))),
         volatile=tuple(node.name for node in running if loses_data(node)),
     )

@@ -11,7 +11,7 @@ from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, Start, Stop, Wait
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
-from symphony_doctor.steps.rebuild_data import data_repair
+from symphony_doctor.steps.rebuild_data import data_repair, owner_repair
 from symphony_doctor.steps.rebuild_files import file_repair
 
 _FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPARATION})
@@ -21,20 +21,29 @@ _FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPAR
 def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     """Return the repair of everything on a node that its peers know; ``None`` if there is nothing, or an obstacle."""
     files, data = file_repair(cluster, node), data_repair(cluster, node)
-    if files.obstacle or data.obstacle or not (files.steps or data.steps):
+    if files.obstacle or data.obstacle or not (files.steps or data.steps or data.needs_start):
         return None
-    if _start_loses_data(cluster, node, files):
+    if _start_loses_data(cluster, node, files, data):
         return None
-    steps: list[AnyStep] = [Stop(node=node.name), *files.steps, *data.steps, Start(node=node.name, is_prepared=True)]
+    steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *files.steps, *data.steps]
+    steps.append(Start(node=node.name, is_prepared=True))
     if not any(other.is_down for other in cluster.nodes if other is not node):
         # with another node down, no wait would end
         steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
+    return Remedy(_title(node, files, data), tuple(steps), Risk.DISRUPTIVE, rebuilds=node.name)
+
+
+def _title(node: Node, files: Part, data: Part) -> str:
     names = join_names([*files.names, *data.names])
-    return Remedy(f"Rebuild {names} of {node.name} from its peers", tuple(steps), Risk.DISRUPTIVE, rebuilds=node.name)
+    if not names:
+        return f"{owner_repair(node).title}, and {'start' if node.is_down else 'restart'} {node.name}"
+    title = f"Rebuild {names} of {node.name} from its peers"
+    return f"{owner_repair(node).title}. {title}" if data.owners else title
 
 
-def _start_loses_data(cluster: Cluster, node: Node, files: Part) -> bool:
+def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> bool:
     """Tell whether the start of a node would destroy data, even after the rebuild."""
     removed = _FROM_FILES if files.steps else frozenset()
+    removed |= {Danger.FILES_GONE} if data.refills else set()
     risks = Prediction(cluster).forecast(Operation.START, (node.name,)).risks
     return any(not isinstance(risk, Loss) or risk.danger not in removed for risk in risks)

@@ -21,6 +21,7 @@ from symphony_doctor.model.steps import (
     Argument,
     Aside,
     ByHand,
+    ChangeOwner,
     CopyConfiguration,
     CopyFiles,
     DeriveConfiguration,
@@ -28,6 +29,7 @@ from symphony_doctor.model.steps import (
     Edit,
     MakeDirectory,
     Move,
+    MoveTorn,
     Nats,
     NodePath,
     OkToStop,
@@ -50,6 +52,12 @@ from symphony_doctor.steps.scaling import FIX_REPLICAS, Scalings
 from symphony_doctor.steps.surroundings import Access, Surroundings, completed
 
 CONFIGURATION: Final = ("symphony.config", "nats.config")
+
+MOVE_EXISTING: Final = (
+    's=$1; t=$2; shift 2; for p; do [ -e "$s/$p" ] || continue; '
+    'mkdir -p "$t/${p%/*}" && mv -T "$s/$p" "$t/$p" || exit; done'
+)
+"""Moves those of some paths below one directory that exist, to the same paths below another one."""
 
 _DOCTOR: Final = "symphony-doctor"
 _ONLY_DIAGNOSIS: Final = frozenset({"--log", "--url"})
@@ -169,6 +177,13 @@ class _Pass:
                 return self._ask(step)
             case Move():
                 return self._move(step)
+            case MoveTorn():
+                store, target = self._path(step.node, step.store), self._path(step.node, step.target)
+                words = ("sh", "-c", MOVE_EXISTING, "sh", store, target, *step.parts)
+                return self._change(step.node, words, store, target)
+            case ChangeOwner():
+                path = self._path(step.node, step.path)
+                return self._change(step.node, ("chown", "-hR" if step.is_tree else "-h", str(step.user), path), path)
             case MakeDirectory():
                 path = self._path(step.node, step.path)
                 return self._change(step.node, ("mkdir", "-p", path), path)

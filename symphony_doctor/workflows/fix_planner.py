@@ -23,6 +23,8 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.keys import has_system_key, system_account
 from symphony_doctor.model.plan import DeclinedStep, Permit, Plan, PlannedRestart, PlannedStep
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.steps import ChangeOwner
+from symphony_doctor.remedies.actions.procedure import steps_in
 from symphony_doctor.remedies.plan import first_remedy, make_plan, proposals
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -122,7 +124,12 @@ class Planner:
         whole = self._plan(name, report, permits, roots, tried)
         if not whole.needs_key:
             return whole
-        if isinstance(key := self._key(whole, permits), KeyPlan):
+        key = self._key(whole, permits)
+        if any(map(_mends_node, whole.plan.steps)) and (isinstance(key, Refusal) or key.is_extra):
+            # no other node may restart before that; the next round plans the key again
+            steps = tuple(planned for planned in whole.plan.steps if _mends_node(planned))
+            return WholePlan(Plan(name, steps, ()), permits=whole.permits | {Permit.SYSTEM_KEY}, covered=whole.repaired)
+        if isinstance(key, KeyPlan):
             used = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
             return replace(whole, key=key, permits=whole.permits | used)
         less = self._plan(name, report, permits - {Permit.SYSTEM_KEY}, roots, tried)
@@ -148,7 +155,8 @@ class Planner:
 
     def _key(self, whole: WholePlan, permits: Collection[Permit]) -> KeyPlan | Refusal:
         """Plan the key for the first node that starts anyway."""
-        stopped = (name for each in whole.plan.steps if each.id not in whole.waiting for name in each.step.stops)
+        steps = (each for each in whole.plan.steps if each.id not in whole.waiting and not _only_changes_owner(each))
+        stopped = (name for planned in steps for name in planned.step.stops)
         restarted = (each.node for each in whole.restarts if each.is_possible and not each.is_later)
         # the restart of such a node can be the very step that the system account must judge first
         faulty = {name for each in whole.deferred for name in each.finding.nodes}
@@ -271,6 +279,14 @@ class Planner:
         if obstacles or not command:
             return PlannedRestart(name, command, next(iter(obstacles), ""))
         return PlannedRestart(name, command, costs=tuple(costs), permits=frozenset(used))
+
+
+def _only_changes_owner(planned: PlannedStep) -> bool:
+    return {type(step) for step in steps_in(planned.step)} == {ChangeOwner}
+
+
+def _mends_node(planned: PlannedStep) -> bool:
+    return bool(planned.step.rebuilds) or _only_changes_owner(planned)
 
 
 def declining(whole: WholePlan, findings: Iterable[ReportedFinding], reason: str) -> WholePlan:

@@ -18,6 +18,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import Report, Status, UnfinishedCommand
 from symphony_doctor.model.words import join_names
+from symphony_doctor.remedies.actions.procedure import is_repeatable
 from symphony_doctor.safety.recovery import still_runs
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
@@ -88,6 +89,8 @@ def _half_done_step(work: Work, down: Sequence[str], directory: Path) -> str:
         return ""
     for step, entry in last_of_each(entries).items():
         if step in work.steps and entry.action == PROCEDURE and entry.phase == journals.BEGAN:
+            if is_repeatable(entry.parameters.get("steps", "")):
+                continue
             stopped = entry.before.get("nodes", ())
             if entry.before.get("replaced") and set(down).issuperset(stopped):
                 return step

@@ -35,6 +35,7 @@ from symphony_doctor.model.plan import UNNUMBERED
 from symphony_doctor.model.steps import (
     AnyStep,
     Aside,
+    ChangeOwner,
     CopyConfiguration,
     CopyFiles,
     DeriveConfiguration,
@@ -42,6 +43,7 @@ from symphony_doctor.model.steps import (
     MakeDirectory,
     Move,
     MoveAside,
+    MoveTorn,
     OkToStop,
     Pause,
     Restart,
@@ -51,18 +53,23 @@ from symphony_doctor.model.steps import (
     Wait,
 )
 from symphony_doctor.model.words import join_names, plural
+from symphony_doctor.remedies.actions._owners import change_owner, former_owners, restore_owners
 from symphony_doctor.remedies.actions.config import edited
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.server_files import ONLY_TESTED, untested, versions_in
-from symphony_doctor.steps.render import tar_members
+from symphony_doctor.steps.render import MOVE_EXISTING, tar_members
 
 _Executable: TypeAlias = (
     Stop | Start | Restart | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait | Pause
-    | DeriveConfiguration
+    | DeriveConfiguration | MoveTorn | ChangeOwner
 )  # fmt: skip
 _EDITS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
 _IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:streams|_js_))(?:/|$)")
+_PARTS_AT_ONCE: Final = 200
+_STAYS_DOWN: Final = (
+    "{node} stays stopped, because its store may still be torn. `symphony-doctor run` shows the next step"
+)
 _NO_VERSION: Final = (
     f"no server responds, so the NATS version is unknown. {ONLY_TESTED}. If the log shows one of these, run the "
     "printed commands by hand"
@@ -78,13 +85,44 @@ class Replaced(Struct, frozen=True):
     is_new: bool = False
 
 
+class FormerOwners(Struct, frozen=True):
+    """A directory whose entries a procedure gives to another user. The file ``kept`` lists their former owners."""
+
+    node: str
+    path: str
+    kept: str
+
+
+def is_repeatable(steps: str) -> bool:
+    """Tell whether a new plan continues the encoded steps of a procedure, wherever they were interrupted.
+
+    That holds for the rebuild of one node, which leaves no step half done and moves nothing that it needs later.
+    """
+    try:
+        every = _decoded(steps)
+    except msgspec.DecodeError:
+        return False
+    copies = [step for step in every if isinstance(step, CopyFiles)]
+    is_adding = all(step.members for step in copies)
+    return (
+        is_adding and len(_nodes(every)) == 1 and not any(isinstance(step, Move | CopyConfiguration) for step in every)
+    )
+
+
+def _nodes(steps: Iterable[_Executable]) -> tuple[str, ...]:
+    """Return the nodes that some steps change. A node that is only copied from keeps running, also during an undo."""
+    names = (step.to if isinstance(step, CopyFiles) else step.node for step in steps)
+    return tuple(dict.fromkeys(filter(None, names)))
+
+
 def is_procedure(remedy: Remedy) -> bool:
     """Return whether a remedy without an action stops nodes or changes their files, or only waits for the servers."""
     steps = remedy.procedure
     if remedy.action is not None or not steps:
         return False
     return all(isinstance(each, Wait) and each.codes for each in steps) or any(
-        isinstance(each, Stop | Move | MakeDirectory | CopyFiles | CopyConfiguration) for each in steps
+        isinstance(each, Stop | Move | MoveTorn | ChangeOwner | MakeDirectory | CopyFiles | CopyConfiguration)
+        for each in steps
     )
 
 
@@ -131,10 +169,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     if "steps" not in parameters:
         return Refusal(parameters.get("refused", "the remedy has no steps"))
     every = _decoded(parameters["steps"])
-    # a node that is only copied from keeps running, also during an undo
-    nodes = tuple(
-        dict.fromkeys(filter(None, (each.to if isinstance(each, CopyFiles) else each.node for each in every)))
-    )
+    nodes = _nodes(every)
     unknown = [name for name in (*nodes, *(each.node for each in every)) if name and cluster.node(name) is None]
     if unknown:
         return Refusal(f"{unknown[0]} is not a node of the cluster")
@@ -169,6 +204,8 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
 
 def _changes_part_of_store(step: _Executable) -> bool:
     """Tell whether a step relies on the layout of a store. To move or copy a whole store does not."""
+    if isinstance(step, MoveTorn):
+        return True
     if isinstance(step, CopyFiles):
         return any(_IN_STORE.search(f"{_marked(step.target)}/{each}") for each in step.members or ("",))
     return isinstance(step, Move) and any(_IN_STORE.search(_marked(each)) for each in (step.path, step.target))
@@ -178,14 +215,18 @@ def _marked(path: str | Aside, mark: str = UNNUMBERED) -> str:
     return path.marked(mark) if isinstance(path, Aside) else path
 
 
-def _words(step: _Executable) -> Iterator[str]:
+def _words(step: _Executable) -> Iterator[str]:  # noqa: C901 - one case for each type
     """Yield the description of a step for the plan."""
     if isinstance(step, Stop | Start | Restart):
         yield f"{'start' if isinstance(step, Start) else step.operation} Symphony"
     elif isinstance(step, Move):
         yield f"move {step.path} to {_marked(step.target)}"
+    elif isinstance(step, MoveTorn):
+        yield f"move what is left of {plural(len(step.parts), 'torn part')} of {step.store} to {_marked(step.target)}"
+    elif isinstance(step, ChangeOwner):
+        yield f"give {step.path}{' and its content' if step.is_tree else ''} to user {step.user}"
     elif isinstance(step, CopyFiles):
-        what = f"{', '.join(step.members)} in " if step.members else ""
+        what = f"{', '.join(step.members)} in " if step.members not in {(), (".",)} else ""
         yield f"copy {what}{_marked(step.path)} to {_marked(step.target)} on {step.to}"
     elif isinstance(step, CopyConfiguration):
         yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
@@ -209,21 +250,49 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     contents = await _contents(every, action_io)
     replaced = await _replaced(every, contents, action_io)
     nodes, running = (tuple(filter(None, step[name].split(","))) for name in ("nodes", "running"))
-    action_io.began({"replaced": msgspec.to_builtins(replaced), "nodes": nodes, "running": running})
+    owners = [await _record_owners(each, action_io) for each in every if isinstance(each, ChangeOwner)]
+    before = {"replaced": replaced, "owners": owners, "nodes": nodes, "running": running}
+    action_io.began(msgspec.to_builtins(before))
+    # another node may need a repair of its own, which comes next
+    awaited = nodes[0] if is_repeatable(step["steps"]) else ""
     has_started, stopped = False, list[str]()
     try:
         for each, files in zip(every, contents, strict=True):
             has_started |= isinstance(each, Start | Restart)
-            await _execute(each, files, action_io)
+            await _execute(each, files, action_io, awaited)
             stopped += [each.node or ""] if isinstance(each, Stop) else []
     except DoctorError as error:
         if has_started:
             raise RepairFailed(f"{error}. `symphony-doctor fix undo {action_io.mark}` restores all files") from None
         if isinstance(error, GateRefused):
             nodes, running = tuple(stopped), tuple(name for name in running if name in stopped)
-        await _put_back(replaced, nodes, running, action_io)
-        raise RepairFailed(f"{error}; all files were restored") from None
-    return f"replaced {plural(len(replaced), 'path')}; the old content is kept"
+        if stopped and _moves_torn_parts(every):
+            raise RepairFailed(f"{error}. {_STAYS_DOWN.format(node=stopped[0])}") from None
+        if replaced or stopped:
+            await _put_back(replaced, nodes, running, action_io)
+        raise RepairFailed(f"{error}; all files were restored" if replaced else str(error)) from None
+    return _result(every, replaced)
+
+
+def _result(steps: Sequence[_Executable], replaced: Sequence[Replaced]) -> str:
+    results = []
+    if any(isinstance(step, ChangeOwner) for step in steps):
+        results.append("corrected the owner of the data")
+    if _moves_torn_parts(steps):
+        results.append("the node copies its torn parts from the other nodes")
+    if replaced or not results:
+        results.append(f"replaced {plural(len(replaced), 'path')}; the old content is kept")
+    return "; ".join(results)
+
+
+def _moves_torn_parts(steps: Iterable[_Executable]) -> bool:
+    return any(isinstance(step, MoveTorn) for step in steps)
+
+
+async def _record_owners(step: ChangeOwner, action_io: ActionIO) -> FormerOwners:
+    name = step.node or ""
+    node = action_io.node(name)
+    return FormerOwners(name, node.path(step.path), action_io.keep(await former_owners(node, step)))
 
 
 async def _contents(every: Sequence[_Executable], action_io: ActionIO) -> list[Mapping[str, bytes]]:
@@ -274,9 +343,12 @@ async def _replaced(
     return tuple(found.values())
 
 
-async def _execute(step: _Executable, files: Mapping[str, bytes], action_io: ActionIO) -> None:
+async def _execute(  # noqa: C901 - one case for each type
+    step: _Executable, files: Mapping[str, bytes], action_io: ActionIO, awaited: str = ""
+) -> None:
+    """Take one step. A wait concerns the ``awaited`` node, else the whole cluster."""
     if isinstance(step, Wait):
-        await action_io.until_healthy(step.codes.split(","), step.minutes * 60.0)
+        await action_io.until_healthy(step.codes.split(","), step.minutes * 60.0, awaited)
         return
     if isinstance(step, Pause):
         await asyncio.sleep(step.seconds)
@@ -290,6 +362,10 @@ async def _execute(step: _Executable, files: Mapping[str, bytes], action_io: Act
             target = node.path(_marked(step.target, action_io.mark))
             await node.execute(("mkdir", "-p", posixpath.dirname(target)))
             await node.execute(("mv", "-T", node.path(step.path), target))
+        case MoveTorn():
+            await _move_torn(step, action_io)
+        case ChangeOwner():
+            await change_owner(node, step)
         case MakeDirectory():
             await node.execute(("mkdir", "-p", node.path(step.path)))
         case CopyFiles():
@@ -299,6 +375,14 @@ async def _execute(step: _Executable, files: Mapping[str, bytes], action_io: Act
                 await node.write(path, content, f"{path}.before-{action_io.mark}")
         case _:
             assert_never(step)
+
+
+async def _move_torn(step: MoveTorn, action_io: ActionIO) -> None:
+    node = action_io.node(step.node or "")
+    store, target = node.path(step.store), node.path(step.target.marked(action_io.mark))
+    for first in range(0, len(step.parts), _PARTS_AT_ONCE):
+        parts = step.parts[first : first + _PARTS_AT_ONCE]
+        await node.run(MOVE_EXISTING, store, target, *parts, what=f"move the torn parts of {store}")
 
 
 async def _copy(step: CopyFiles, action_io: ActionIO) -> None:
@@ -330,13 +414,28 @@ async def _put_back(
         raise RepairFailed(f"all files were restored, but {'; '.join(failures)}")
 
 
-async def _undo(_step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
     replaced = msgspec.convert(before["replaced"], type=tuple[Replaced, ...])
-    if not replaced:
+    owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
+    is_refilled = is_repeatable(step["steps"]) and _moves_torn_parts(_decoded(step["steps"]))
+    if not replaced and not owners and not is_refilled:
         raise RepairRefused("nothing to undo: no file was replaced")
     action_io.began(before)
-    await _put_back(replaced, before["nodes"], before["running"], action_io)
-    return f"restored {plural(len(replaced), 'path')} on {', '.join(before['nodes'])}"
+    nodes, running, results = before["nodes"], before["running"], []
+    if replaced:
+        await _put_back(replaced, nodes, () if is_refilled else running, action_io)
+        results.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
+    elif owners and not running:
+        await _put_back((), nodes, (), action_io)
+    for former in reversed(owners):
+        await restore_owners(action_io.node(former.node), former.path, await action_io.read(former.kept) or b"")
+    if owners:
+        results.append(f"restored the former owners on {', '.join(nodes)}")
+    if is_refilled:
+        results.append("the torn parts of the store stay aside, because a server could lead with them")
+    if is_refilled and replaced:
+        results.append(_STAYS_DOWN.format(node=nodes[0]))
+    return "; ".join(results)
 
 
 procedure = Action(

@@ -1,0 +1,155 @@
+"""The data directories of a node: whether its server may use them, and whether they are whole."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Node,
+    Remedy,
+    Seen,
+    Severity,
+    check,
+    plural,
+)
+from symphony_doctor.internal_api import (
+    StoreDamage,
+    StoreDamages,
+    denied_data,
+    gaps_of,
+    node_finding,
+    one_sample,
+    owner_repair,
+    rebuild,
+)
+
+from ..common.causes import AT_RISK, DIVIDED, FULL_DISK, ISOLATED, anywhere, on_same_node
+from ..common.wording import listing, short_key
+
+_MOST_EVIDENCE = 10
+
+
+@one_sample("only an operator changes an owner")
+@check(
+    "JS037",
+    name="data-wrong-owner",
+    severity=Severity.ERROR,
+    needs=(Kind.INSTANCE,),
+    repairs_start=True,
+    explained_by=DIVIDED,
+)
+def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The user that runs Symphony cannot use a part of its data, because another user owns it.
+
+    What it means: the data was copied or restored as root, or the server once ran as root. A running server keeps
+    working with the files that it has open. It fails when it needs another one, and at its next start.
+
+    How it is seen: an entry of the store or of the resolver directory belongs to another user, and only its owner may
+    write it. The user of the server is that of its systemd unit, else that of its process. The doctor examines the
+    first 10,000 entries, from the top. It does not examine containers, or a server that runs as root.
+
+    What else it could be: the unit changes the owner before each start.
+
+    By hand: give the directories to the user that runs Symphony. Restart the node if it started with the wrong owner,
+    or if its log contains 'permission denied'.
+
+    Verify: `find storage/jetstream accounts ! -user USER` prints nothing.
+    """
+    yield from gaps_of(cluster, Kind.INSTANCE)
+    for node in cluster.nodes:
+        denied = denied_data(node)
+        if not denied:
+            continue
+        user = node.instance.get().user
+        owner = "root" if denied[0].owner == 0 else f"user {denied[0].owner}"
+        consequence = "It does not start correctly." if node.is_down else "Do not restart it before the repair."
+        yield node_finding(
+            title=f"{node.name} cannot use a part of its data, because {owner} owns it",
+            detail=f"Symphony runs as user {user}, and may not write {denied[0].path}. {consequence}",
+            evidence=(EvidenceEntry(node.name, data.path, f"owner {user}", f"owner {data.owner}") for data in denied),
+            remedies=rebuild(cluster, node) or owner_repair(node),
+        )
+
+
+@check(
+    "JS038",
+    name="store-torn",
+    severity=Severity.ERROR,
+    transient=True,
+    needs=(Kind.STORE, Kind.STREAMS),
+    explained_by=(
+        *AT_RISK,
+        *DIVIDED,
+        *ISOLATED,
+        FULL_DISK,
+        *on_same_node("JS037", "CF004", "AC010", "AC001", "AC003", "SV014", "SY005", "CF002"),
+        *anywhere("QU001", "QU002"),
+    ),
+)
+def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The store of a running server has vanished, or lacks the meta group, Raft logs or several streams.
+
+    What it means: directories were deleted under the server. It keeps working with the files that it has open, so
+    clients may notice nothing. After a plain restart, it can lead a stream with a part of the messages.
+
+    How it is seen: the store lacks a stream that the meta group assigns to the node, or all message blocks of such a
+    stream. Or it lacks the directory `msgs` or `snapshots` of a Raft group. Blocks and Raft groups are examined in
+    stores of up to 10,000 entries. JS002 reports a single stream whose directory is missing.
+
+    What else it could be: a node that has just started with an empty store. Use --wait to check again later.
+
+    By hand: make sure that the other nodes are up and have these streams. Stop the node, and move the rest of these
+    streams and their Raft logs aside. Wait 30 seconds for the elections, and start the node.
+
+    Verify: the directories are there, and `nats server report jetstream` shows all replicas current.
+    """
+    yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
+    damages = StoreDamages(cluster)
+    for node in cluster.nodes:
+        damage = damages.of(node) if node.is_up else StoreDamage()
+        if not damage.exists or _is_left_to_streams(cluster, node, damage):
+            continue
+        remedy = rebuild(cluster, node) if damage.can_refill else None
+        yield node_finding(
+            title=f"The store of {node.name} {'is incomplete' if _has_content(node) else 'has vanished'}",
+            detail=f"{damage.store} lacks {_lacking(damage)}. A plain restart of {node.name} can lose messages.",
+            evidence=list(_evidence(node, damage))[:_MOST_EVIDENCE],
+            remedies=remedy or Remedy(f"Do not restart {node.name} yet: {damage.obstacle}. Repair that first", ()),
+        )
+
+
+def _is_left_to_streams(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:
+    """Tell whether JS002 reports all of the damage, and has the better remedies: those for each stream."""
+    streams = [cluster.stream(torn.key.account, torn.key.name) for torn in damage.streams]
+    are_missing = [stream is not None and node.name not in stream.directories for stream in streams]
+    if damage.obstacle:
+        return any(are_missing)
+    return are_missing == [True] and not damage.is_meta_torn
+
+
+def _has_content(node: Node) -> bool:
+    return isinstance(node.store, Seen) and bool(node.store.value.accounts)
+
+
+def _lacking(damage: StoreDamage) -> str:
+    without_messages = sum(not torn.has_messages for torn in damage.streams)
+    without_log = len(damage.streams) - without_messages
+    parts = ["the state of the meta group"] if damage.is_meta_torn else []
+    if without_messages:
+        parts.append(f"the messages of {plural(without_messages, 'stream')}")
+    if without_log:
+        parts.append(f"the Raft log of {plural(without_log, 'stream')}")
+    return listing(parts)
+
+
+def _evidence(node: Node, damage: StoreDamage) -> Iterator[EvidenceEntry]:
+    if damage.is_meta_torn:
+        yield EvidenceEntry(node.name, damage.store, "_js_/_meta_/", "missing or incomplete")
+    for torn in damage.streams:
+        messages = f"{short_key(torn.key.account)}/streams/{torn.key.name}/msgs/"
+        expected = f"_js_/{torn.group}/" if torn.has_messages else messages
+        yield EvidenceEntry(node.name, damage.store, expected, "missing or incomplete")
