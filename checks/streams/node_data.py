@@ -38,7 +38,7 @@ _MOST_EVIDENCE = 10
     "JS037",
     name="data-wrong-owner",
     severity=Severity.ERROR,
-    needs=(Kind.INSTANCE,),
+    needs=(Kind.STORE,),
     repairs_start=True,
     explained_by=DIVIDED,
 )
@@ -59,7 +59,7 @@ def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `find storage/jetstream accounts ! -user USER` prints nothing.
     """
-    yield from gaps_of(cluster, Kind.INSTANCE)
+    yield from gaps_of(cluster, Kind.STORE)
     for node in cluster.nodes:
         denied = denied_data(node)
         if not denied:

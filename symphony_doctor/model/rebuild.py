@@ -16,7 +16,7 @@ class Part(Struct, frozen=True):
     obstacle: str = ""
     """why the node must not be rebuilt now, as a sentence without a full stop"""
     owners: tuple[ChangeOwner, ...] = ()
-    """changes of owners. They precede the stop, so that the server can still write what it has in memory"""
+    """changes of owners. They precede the stop, so that the server can still flush its buffers"""
     needs_start: bool = False
     """the node needs a stop and a start even without ``steps``"""
     refills: bool = False

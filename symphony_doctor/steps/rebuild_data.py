@@ -117,7 +117,7 @@ def _whole_jwts(cluster: Cluster, peer: Node) -> int:
 
 
 def _resolver_directory(node: Node, source: Node) -> str:
-    """Return where a node keeps its JWTs: as its nats.config says, else where a derived one will."""
+    """Return the resolver directory in the nats.config of a node, else the one in a derived nats.config."""
     resolver = node.nats_config.value.resolver if isinstance(node.nats_config, Seen) else None
     if resolver is not None and resolver.directory is not None:
         return node.account_files.where

@@ -47,7 +47,7 @@ class SymphonyUnit(Struct, frozen=True):
     user: int | None = None
     """the user that ``User`` names; ``None`` without that setting, or if /etc/passwd lacks the name"""
     has_other_rights: bool = False
-    """the owners of files do not show what it may use: it has capabilities, or systemd changes these owners"""
+    """it may use files of other owners, because it has capabilities or because systemd changes the owners"""
 
 
 def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:

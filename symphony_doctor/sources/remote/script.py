@@ -114,8 +114,8 @@ blocks() {
 }
 tree() {
   t=; command -v timeout >/dev/null 2>&1 && t="timeout 5"; QUOTING_STYLE=literal; export QUOTING_STYLE
-  set -- \( -name lost+found -o -name "*$n*" \) -prune -o -exec ls -ldn {} +
-  $t find . -maxdepth 2 "$@"; $t find . -mindepth 3 ! -path './lost+found/*' ! -path "*$n*" "$@" && echo +
+  set -- \( -name lost+found -o -name "*$n*" \) -prune -o
+  $t find . -maxdepth 2 "$@" -exec ls -ldn {} +; $t find . "$@" -path './*/*/*' -exec ls -ldn {} + && echo +
 }
 entries() {
   t=; command -v timeout >/dev/null 2>&1 && t="timeout $1"; c=$2; shift 2

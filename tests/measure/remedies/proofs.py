@@ -170,7 +170,11 @@ ELSEWHERE: Mapping[str, str] = {
     "JS009 _stream": "tests/integration/checks/test_accounting.py",
     "JS028 _add_subjects": "tests/untidy/test_untidy_streams.py",
     "JS002 refill": "tests/untidy/test_untidy_streams.py",
-    "JS002 rejoin_empty": "tests/untidy/test_untidy_streams.py",
+    "JS002 rebuild": "tests/untidy/test_untidy_streams.py",
+    **dict.fromkeys(
+        ("JS037 rebuild", "JS037 owner_repair", "JS038 rebuild", "JS003 rebuild", "QU002 rebuild"),
+        "tests/hosts/test_rebuild_data.py",
+    ),
     "JS016 _lead": "tests/integration/checks/test_copies.py",
     "JS016 refill": "tests/integration/checks/test_copies.py",
     # the same functions as for JS016, with which these are followed

@@ -1,0 +1,137 @@
+"""JS037 and JS038: data that another user owns, a store that is torn, and the data part of a rebuild."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+from symphony_doctor.checks.remedies.starting import bring_up
+
+from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen
+from symphony_doctor.model.instance import DeniedData, Instance
+from symphony_doctor.model.jetstream import StoreLayout
+from symphony_doctor.model.steps import ChangeOwner, CopyFiles, MakeDirectory, MoveTorn, Pause, Start, Stop, Wait
+from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.store_damage import META_GROUP, StoreDamages
+from symphony_doctor.steps.rebuild import rebuild
+from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, rebuilt
+
+from .judging import causes, only, silent, with_streams
+from .node_data import node_of
+
+STARTED_AT = NOW - 3600
+JOBS = (USER, "KV_jobs")
+
+
+def with_groups() -> Cluster:
+    """Return a healthy cluster whose stores were listed, and whose streams have Raft groups of their own."""
+    cluster = with_streams(healthy(), lambda _, state: replace(state, raft_group=f"S-R3F-{state.config.name}"))
+    for node in cluster.nodes:
+        cluster = torn(cluster, node.name)
+        cluster = changed(cluster, node.name, instance=Seen(Instance("symphony", started_at=STARTED_AT, user=990), ""))
+    return cluster
+
+
+def torn(cluster: Cluster, name: str, *, groups=(), without_blocks=()) -> Cluster:
+    """Take Raft groups and the blocks of streams from the store of a node."""
+    every = {META_GROUP, *(stream.state.raft_group for stream in cluster.streams if stream.state)}
+    store = node_of(cluster, name).store
+    layout = StoreLayout(frozenset(every - {*groups}), tuple(without_blocks))
+    return changed(cluster, name, store=replace(store, value=replace(store.get(), layout=layout)))
+
+
+def owned_by_root(cluster: Cluster, name: str, changed_at: float) -> Cluster:
+    store = f"/{name}/storage/jetstream"
+    instance = replace(node_of(cluster, name).instance.get(), denied=(DeniedData(store, store, 0, changed_at),))
+    return changed(cluster, name, instance=Seen(instance, ""))
+
+
+def stopped(cluster: Cluster, name: str) -> Cluster:
+    return changed(cluster, name, running=Seen(Running(up=False, how="its ports are closed"), ""))
+
+
+def kinds(steps) -> list[type]:
+    return [type(step) for step in steps if isinstance(step, ChangeOwner | Stop | Start | MoveTorn | Pause)]
+
+
+def test_js037_absent():
+    """The user of the server owns all of its data."""
+    assert silent("JS037", with_groups())
+
+
+@pytest.mark.parametrize(
+    ("changed_at", "expected"), [(NOW - 10, [ChangeOwner]), (STARTED_AT - 10, [ChangeOwner, Stop, Start])]
+)
+def test_only_a_server_that_started_with_the_wrong_owner_is_restarted(changed_at, expected):
+    finding = only("JS037", owned_by_root(with_groups(), "node2", changed_at))
+    assert kinds(finding.remedies[0].procedure) == expected
+
+
+def test_a_wrong_owner_explains_a_node_that_is_down_and_forbids_a_restart():
+    cluster = owned_by_root(with_groups(), "node2", NOW - 10)
+    assert [objection.ground for objection in Gate(cluster).objections(["node2"])][:1] == [Ground.CONFIGURATION]
+    assert causes(stopped(cluster, "node2"), "QU002", "JS037") == {"quorum": "JS037"}
+    assert bring_up(stopped(cluster, "node2"), ["node2"]) == ()
+
+
+def test_js038_absent():
+    """Each store has all its Raft groups and blocks."""
+    assert silent("JS038", with_groups())
+
+
+def test_js038_near_miss_stopped_node_without_raft_logs():
+    """A node without the log of a stream cannot lead it, so a plain start is safe."""
+    cluster = torn(with_groups(), "node2", groups=[META_GROUP, "S-R3F-KV_jobs"], without_blocks=[JOBS])
+    cluster = stopped(cluster, "node2")
+    assert silent("JS038", cluster)
+    assert kinds(bring_up(cluster, ["node2"])[0].commands) == [Start]
+
+
+def test_the_log_of_a_torn_stream_is_moved_before_its_messages_and_other_streams_stay():
+    (remedy,) = only("JS038", torn(with_groups(), "node2", without_blocks=[JOBS])).remedies
+    assert kinds(remedy.procedure) == [Stop, MoveTorn, Pause, Start]
+    (move,) = (step for step in remedy.procedure if isinstance(step, MoveTorn))
+    assert move.parts == (f"{SYSTEM}/_js_/S-R3F-KV_jobs", f"{USER}/streams/KV_jobs")
+
+
+def test_a_stopped_node_with_a_log_but_no_messages_is_rebuilt_after_the_others_have_started():
+    cluster = stopped(torn(with_groups(), "node2", without_blocks=[JOBS]), "node2")
+    assert bring_up(cluster, ["node2"])[0].rebuilds == "node2"
+    (remedy,) = bring_up(stopped(cluster, "node3"), ["node2", "node3"])
+    assert [step.node for step in remedy.commands if isinstance(step, Start)] == ["node3"]
+
+
+@pytest.mark.parametrize(
+    "weaken",
+    [
+        lambda cluster: stopped(cluster, "node3"),
+        lambda cluster: torn(cluster, "node3", without_blocks=[JOBS]),
+        lambda cluster: torn(cluster, "node3", groups=["S-R3F-KV_jobs"]),
+        lambda cluster: owned_by_root(cluster, "node3", NOW),
+    ],
+    ids=["down", "without messages", "without log", "wrong owner"],
+)
+def test_no_rebuild_while_only_one_other_node_has_the_stream(weaken):
+    cluster = weaken(torn(with_groups(), "node2", without_blocks=[JOBS]))
+    node = node_of(cluster, "node2")
+    assert StoreDamages(cluster).of(node).obstacle == "too few other nodes are up with a whole copy of KV_jobs"
+    assert rebuild(cluster, node) is None
+
+
+def test_no_rebuild_of_a_server_that_has_the_only_copy_open():
+    def single(name, state):
+        if state.config.name != "KV_jobs":
+            return state
+        alone = replace(state, config=replace(state.config, num_replicas=1), leader="node2", replicas=(), raft_group="")
+        return alone if name == "node2" else None
+
+    cluster = torn(with_streams(with_groups(), single), "node2", groups=[META_GROUP], without_blocks=[JOBS])
+    (remedy,) = only("JS038", cluster).remedies
+    assert (remedy.procedure, "node2 has the only copy of KV_jobs" in remedy.title) == ((), True)
+
+
+def test_a_node_without_account_jwts_gets_those_of_a_peer_with_its_own_user():
+    cluster = changed(with_groups(), "node2", account_files=Missing.of(Reason.NOT_FOUND, "/node2/accounts"))
+    cluster = rebuilt(stopped(cluster, "node2"), stopped(cluster, "node2").nodes)
+    steps = rebuild(cluster, node_of(cluster, "node2")).commands
+    assert [type(step) for step in steps] == [Stop, MakeDirectory, CopyFiles, ChangeOwner, Start, Wait]
+    assert (steps[2].target, steps[3].path, steps[3].user) == ("/node2/accounts", "/node2/accounts", 990)
