@@ -55,7 +55,7 @@ _ELSEWHERE = "whether a node has a valid JWT"
     severity=Severity.ERROR,
     transient=True,
     needs=(Kind.ACCOUNTS,),
-    explained_by=(*DIVIDED, *on_same_node("CF006", "CF004", "JS037", "AC010", "JS017", "AC006", "DL002")),
+    explained_by=(*DIVIDED, *on_same_node("CF006", "CF004", "JS037", "JS038", "AC010", "JS017", "AC006", "DL002")),
 )
 def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> Iterator[Finding | Gap]:
     """The JWT of an account is missing on some nodes, or the JWT of the Symphony account on all nodes.

@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Remedy,
     Seen,
     Severity,
+    Token,
     check,
     plural,
 )
@@ -21,6 +22,7 @@ from symphony_doctor.internal_api import (
     StoreDamages,
     denied_data,
     gaps_of,
+    items_of,
     node_finding,
     one_sample,
     owner_repair,
@@ -86,7 +88,7 @@ def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
         *DIVIDED,
         *ISOLATED,
         FULL_DISK,
-        *on_same_node("JS037", "CF004", "AC010", "AC001", "AC003", "SV014", "SY005", "CF002"),
+        *on_same_node("JS037", "CF004", "AC010", "SV014", "SY005", "CF002"),
         *anywhere("QU001", "QU002"),
     ),
 )
@@ -111,7 +113,7 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
     damages = StoreDamages(cluster)
     for node in cluster.nodes:
         damage = damages.of(node) if node.is_up else StoreDamage()
-        if not damage.exists or _is_left_to_streams(cluster, node, damage):
+        if not damage.exists or _is_left_to_streams(cluster, node, damage) or _lacks_only_jwts(node, damage):
             continue
         remedy = rebuild(cluster, node) if damage.can_refill else None
         yield node_finding(
@@ -129,6 +131,13 @@ def _is_left_to_streams(cluster: Cluster, node: Node, damage: StoreDamage) -> bo
     if damage.obstacle:
         return any(are_missing)
     return are_missing == [True] and not damage.is_meta_torn
+
+
+def _lacks_only_jwts(node: Node, damage: StoreDamage) -> bool:
+    """Tell whether a server may never have created the streams, because it lacks the JWTs of their accounts."""
+    accounts = {file.account for file in items_of(node.account_files) if isinstance(file.token, Token)}
+    is_unknown = accounts.isdisjoint(torn.key.account for torn in damage.streams)
+    return bool(accounts) and is_unknown and not damage.is_meta_torn
 
 
 def _has_content(node: Node) -> bool:

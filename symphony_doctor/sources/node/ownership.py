@@ -46,9 +46,8 @@ def denied_in_resolver(directory: Path, tree: Tree | None, user: int, files: Fil
     if tree is None or not denied:
         return
     names = [path for path in tree.entries if path]
-    if all(is_account_key(name.partition(".")[0]) or ".jwt" in name for name in names) and (
-        names or directory.name == "accounts"
-    ):
+    has_only_jwts = bool(names) and all(is_account_key(name.partition(".")[0]) or ".jwt" in name for name in names)
+    if has_only_jwts or files.resolve(directory).name == "accounts":
         yield _summary(directory, tree, denied, files)
 
 
