@@ -27,6 +27,7 @@ from symphony_doctor.cli.repair_options import (
 )
 from symphony_doctor.cli.request import Target
 from symphony_doctor.cli.target_options import ACCESS
+from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
@@ -34,6 +35,8 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from symphony_doctor.changes.node_shell import NodeShell
 
 
@@ -49,16 +52,15 @@ if TYPE_CHECKING:
     metavar="NAME=HOST",
     help="Host name or address of a node for the other nodes, if it is not detected.",
 )
-@click.option(
-    "--replace", "replaced", multiple=True, metavar="NAME", help="Remove this node from the cluster. It must be down."
-)
+@click.option("--replace", "replaced", multiple=True, metavar="NAME", help="Replace this node, whose machine is lost.")
+@click.option("--backup", type=UserPath(), metavar="DIR", help="Backups of the streams that only a replaced node had.")
 @change_options(
     DRY_RUN,
     YES,
-    YES_DESTRUCTIVE.but(help="Confirm the loss that the plan names for stream NAME.", shell_complete=None),
+    YES_DESTRUCTIVE.but(help="Confirm the loss that the plan names for NAME.", shell_complete=None),
     *ACCOUNT_ACCESS,
     SYSTEM_KEY,
-    ALLOW_PAUSE.but(help="With --replace, accept that writes pause during the restart for --system-key."),
+    ALLOW_PAUSE.but(help="Has no effect: with --replace, a new node brings the key of --system-key."),
     SERVICE,
 )
 @ACCESS
@@ -69,6 +71,7 @@ def command(
     undo: bool,
     addresses: tuple[str, ...],
     replaced: tuple[str, ...],
+    backup: Path | None,
     options: RepairOptions,
     target: Target,
 ) -> int:
@@ -77,7 +80,7 @@ def command(
     PRIMARY is the node that has the identity and the data. Each node is [NAME=]DIR, its Symphony directory, here or as
     ssh://[USER@]HOST[:PORT]/DIR, or the name of a node in the inventory. A node that was set up separately gets the
     identity of PRIMARY. To add nodes to a cluster, specify all its nodes and the new ones. With --ssh, PRIMARY and the
-    new ones are enough.
+    new ones are enough. The same holds with --replace, for the nodes that remain.
 
     An interrupted join continues with the same command.
 
@@ -86,6 +89,8 @@ def command(
       symphony-doctor join /opt/symphony ssh://node2/opt/symphony
         ssh://node3/opt/symphony
       symphony-doctor join node1 node2 node3 --dry-run
+      symphony-doctor join /opt/symphony ssh://node4/opt/symphony --ssh
+        --replace node3
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.derivation.node_files import read_nodes
     from symphony_doctor.model.action import RepairRefused
@@ -114,17 +119,22 @@ def command(
     fitting = [each for each in login.credentials if each.account == start.account]
     # a user of the environment comes after one from a seed, because it may only be allowed to read
     found = [*fitting, *given] if given or isinstance(start.user, str) else [start.user]
-    if mode is Mode.JOIN and (not found or (found == [start.user] and has_unfinished_key(frame))):
+    lacks_key = not found or (found == [start.user] and has_unfinished_key(frame))
+    if lacks_key and replaced and not target.no_seeds:
+        found, frame.request = [], replace(access, tls=start.tls)  # a node that starts anyway brings it
+    elif lacks_key and (mode is Mode.JOIN or (mode is Mode.DRY_RUN and replaced)):
         run_interruptible(read_nodes(start.shells, hosts))  # no restart for nodes that cannot be read
         try:
-            found = [run_interruptible(system_user_of(start.shells[0], frame, replaced))]
+            found = [run_interruptible(system_user_of(start.shells[0], frame))]
         except RepairRefused as error:
             raise UsageError(f"cannot read and compare all streams: {error}") from None
     # without --creds, --config-only and a dry run of nodes that are down need no server
     if found and (given or mode in {Mode.JOIN, Mode.UNDO} or (mode is Mode.DRY_RUN and start.is_up)):
         frame.request = replace(access, credentials=found[0], tls=start.tls)
         print_notices(login.said if found[0] in login.credentials else ())
-    return run_interruptible(join(JoinRequest(start.shells, hosts, tuple(dict.fromkeys(replaced)), mode), frame))
+    backups = tuple(filter(None, (backup, inventory.backups if inventory is not None else None)))
+    request = JoinRequest(start.shells, hosts, tuple(dict.fromkeys(replaced)), mode, backups)
+    return run_interruptible(join(request, frame))
 
 
 def _login_options(target: Target, inventory: LoadedInventory | None, primary: str) -> LoginOptions:

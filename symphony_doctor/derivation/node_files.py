@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.derivation.nats_config import NodeNetwork, clustered_config, joining_config, with_host
+from symphony_doctor.derivation.route_hosts import route_hosts
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import json_places
 from symphony_doctor.formats.json_edit import JsonEditError, replace_value
@@ -53,6 +54,19 @@ class NodeFiles(Struct, frozen=True):
     """the same for all nodes that share the ports of one machine"""
     address: str
     """the host by which other nodes reach this one; empty if all nodes are on one machine"""
+    route_host: str = ""
+    """the same host as the routes of the primary's cluster write it"""
+
+    @property
+    def hosts_in_routes(self) -> tuple[str, ...]:
+        """Return the hosts that its routes name."""
+        block = self.config.cluster if self.config else None
+        return tuple(route.host for route in block.routes) if block else ()
+
+    def is_in_cluster_of(self, primary: NodeFiles) -> bool:
+        """Tell whether the node has routes, and the system account of the primary."""
+        own, theirs = (files.config.system_account if files.config else None for files in (self, primary))
+        return bool(self.hosts_in_routes and own and theirs and own.value == theirs.value)
 
     @property
     def client(self) -> str:
@@ -130,7 +144,13 @@ async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) 
     found = [each.result() for each in reading]
     is_one_machine = len({each.machine for each in found}) == 1
     hosts = [addresses.get(each.name, "") for each in shells] if is_one_machine else await _hosts(shells, addresses)
-    return tuple(replace(node, address=host) for node, host in zip(found, hosts, strict=True))
+    written = [host for node in found if node.is_in_cluster_of(found[0]) for host in node.hosts_in_routes]
+    written = [host for host in dict.fromkeys(written) if not _LOOPBACK.match(host)]
+    in_routes = await route_hosts(shells, hosts, written) if written and not is_one_machine else hosts
+    return tuple(
+        replace(node, address=host, route_host=addresses.get(node.shell.name, route_host))
+        for node, host, route_host in zip(found, hosts, in_routes, strict=True)
+    )
 
 
 async def _read(shell: NodeShell) -> NodeFiles:
@@ -213,7 +233,7 @@ def plan_nodes(
     """Compose the files of all nodes, the primary first. Raises ``InputError`` or ``UsageError``.
 
     ``members`` are the servers already in the primary's cluster; only their routes change. ``former`` are the names of
-    lost members. They are not reused, because an empty node of that name would lose their single copies. ``inherited``
+    lost members. A node gets one only if it is its configured name, or that of its host or directory. ``inherited``
     are the names to give to all nodes except the primary.
     """
     primary = nodes[0]
@@ -228,8 +248,9 @@ def plan_nodes(
     ports = _Ports(nodes)
     networks = [_network(node, name, nodes, ports) for node, name in zip(nodes, names, strict=True)]
     login = _route_login(primary)
+    scheme = "nats" if "nats://" in primary.nats and "nats-route://" not in primary.nats else "nats-route"
     urls = [
-        f"nats-route://{login}{_bracketed(_route_host(node, each, nodes))}:{each.route_listen.rpartition(':')[2]}"
+        f"{scheme}://{login}{_bracketed(_route_host(node, each, nodes))}:{each.route_listen.rpartition(':')[2]}"
         for node, each in zip(nodes, networks, strict=True)
     ]
     planned = []
@@ -263,7 +284,7 @@ def _planned(
         raise InputError(f"{file}: cannot set the routes. Nothing was changed")
     port = ports.ui(node)
     symphony = node.symphony if is_member and node.symphony else _with_ui_port(primary.symphony or b"", port, file)
-    after = replace(node, nats=text, symphony=symphony, config=config)
+    after = replace(node, nats=text, symphony=symphony, config=config, ui_port=port)
     return PlannedNode(node, network, after, is_member)
 
 
@@ -295,22 +316,29 @@ def _names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozense
     own = [node.server_name for node in nodes]
     taken: list[str] = []
     for at, (node, name) in enumerate(zip(nodes, own, strict=True)):
-        if name is not None and name not in taken and name not in former:
+        place = node.shell.place
+        is_renamed = name in former and name not in members and place.name not in {None, name}
+        if name is not None and name not in taken and not is_renamed:
             taken.append(name)
             continue
-        place = node.shell.place
-        label = place.host.host.partition(".")[0] if place.host else place.directory.name
-        free = (f"node{number}" for number in range(at + 1, at + 100))
+        label = _label(node)
+        free = (f"node{number}" for number in range(at + 1, at + 100) if f"node{number}" not in former)
         wanted = (place.name, label if _LABEL.fullmatch(label) else None, *free)
-        unfit = {*taken, *members, *former, *own}
+        unfit = {*taken, *members, *own}
         taken.append(next(each for each in wanted if each and each not in unfit))
     return taken
 
 
+def _label(node: NodeFiles) -> str:
+    """Return the name of a node's host without its domain, or that of its directory on this machine."""
+    place = node.shell.place
+    return place.host.host.partition(".")[0] if place.host else place.directory.name
+
+
 def _inherited_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> list[str]:
-    """Assign ``names`` to all nodes except the primary: by configured name, else by --node name, else in order."""
+    """Assign ``names`` to all nodes except the primary: by configured name, --node name or host, else in order."""
     left, found = list(names), {0: nodes[0].server_name or "node1"}
-    for choose in (attrgetter("server_name"), attrgetter("shell.place.name"), lambda _: next(iter(left), None)):
+    for choose in (attrgetter("server_name"), attrgetter("shell.place.name"), _label, lambda _: next(iter(left), None)):
         for at, node in enumerate(nodes):
             if at not in found and (name := choose(node)) in left and name is not None:
                 left.remove(name)
@@ -426,7 +454,7 @@ def _route_host(node: NodeFiles, network: NodeNetwork, nodes: Sequence[NodeFiles
     """Return the host by which the others reach a node."""
     block = node.config.cluster if node.config else None
     if node.address:
-        return node.address
+        return node.route_host or node.address
     if block and block.advertise:
         return block.advertise.value.rpartition(":")[0].strip("[]") or block.advertise.value
     known = {each.host for other in nodes if other is not node for each in _routes_to(other, network)}

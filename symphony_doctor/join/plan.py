@@ -6,7 +6,7 @@ Planning changes nothing. Any uncertainty raises an error that names the missing
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct, field
@@ -14,23 +14,31 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.system_key import seed_holder
 from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.derivation.route_hosts import resolve
 from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.jetstream.login import connect
+from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
+from symphony_doctor.join.fence import fenced
 from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
+from symphony_doctor.join.replacement import (
+    Replacement,
+    plan_replacement,
+    require_lost,
+    require_quorum_nodes,
+    state_from_files,
+    stream_keys,
+)
 from symphony_doctor.join.replicas import without_room
 from symphony_doctor.join.site import find_endpoint, request_for, require_tested, with_own_data
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation
-from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.model.quorum import quorum_of
-from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.safety.only_copies import lost_with
-from symphony_doctor.safety.prediction import PossibleLoss, Prediction
+from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room, StreamUse
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
@@ -54,6 +62,13 @@ class JoinPlan(Struct, frozen=True):
     losses: tuple[NamedLoss, ...] = ()
     limited: Mapping[tuple[str, str], str] = field(default_factory=dict)
     """the streams without room for their replicas, each with the reason"""
+    replacement: Replacement | None = None
+
+    @property
+    def accounts(self) -> set[str]:
+        """Return the accounts in which the join works."""
+        known = self.replacement.accounts if self.replacement else ()
+        return {*known, *(stream.account for stream in with_own_data(self.streams))}
 
     @property
     def is_complete(self) -> bool:
@@ -61,6 +76,7 @@ class JoinPlan(Struct, frozen=True):
         wanted = replicas_wanted(len(self.nodes))
         return (
             self.grows
+            and not (self.replacement and (self.replacement.removed or self.replacement.key_node))
             and all(node.is_member and not any(node.changes()) for node in self.nodes)
             and all(each.config["num_replicas"] >= wanted for each in with_own_data(self.streams))
         )
@@ -84,52 +100,95 @@ class JoinPlan(Struct, frozen=True):
 
 
 async def plan_join(
-    shells: Sequence[NodeShell], addresses: Mapping[str, str], frame: Frame, replaced: Sequence[str] = ()
+    shells: Sequence[NodeShell],
+    addresses: Mapping[str, str],
+    frame: Frame,
+    replaced: Sequence[str] = (),
+    mark: str = "",
 ) -> JoinPlan:
     """Examine all nodes and plan the join. Raises ``UsageError`` or ``InputError`` for an obstacle.
 
-    Afterwards the frame has the state of the primary's cluster.
+    Only a replacement is planned in full without the system account. Afterwards the frame has the state of the
+    primary's cluster.
     """
     files, access = await read_nodes(shells, addresses), frame.request
-    if access.credentials is None:
+    needs_key = access.credentials is None
+    if access.credentials is not None:
+        state, leader, streams = await _primary(files[0], access, access.credentials, replaced)
+    elif replaced:
+        state, streams = await _primary_from_files(files, frame), ()
+        leader = state if state.leader else None
+    else:
         return JoinPlan(plan_nodes(files))
-    state, leader, streams = await _primary(files[0], access, access.credentials, replaced)
-    members = _members(files, state, leader, replaced)
+    members = frozenset((leader.name, *leader.peers)) if leader is not None else frozenset[str]()
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size, inherits = 0, False
-    frame.request = request_for(access, [each for each in nodes if each.is_member])
+    request = request_for(access, [each for each in nodes if each.is_member])
+    frame.request = replace(request, reads_meta_log=bool(replaced))
     cluster = await frame.observe()
     streams = with_refills(streams, refilled(cluster))
-    if state.leader:
-        _must_be_healthy(cluster, replaced)
+    if leader is not None:
+        require_lost(cluster, files, members, replaced)
+        _must_have_all_members(files, leader, replaced)
+        _must_be_healthy(cluster)
     else:
         await require_tested(nodes, access, state.version)
-        inherits = state.is_clustered and bool(Prediction(cluster).assignments)
+        inherits = state.is_clustered and (needs_key or bool(Prediction(cluster).assignments))
         if inherits:
-            _must_replace_all(nodes[0].name, len(nodes) - 1, cluster, replaced)
-            nodes = plan_nodes(files, inherited=replaced)
+            require_quorum_nodes(nodes[0].name, cluster, len(nodes) - 1, replaced)
+            nodes = fenced(plan_nodes(files, inherited=replaced), mark)
         elif replaced:
             raise UsageError(f"--replace: {nodes[0].name} is not in a cluster")
         else:
             await _must_be_adoptable(nodes[0], state, streams)
         size = await _must_have_space(nodes if inherits else nodes[:1], nodes[0].before.store)
     await _must_have_certificates(nodes)
-    held = {node.name: await _held(node, streams, inherits=inherits) for node in nodes if not node.is_member}
+    known = {each.key for each in streams} | {*(stream_keys(cluster) if replaced else ())}
+    held = {node.name: await _held(node, known, replaced) for node in nodes if not node.is_member}
     held = {name: count for name, count in held.items() if count}
-    losses = [*_lost_with_nodes(cluster, replaced)]
+    replacement, losses = None, list[NamedLoss]()
+    if replaced:
+        await _must_resolve_routes(nodes)
+        replacement, losses = plan_replacement(cluster, nodes, replaced, inherits=inherits, needs_key=needs_key)
+    if needs_key:
+        _must_have_operator_seed(frame)
     losses += [] if state.leader else restart_losses(streams, state, nodes[0].network.cluster_name)
     room = await _future_room(cluster, nodes, streams, state)
     limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
-    return JoinPlan(nodes, bool(state.leader), state, streams, held, size, inherits, tuple(losses), limited)
+    grows = bool(state.leader)
+    return JoinPlan(nodes, grows, state, streams, held, size, inherits, tuple(losses), limited, replacement)
 
 
-def _lost_with_nodes(cluster: Cluster, replaced: Sequence[str]) -> Iterator[NamedLoss]:
-    """Yield the data that only the replaced nodes had. An unknown loss is confirmed by the node's name."""
-    for each in lost_with(cluster, Operation.REMOVE, replaced) if replaced else ():
-        if isinstance(each, PossibleLoss):
-            yield NamedLoss(each.node, f"It is unknown whether {each.node} had the only copy of a stream or a consumer")
-        else:
-            yield NamedLoss(each.stream, f"Replacing {', '.join(replaced)} loses {each.words}", each.account)
+async def _primary_from_files(files: Sequence[NodeFiles], frame: Frame) -> ServerState:
+    """Return the state of the primary without the system account. Raises ``InputError`` if it is down."""
+    _, greeting = await _endpoint(files[0], frame.request)
+    configured = [files[0], *(node for node in files[1:] if node.is_in_cluster_of(files[0]))]
+    places = tuple(replace(node.shell.place, name=None) for node in configured)
+    request = replace(frame.request, directories=places, servers=(), read_logs=False)
+    return state_from_files(await frame.at(request).observe(), greeting)
+
+
+async def _endpoint(files: NodeFiles, access: Request) -> tuple[Endpoint, Greeting]:
+    found = await find_endpoint(files.client, access)
+    if isinstance(found, Missing):
+        raise InputError(f"{files.shell.name} does not respond: {found.why}. Start it first")
+    return found
+
+
+def _must_have_operator_seed(frame: Frame) -> None:
+    try:
+        seed_holder(frame.access, frame.cluster)
+    except RepairRefused as error:
+        raise UsageError(f"cannot read and compare all streams: {error}") from None
+
+
+async def _must_resolve_routes(nodes: Sequence[PlannedNode]) -> None:
+    """Raise ``InputError`` if a new node does not know a host in its routes."""
+    for node in nodes:
+        resolved = {} if node.is_member else await resolve(node.shell, node.after.hosts_in_routes)
+        for host, addresses in resolved.items():
+            if not addresses and ":" not in host:
+                raise InputError(f"{node.shell.name} cannot resolve {host}. Add that name to its DNS or its /etc/hosts")
 
 
 async def _future_room(
@@ -177,44 +236,12 @@ async def _must_have_space(nodes: Sequence[PlannedNode], store: str) -> int:
     return size
 
 
-def _must_replace_all(primary: str, count: int, cluster: Cluster, replaced: Sequence[str]) -> None:
-    """Raise ``UsageError`` unless the primary is the last of its cluster, and ``count`` nodes replace the others."""
-    up = sorted(each.peer_name for each in cluster.nodes if each.is_up and each.peer_name != primary)
-    if up:
-        raise UsageError(
-            f"{primary} is in a cluster without a quorum, but {', '.join(up)} is up as well. Start enough other nodes "
-            "first"
-        )
-    lost = _lost_members(primary, cluster)
-    if {*map(peer_id, replaced)} != lost.keys() or count != len(lost):
-        names = [name or f"a node with the peer ID {peer}" for peer, name in lost.items()]
-        options = " ".join(f"--replace {name or 'NAME'}" for name in lost.values())
-        raise UsageError(
-            f"{primary} is in a cluster without a quorum. Start {', '.join(names)} first. If their disks are lost, "
-            f"specify {len(names)} new nodes and {options}. Each new node gets the name of an old one and a copy of "
-            f"the data of {primary}"
-        )
-
-
-def _lost_members(primary: str, cluster: Cluster) -> dict[str, str]:
-    """Return the names of the other members of the primary's cluster by peer id. An unknown name is empty."""
-    stores = [each.store.value.meta for each in cluster.nodes if isinstance(each.store, Seen)]
-    peers = {peer for each in stores if isinstance(each, Seen) for peer in each.value.peers}
-    # after a restart, the primary knows the others only by their route addresses
-    names = {peer_id(each.peer_name): each.peer_name for each in cluster.nodes if isinstance(each.server_name, Seen)}
-    names |= {each.peer_id: each.name for each in quorum_of(cluster).removed if each.name != each.peer_id}
-    found = {peer: names.get(peer) or name_of_peer(peer, (primary,)) or "" for peer in peers | names.keys()}
-    return {peer: name for peer, name in sorted(found.items(), key=lambda each: each[1]) if name != primary}
-
-
 async def _primary(
     files: NodeFiles, access: Request, login: Credentials, replaced: Sequence[str]
 ) -> tuple[ServerState, ServerState | None, tuple[StreamRecord, ...]]:
     """Query the primary's state, the meta leader's state and the streams. Raises ``InputError`` without a response."""
-    found = await find_endpoint(files.client, access)
-    if isinstance(found, Missing):
-        raise InputError(f"{files.shell.name} does not respond: {found.why}. Start it first")
-    endpoint, name = found[0], found[1].server_name
+    endpoint, greeting = await _endpoint(files, access)
+    name = greeting.server_name
     try:
         async with connect([endpoint], login, access.seconds) as system:
             state = await read_state(system, name)
@@ -234,30 +261,20 @@ async def _primary(
         raise InputError(f"{name}: {error}") from None
 
 
-def _members(
-    files: Sequence[NodeFiles], state: ServerState, leader: ServerState | None, replaced: Sequence[str]
-) -> frozenset[str]:
-    """Return the servers of the primary's cluster. Raises ``UsageError`` unless all are specified and running."""
-    if leader is None:
-        return frozenset()
+def _must_have_all_members(files: Sequence[NodeFiles], leader: ServerState, replaced: Sequence[str]) -> None:
+    """Raise ``UsageError`` unless each server of the primary's cluster is specified and running, or is replaced."""
     current = {leader.name, *leader.peers}
-    for name in replaced:
-        if name in current:
-            raise UsageError(f"{name} is up. Stop it first, because --replace only removes a node that is down")
-        if leader.size == len(current):
-            raise UsageError(f"cannot replace {name}: no node of the cluster is down")
     missing = current - {each.server_name for each in files}
     if missing:
         raise UsageError(
-            f"{state.name} is in a cluster with {', '.join(sorted(missing))}. Add the directories of all its nodes, "
-            "or use --ssh: their routes change too"
+            f"{files[0].server_name} is in a cluster with {', '.join(sorted(missing))}. Add the directories of all its "
+            "nodes: their routes change too. --ssh finds those that SSH reaches"
         )
-    if leader.size > len(current) + len(replaced):
+    if (down := leader.size - len({*current, *replaced})) > 0:
         raise UsageError(
-            f"{leader.size - len(current)} of {leader.size} nodes of the cluster are down. Start them first, or "
-            "replace one with --replace NAME"
+            f"{down} {'more ' if replaced else ''}of the {leader.size} nodes of the cluster "
+            f"{'is' if down == 1 else 'are'} down. Start each, or add --replace NAME if its machine is lost"
         )
-    return frozenset(current)
 
 
 async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
@@ -269,21 +286,13 @@ async def _must_have_certificates(nodes: Sequence[PlannedNode]) -> None:
                 raise InputError(f"{node.name}: {path} does not exist. Install a certificate for this node first")
 
 
-def _must_be_healthy(cluster: Cluster, replaced: Sequence[str]) -> None:
-    """Raise ``InputError`` if a restart, or the removal of the ``replaced`` nodes, would lose streams."""
-    prediction = Prediction(cluster)
-    for name, streams in prediction.unassigned.items():
+def _must_be_healthy(cluster: Cluster) -> None:
+    """Raise ``InputError`` if a restart would lose streams."""
+    for name, streams in Prediction(cluster).unassigned.items():
         raise InputError(
             f"{name} has {len(streams)} streams that its cluster does not know. Its next restart deletes them. "
             "`symphony-doctor run` shows how to keep them (DL001)"
         )
-    for lost in prediction.forecast(Operation.REMOVE, replaced).risks:
-        # a possible loss only needs a confirmation, because an encrypted store can never exclude it
-        if not isinstance(lost, PossibleLoss):
-            raise InputError(
-                f"{lost.node} has the only copy of {len(lost.streams)} streams. Start it again and add replicas before "
-                "it is replaced"
-            )
 
 
 async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: Sequence[StreamRecord]) -> None:
@@ -318,16 +327,15 @@ async def on_disk(node: PlannedNode) -> set[tuple[str, str]]:
     return {(account, name) for account, _, name in parts}
 
 
-async def _held(node: PlannedNode, streams: Iterable[StreamRecord], *, inherits: bool) -> int:
+async def _held(node: PlannedNode, known: Collection[tuple[str, str]], replaced: Sequence[str]) -> int:
     """Count the streams on the disk of a joining node. Raises ``InputError`` for data of the primary's identity.
 
-    A node that ``inherits`` the name of a lost one must not have any data of the cluster.
+    ``known`` are the streams of the cluster. A node with the name of a ``replaced`` one must not have any of its data.
     """
     held = await on_disk(node)
-    known = {each.key for each in streams}
-    accounts = {each.account for each in streams}
+    accounts = {account for account, _ in known}
     own = [key for key in held if key[0] in accounts]
-    if inherits and own:
+    if node.name in replaced and own:
         raise InputError(
             f"{node.name}: {node.before.store} has {len(own)} streams of this cluster, so its disk is not lost. Start "
             "this node, or move the directory away if it is not needed"

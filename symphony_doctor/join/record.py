@@ -24,10 +24,11 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.sources.files.reading import read_file
 
 FOLDER = "joins"
-VERSION = 2
+VERSION = 3
 """Records without a version are of version 1.
 
-Their join recreated each stream, and can still be continued or undone.
+Their join recreated each stream, and can still be continued or undone. From version 3 on, a new node can have the name
+of the node that it replaces, and a replacement can begin without the system account.
 """
 
 _MOST = 512 * 1024 * 1024
@@ -70,6 +71,20 @@ class Kept(Struct, frozen=True):
     is_sealed: bool = False
 
 
+class LostStream(Struct, frozen=True):
+    """A stream on disk that only replaced nodes had. ``backup`` is the folder of its newest backup, if one is known."""
+
+    account: str
+    name: str
+    backup: str = ""
+    is_restored: bool = False
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """Return account and name."""
+        return self.account, self.name
+
+
 class JoinRecord(Struct):
     """One join. ``places`` are the directories of the nodes, the primary first."""
 
@@ -82,7 +97,7 @@ class JoinRecord(Struct):
     members: tuple[str, ...] = ()
     """servers that were in the cluster before, the primary included"""
     replaced: tuple[str, ...] = ()
-    """members that are down, and that are removed"""
+    """members that are down; they are removed, unless a new node has their name"""
     inherits: bool = False
     """the other nodes get the names of the members that are down, and a copy of the primary's storage"""
     kept: list[Kept] = field(default_factory=list)
@@ -105,6 +120,11 @@ class JoinRecord(Struct):
     """a sentence for each loss that was seen so far"""
     server_version: str = ""
     """the NATS version that the primary reported last"""
+    lost_streams: list[LostStream] = field(default_factory=list)
+    former_hosts: tuple[str, ...] = ()
+    """the hosts of the replaced nodes, as the routes named them"""
+    is_unstarted: bool = False
+    """this replacement has not started any new node yet"""
 
     def is_noted(self, node: int, path: str) -> bool:
         """Tell whether the record already has the original state of a node's path."""

@@ -11,6 +11,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.frame import Change, Frame, GateRefused, Outdated
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.repair_access import system_user
+from symphony_doctor.changes.restarter import Restarter
+from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account
 from symphony_doctor.changes.temporary_keys import KeyRecord
 from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
 from symphony_doctor.errors import InputError, NotDoneError
@@ -56,6 +60,8 @@ _LOGIN: Final = 24 * 3600.0
 _PART: Final = 256
 """Streams that are recorded, changed and compared together."""
 
+_KEY_RESTART: Final = Consent(planned=frozenset({Ground.QUORUM, Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN}))
+"""The restart of a new node that was started by hand. The lost peer still counts, so the meta group can pause."""
 
 Tell = Callable[[str], None]
 Work = Callable[[JetStream, Sequence[StreamRecord]], Awaitable[None]]
@@ -79,6 +85,11 @@ def request_for(access: Request, nodes: Sequence[PlannedNode]) -> Request:
         tls=access.tls,
         read_logs=False,
     )
+
+
+def service_shell(node: PlannedNode) -> NodeShell:
+    """Return a node's shell under its server's name, for the gate. ``{node}`` stays the name that the user gave."""
+    return replace(node.shell, name=node.name, service=node.shell.filled(node.shell.service))
 
 
 async def find_endpoint(client: str, access: Request) -> tuple[Endpoint, Greeting] | Missing:
@@ -208,9 +219,7 @@ class Site:
                 self._runs.pop(each.name, None)  # unknown, if the stop fails
                 self.tell(f"Stopping {each.name}")
 
-        # the gate knows a node by its server's name, and {node} in the service command is the name that the user gave
-        shells = [replace(it.shell, name=it.name, service=it.shell.filled(it.shell.service)) for it in running]
-        await self._change.stop(shells, consent, ready=ready)
+        await self._change.stop([*map(service_shell, running)], consent, ready=ready)
         self._runs |= {each.name: False for each in running}
 
     async def start(self, nodes: Iterable[PlannedNode]) -> None:
@@ -218,8 +227,29 @@ class Site:
         for node in nodes:
             if not self._runs.pop(node.name, None):
                 self.tell(f"Starting {node.name}")
-                await self._change.start(node.shell)
+                await self._change.start(service_shell(node))
             self._runs[node.name] = True
+
+    async def get_system_account(self, node: PlannedNode) -> None:
+        """Log in to the system account, if the join began without it. ``node`` brings the key with a start."""
+        frame, request = self.frame, self.frame.request
+        if request.credentials is not None:
+            return
+        # without a quorum the primary is alone, and the new nodes get the key with its accounts
+        frame.request = request if self.record.grows else request_for(request, (node,))
+        if lacks_system_account(await frame.observe(), frame.access):
+            plan = KeyPlan(node.name, is_extra=False, lines=(), spreads=self.record.grows)
+            async with adding_key(self._change, plan):
+                if node.name in frame.key_starts:
+                    await self.stop((node,), _KEY_RESTART if node.is_member and self.record.grows else OUTAGE)
+                await self.start((node,))
+        if lacks_system_account(frame.cluster, frame.access):
+            raise JoinFailed(f"no access to the system account. Check the log of {node.name}")
+        frame.request = replace(request, credentials=await system_user(frame.access, frame.cluster))
+
+    def restarter(self) -> Restarter:
+        """Return the restarter for the members of a cluster that keeps serving."""
+        return Restarter(self._change, Consent(pauses=True))
 
     async def restart(self, system: JetStream, node: PlannedNode, why: str) -> bool:
         """Restart a node, unless the gate objects or it may have an only copy in memory. Return true if it restarted.

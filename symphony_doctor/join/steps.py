@@ -19,7 +19,9 @@ from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.memory import create_again
+from symphony_doctor.join.new_routes import load_routes
 from symphony_doctor.join.record import Phase
+from symphony_doctor.join.replacement import key_node
 from symphony_doctor.join.replicas import Replication
 from symphony_doctor.join.site import JoinFailed, Site
 from symphony_doctor.join.state import (
@@ -47,10 +49,11 @@ class Join:
         self.site = site
         self.record = site.record
         self.replication = Replication(site)
+        self.outdated: list[str] = []
+        """the members that still run with their former routes"""
 
     async def run(self) -> None:
-        """Run all remaining steps. Losses and differences are added to the record."""
-        await self.connect()
+        """Run the steps after ``connect``. Losses and differences are added to the record."""
         site = self.site
         async with site.system() as system:
             await site.members(system)
@@ -60,6 +63,8 @@ class Join:
                 await site.in_accounts(system, memory, _create_again, len(site.nodes), skipped=lambda _: None)
             differences = await self.replication.run(system)
             await site.remove_keys(system, len(site.nodes))
+        if self.record.grows:
+            self.outdated = await load_routes(site)
         self.record.lost += differences
         if not self.record.lost:
             site.file.remove_backups(self.record)
@@ -84,6 +89,8 @@ class Join:
             await (self._grow() if record.grows else self._inherit() if record.inherits else self._prepare())
         if record.phase is Phase.PREPARED:
             await self._start_cluster()
+        if record.replaced:
+            await self._get_system_account()
         if record.phase is Phase.ADOPTED:
             await self._open()
 
@@ -246,20 +253,53 @@ class Join:
         site = self.site
         new = [each for each in site.others if not each.is_member]
         await self._configure()
+        self.record.is_unstarted = False
+        site.save()
+        await self._get_system_account()
         async with site.system() as system:
             for node in new:
                 await site.start((node,))
                 await site.members(system, {node.name})
             for name in self.record.replaced:
-                await site.remove(system, name)
+                if all(node.name != name for node in site.nodes):
+                    await site.remove(system, name)
         site.complete(Phase.STARTED)
 
+    async def _get_system_account(self) -> None:
+        """Get the system account and record the streams, if the plan was made without it."""
+        site, record = self.site, self.record
+        await site.get_system_account(key_node(site.nodes, inherits=record.inherits))
+        if (
+            record.replaced
+            and not record.streams
+            and record.phase is (Phase.CONFIGURED if record.grows else Phase.RECORDED)
+        ):
+            await site.start((site.primary,) if record.inherits else ())
+            async with site.system() as system:
+                record.streams = await site.streams(system, record.members)
+            site.save()
+
     async def _inherit(self) -> None:
-        """Copy the storage of the primary, which knows all streams, to the nodes that replace lost ones."""
-        await self.site.stop(self.site.nodes)
+        """Copy the storage of the primary, which knows all streams, to the nodes that replace lost ones.
+
+        They get their configuration last: a node that can start without the data could outvote the primary.
+        """
+        site = self.site
+        await site.stop(site.others)
+        await self._get_system_account()
+        await site.stop((site.primary,))
         if self.record.phase is Phase.RECORDED:
             await self._save_storage()
-        await self._configure()
+        if self.record.phase is Phase.SAVED:
+            for at, node in enumerate(site.others, 1):
+                await self._take_over_accounts(at, node)
+            site.complete(Phase.CONFIGURED)
+        await self._copy_storage()
+        for at, node in enumerate(site.nodes):
+            await self._write(at, node)
+        site.complete(Phase.ADOPTED)
+
+    async def _copy_storage(self) -> None:
         # omit streams with one replica: a server would delete its copy, possibly just when it is assigned one
         single = [each for each in self.record.streams if each.is_file and each.config.get("num_replicas") == 1]
         paths = "".join(f"{each.account}/streams/{each.name}\0" for each in single).encode()
@@ -278,7 +318,6 @@ class Join:
                 'sync -f . 2>/dev/null || :; mv -- "$1" "$2"'
             )
             await node.shell.run(script, part, path, what=f"write {path}", data=paths)
-        self.site.complete(Phase.ADOPTED)
 
     # --- files -------------------------------------------------------------------------------------------------------
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
@@ -11,10 +11,13 @@ from symphony_doctor.join.site import with_own_data
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.model.words import first_few, wrap
+from symphony_doctor.model.words import first_few, join_names, wrap
 
 if TYPE_CHECKING:
+    from symphony_doctor.derivation.node_files import PlannedNode
     from symphony_doctor.join.plan import JoinPlan
+    from symphony_doctor.join.record import JoinRecord
+    from symphony_doctor.join.replacement import Replacement
 
 _FAST: Final = 200 * 1024 * 1024
 """The slowest expected disk copy in bytes a second, for the time estimate."""
@@ -26,14 +29,17 @@ _RESTART: Final = 10
 """Seconds for the stop and the start of the primary."""
 
 _WIDTH: Final = 78
+_NEW_ROUTES: Final = "At the end, the earlier nodes restart one at a time to load their new routes"
 
 
 def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
     """Yield the lines of the plan for display. Only paths exceed 80 columns."""
     first, others = plan.nodes[0], plan.nodes[1:]
     names = ", ".join(each.name for each in others if not each.is_member)
-    what = "gets more nodes" if plan.grows else "gets new nodes for lost ones" if plan.inherits else "becomes a cluster"
-    if names:
+    what = "gets more nodes" if plan.grows else "becomes a cluster"
+    if plan.replacement is not None:
+        yield from wrapped(f"Replace {join_names(plan.replacement.names)}. The cluster then has these nodes:")
+    elif names:
         yield from wrapped(f"{first.name} {what}: {names}")
     else:
         yield from wrapped(f"{first.name} is in a cluster with {', '.join(each.name for each in others)}")
@@ -48,7 +54,10 @@ def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
             yield f"      changes {' and '.join(changed)}"
         if node.name in plan.held:
             yield from wrapped(f"has {plan.held[node.name]} streams of its own, which are kept but not used", "      ")
-    if plan.state is not None:
+    if plan.replacement is not None:
+        yield ""
+        yield from _replacement_lines(plan, plan.replacement)
+    elif plan.state is not None:
         yield ""
         yield from _data_lines(plan)
     yield ""
@@ -62,14 +71,8 @@ def _data_lines(plan: JoinPlan) -> Iterator[str]:
     size = f" ({size_words(plan.size)})" if plan.size else ""
     yield from wrapped(f"{first} has {len(streams)} streams with {consumers} consumers in {accounts} accounts{size}.")
     seconds = _RESTART + plan.size // _FAST + len(streams) // _STREAMS_A_SECOND
-    names = ", ".join(each.name for each in plan.nodes[1:])
     if plan.grows:
-        yield from wrapped("Nodes with data keep running.")
-    elif plan.inherits:
-        yield from _numbered(
-            f"Stop {first}, and copy its storage to {names}: about {seconds} s for each", "Start all nodes"
-        )
-        yield from wrapped(f"Never start the old {names} again: they have the same names and older data.")
+        yield from wrapped(f"The cluster keeps serving. {_NEW_ROUTES}.")
     else:
         yield from _numbered(
             f"Stop all nodes, copy the storage of {first}, and register its streams: about {seconds} s without service",
@@ -77,6 +80,57 @@ def _data_lines(plan: JoinPlan) -> Iterator[str]:
             "Add replicas while clients work",
         )
         yield from _memory_lines(plan)
+    yield from _replica_lines(plan)
+
+
+def _replacement_lines(plan: JoinPlan, replacement: Replacement) -> Iterator[str]:
+    first, key_node = plan.nodes[0].name, replacement.key_node
+    new = [node.name for node in plan.nodes if not node.is_member]
+    steps = []
+    if key_node:
+        start = "Start" if key_node in new else "Restart"
+        steps.append(
+            f"{start} {key_node} with a new signing key for the system account. The key stays until `fix undo`"
+        )
+    if plan.inherits:
+        steps.append(f"Stop {first}, and copy its storage to {join_names(new)}: {size_words(plan.size)} for each")
+        steps.append("Give the routes a new password, which keeps the old machines out. Start all nodes")
+    else:
+        if later := [name for name in new if name != key_node]:
+            steps.append(f"Start {join_names(later)}")
+        if replacement.removed:
+            steps.append(f"Remove {join_names(replacement.removed)} from the meta group")
+        steps.append("Wait until the replicas are complete, while clients work")
+        if any(node.is_member and any(node.changes()) for node in plan.nodes):
+            steps.append(_NEW_ROUTES)
+    yield from _numbered(*steps)
+    yield from _replica_lines(plan)
+
+
+def machine_lines(nodes: Sequence[PlannedNode], record: JoinRecord) -> Iterator[str]:
+    """Yield what the operator has to do after a replacement: at the load balancer, and about the old machines."""
+    new = [node for node in nodes if not node.is_member] or nodes[-1:]
+    if record.former_hosts or any(node.name not in record.replaced for node in new):
+        yield from wrapped(f"In the load balancer, remove {join_names(record.former_hosts or record.replaced)}. Add:")
+        for node in new:
+            yield f"  {node.after.route_host or node.client.rpartition(':')[0]}: {', '.join(_ports(node))}"
+    yield from wrapped(
+        f"The old machine of {join_names(record.replaced)} must not return. If it may still exist, power it off or "
+        "block it, and run `systemctl disable --now symphony` there before it is on the network again."
+    )
+
+
+def _ports(node: PlannedNode) -> Iterator[str]:
+    config = node.after.config
+    if node.after.ui_port is not None:
+        yield f"HTTP {node.after.ui_port}"
+    if config is not None and config.websocket is not None:
+        yield f"WebSocket {config.websocket.port}"
+    yield f"NATS {node.client.rpartition(':')[2]}"
+
+
+def _replica_lines(plan: JoinPlan) -> Iterator[str]:
+    streams = with_own_data(plan.streams)
     wanted = replicas_wanted(len(plan.nodes))
     limited = by_key((reason, name) for (_, name), reason in plan.limited.items())
     for reason, own in limited.items():

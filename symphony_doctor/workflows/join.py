@@ -7,6 +7,8 @@ import secrets
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
+from functools import partial
+from pathlib import Path
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,12 +20,14 @@ from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
 from symphony_doctor.errors import DoctorError, InputError, UsageError
+from symphony_doctor.join.fence import fenced
 from symphony_doctor.join.memory import NamedLoss, refilled
-from symphony_doctor.join.plan import on_disk, plan_join
+from symphony_doctor.join.plan import JoinPlan, on_disk, plan_join
 from symphony_doctor.join.record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile
-from symphony_doctor.join.site import JoinFailed, Site, request_for, require_tested, with_own_data
+from symphony_doctor.join.replacement import Replacement
+from symphony_doctor.join.site import JoinFailed, Site, find_endpoint, request_for, require_tested
 from symphony_doctor.join.steps import Join
-from symphony_doctor.join.text import file_lines, loss_lines, plan_lines, wrapped
+from symphony_doctor.join.text import file_lines, loss_lines, machine_lines, plan_lines, wrapped
 from symphony_doctor.join.undo import (
     REMOVAL,
     leave,
@@ -39,7 +43,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.words import first_few
+from symphony_doctor.model.words import first_few, join_names
 from symphony_doctor.safety.gate import OUTAGE, Gate
 from symphony_doctor.workflows.access_step import (
     keys_lines,
@@ -49,6 +53,13 @@ from symphony_doctor.workflows.access_step import (
 )
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.join_checks import check_plan, check_stops
+from symphony_doctor.workflows.join_restore import (
+    restore_lines,
+    restore_streams,
+    result_lines,
+    saved_directories,
+    with_backups,
+)
 from symphony_doctor.workflows.join_survey import start_with_key, system_user_of
 
 _HEALTHY_WITHIN = 60.0
@@ -71,6 +82,8 @@ class JoinRequest(Struct, frozen=True):
     addresses: Mapping[str, str]
     replaced: tuple[str, ...] = ()
     mode: Mode = Mode.JOIN
+    backups: tuple[Path, ...] = ()
+    """the directories to search for the streams that only replaced nodes had"""
 
     @property
     def places(self) -> tuple[str, ...]:
@@ -86,7 +99,7 @@ async def join(request: JoinRequest, frame: Frame) -> int:
         return await _undo(request, record, file, frame)
     if record is not None and record.phase not in {Phase.COMPLETE, Phase.CONFIGURED_ONLY}:
         return await _resume(request, record, file, frame)
-    if record is not None and _is_done(record, request):
+    if record is not None and _is_done(record, request) and await _are_up(request, frame):
         request = replace(request, replaced=())  # these nodes are replaced already
     return await _begin(request, record, file, frame)
 
@@ -130,10 +143,19 @@ def _is_done(record: JoinRecord, request: JoinRequest) -> bool:
     return is_same and record.phase is Phase.COMPLETE and bool(record.kept)
 
 
+async def _are_up(request: JoinRequest, frame: Frame) -> bool:
+    """Tell whether all nodes respond. Otherwise, a machine with the same address may be lost again."""
+    nodes = await read_nodes(request.shells, request.addresses)
+    found = await asyncio.gather(*(find_endpoint(node.client, frame.request) for node in nodes))
+    return all(isinstance(endpoint, tuple) for endpoint in found)
+
+
 async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile, frame: Frame) -> int:
     """Plan a new join, and do as much of it as is wanted. It takes over the keys that the ``last`` one has left."""
-    plan = await plan_join(request.shells, request.addresses, frame, request.replaced)
     mark = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
+    is_offline = request.mode is Mode.CONFIG_ONLY and frame.request.credentials is None
+    replaced = () if is_offline else request.replaced
+    plan = await plan_join(request.shells, request.addresses, frame, replaced, mark)
     record = JoinRecord(mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams, version=VERSION)
     record.replaced, record.inherits = request.replaced, plan.inherits
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
@@ -141,13 +163,14 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
     propose_keys(frame)
     frame.is_confirmed &= not (plan.held or plan.limited)
     site = Site(plan.nodes, record, file, frame)
-    keys = keys_lines(frame, (each.account for each in with_own_data(plan.streams)))
-    site.tell("\n".join((*plan_lines(plan, mark), *keys)))
+    site.tell("\n".join((*plan_lines(plan, mark), *keys_lines(frame, plan.accounts))))
     stops = plan.state is not None and request.mode is not Mode.CONFIG_ONLY and not plan.is_complete
     await check_plan(plan, frame, stops=stops)
+    if plan.replacement is not None and stops:
+        await _prepare_replacement(request, plan.replacement, site)
 
     async def plan_again() -> None:
-        now = await plan_join(request.shells, request.addresses, frame, request.replaced)
+        now = await plan_join(request.shells, request.addresses, frame, replaced, mark)
         if difference := plan.difference(now):
             raise Outdated(difference)
         record.streams, record.server_version = now.streams, now.state.version if now.state else ""
@@ -155,7 +178,7 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
 
     if request.mode is Mode.DRY_RUN:
         site.tell("\n".join((*file_lines(plan), "", "Nothing was changed.")))
-        return int(stops and await _is_blocked(site))
+        return int(stops and await _lacks_options(plan, site))
     if plan.is_complete:
         await _tidy(
             Site(plan.nodes, last or record, file, frame), removes_keys=bool(last) and request.mode is Mode.JOIN
@@ -165,14 +188,38 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
         async with site.change("Write this configuration?", plan_again), site.all_directories():
             await _write_only(site)
         return 0
-    if await _is_blocked(site):
+    if await _lacks_options(plan, site):
         raise Declined("Nothing was changed")
     _confirm_losses(plan.losses, site)
     async with site.change(APPLY, plan_again), site.all_directories():
-        # the logins can take minutes, so the gate comes after them
-        await site.enter_accounts(lambda: check_stops(plan.nodes, frame, grows=plan.grows))
+        gate = partial(check_stops, plan.nodes, frame, grows=plan.grows)
+        # the logins can take minutes, so the gate comes after them. A replacement does not wait for them
+        await (gate() if replaced else site.enter_accounts(gate))
         site.complete(Phase.RECORDED)
         return await _carry_out(site)
+
+
+async def _prepare_replacement(request: JoinRequest, replacement: Replacement, site: Site) -> None:
+    """Find the backups of the lost streams, and complete the record and the plan."""
+    record = site.record
+    record.former_hosts, record.is_unstarted = replacement.former_hosts, record.grows
+    if replacement.lost_streams:
+        directories = (*request.backups, *saved_directories(site.frame))
+        record.lost_streams = [*await with_backups(replacement.lost_streams, directories, site.frame)]
+    site.tell("\n".join(restore_lines(record.lost_streams)))
+
+
+async def _lacks_options(plan: JoinPlan, site: Site) -> bool:
+    """Name the access and the confirmations that a join lacks. For a replacement, one command has them all."""
+    frame, options, replacement = site.frame, site.frame.options, plan.replacement
+    if replacement is not None and not frame.dialogue.can_ask:
+        needed = ["--system-key"] if replacement.key_node and not options.system_key else []
+        needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(frame, plan.accounts) else []
+        needed += (f"--yes-destructive={loss.name}" for loss in plan.losses if loss.name not in options.confirmed)
+        if needed:
+            site.tell(offer(frame, needed, without="--dry-run", purpose="accept this plan"))
+            return True
+    return frame.request.credentials is not None and await _is_blocked(site)
 
 
 async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, frame: Frame) -> int:
@@ -213,7 +260,7 @@ async def _recorded_site(request: JoinRequest, record: JoinRecord, file: RecordF
         frame.dialogue.tell("That drops the open replies of services that they export.")
     files = await read_nodes(request.shells, request.addresses)
     if record.inherits:
-        return Site(plan_nodes(files, inherited=record.replaced), record, file, frame)
+        return Site(fenced(plan_nodes(files, inherited=record.replaced), record.mark), record, file, frame)
     nodes = plan_nodes(files, members=frozenset(record.members), former=frozenset(record.replaced))
     return Site(nodes, record, file, frame)
 
@@ -261,6 +308,8 @@ async def _is_blocked(site: Site) -> bool:
 async def _carry_out(site: Site) -> int:
     work = Join(site)
     try:
+        await work.connect()
+        await restore_streams(site)
         await work.run()
     except DoctorError as error:
         raise JoinFailed(f"{error}. {await _after_failure(site)}") from None
@@ -274,13 +323,21 @@ async def _carry_out(site: Site) -> int:
     _must_have_all(site, "join")
     for paragraph in _summary(site, work.replication.compared):
         _say(site, paragraph)
+    if site.record.replaced:
+        site.tell("\n".join(machine_lines(site.nodes, site.record)))
     # replicas that were left out do not come by themselves
     await site.frame.wait_for(lambda it: not _errors(it), 0 if limited else _HEALTHY_WITHIN, load_checks(()).checks)
     for each in (found := _errors(site.frame.report)):
         site.tell(f"{each.severity.name} {each.code} {each.finding.title}")
-    if found or not limited:
-        site.tell("`symphony-doctor run` explains each finding." if found else "Healthy.")
-    return 1 if found or limited else 0
+    if found:
+        site.tell("`symphony-doctor run` explains each finding.")
+    if work.outdated:
+        _say(site, f"The new routes of {join_names(work.outdated)} take effect with the next restart.")
+    site.tell("\n".join(result_lines(site.record.lost_streams)))
+    if found or limited or not all(stream.is_restored for stream in site.record.lost_streams):
+        return 1
+    site.tell("Healthy.")
+    return 0
 
 
 def _errors(report: Report) -> list[ReportedFinding]:
@@ -288,10 +345,15 @@ def _errors(report: Report) -> list[ReportedFinding]:
 
 
 def _unfinished(record: JoinRecord) -> str:
-    back = record.phase in REVERSIBLE or not (record.grows or record.inherits)
-    return "The join is not complete. Run the same command again to continue" + (
-        ", or with --undo to restore the old configuration" if back else ""
-    )
+    undo = "" if _is_final(record) else ", or with --undo to restore the old configuration"
+    return f"The join is not complete. Run the same command again to continue{undo}"
+
+
+def _is_final(record: JoinRecord) -> bool:
+    """Tell whether a join cannot be undone. Beside a lost peer, the cluster needs a new one from its first start."""
+    if record.grows and record.replaced and record.phase is Phase.CONFIGURED:
+        return not record.is_unstarted and record.version > 2  # noqa: PLR2004 - earlier records do not show it
+    return record.phase not in REVERSIBLE and (record.grows or record.inherits)
 
 
 async def _after_failure(site: Site) -> str:
@@ -328,8 +390,9 @@ def _summary(site: Site, compared: Collection[tuple[str, str]]) -> Iterable[str]
         f"{', '.join(each.name for each in site.nodes)} are now one cluster of {len(site.nodes)} nodes. All replicas "
         f"of {len(streams)} streams were compared. They had {messages:,} messages and {consumers} consumers before."
     )
-    if record.confirmed:
-        names = ", ".join(f"{name} (account {account})" for account, name in record.confirmed)
+    reported = {stream.key for stream in record.lost_streams}
+    if confirmed := [key for key in record.confirmed if key not in reported]:
+        names = ", ".join(f"{name} (account {account})" for account, name in confirmed)
         yield (f"As confirmed, these streams lost messages or positions: {names}")
     if record.saved:
         yield (f"A copy of the old storage stays on {site.primary.name} until you remove it: {record.saved}")
@@ -355,7 +418,7 @@ async def _undo(request: JoinRequest, record: JoinRecord | None, file: RecordFil
         raise UsageError("nothing to undo: no join of this primary is recorded")
     if record.places != request.places:
         raise UsageError(f"the last join had other nodes: {' '.join(record.places)}")
-    if record.phase not in REVERSIBLE and (record.grows or record.inherits):
+    if _is_final(record):
         raise UsageError(_why_final(record, request.shells[0].name))
     site, is_running = await _recorded_site(request, record, file, frame), record.phase is not Phase.CONFIGURED_ONLY
     losses = await _plan_undo(site) if is_running else []
@@ -381,7 +444,9 @@ async def _take_back(site: Site, *, is_running: bool) -> None:
     record = site.record
     if record.phase is Phase.COMPLETE:
         record.lost.clear()
-    if record.grows and is_running:
+    if record.is_unstarted:
+        await site.stop(node for node in site.others if is_running and not node.is_member)
+    elif record.grows and is_running:
         await release(site)
     elif is_running and not await stop_unused_nodes(site):
         await Join(site).connect()
@@ -392,6 +457,8 @@ async def _take_back(site: Site, *, is_running: bool) -> None:
 async def _plan_undo(site: Site) -> list[NamedLoss]:
     """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``."""
     frame, record, moves_streams = site.frame, site.record, site.record.phase not in REVERSIBLE
+    if record.is_unstarted:
+        return []
     has_cluster = moves_streams or record.grows or record.phase is Phase.PREPARED
     if frame.request.credentials is None and (has_cluster or record.is_held or record.keys or await site.left_keys()):
         raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
@@ -439,4 +506,7 @@ def _why_final(record: JoinRecord, primary: str) -> str:
             f"cannot undo this join: without the new nodes, {primary} has no quorum, and the lost nodes cannot return. "
             "Run join again if it is not complete"
         )
+    if record.replaced:
+        rest = "" if record.phase is Phase.COMPLETE else ". Run the same command without --undo to complete it"
+        return f"cannot undo this join: the cluster has started to use the new nodes in place of the lost ones{rest}"
     return f"cannot undo this join: the new nodes have data of the cluster. {REMOVAL}"

@@ -18,7 +18,6 @@ from symphony_doctor.derivation.node_files import read_nodes
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.safety.node_store import stream_directories
-from symphony_doctor.safety.removal import find_node
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.workflows.access_step import (
     get_system_account,
@@ -60,15 +59,14 @@ def has_unfinished_key(frame: Frame) -> bool:
     return bool(phases) and phases[-1] in {journals.BEGAN, journals.FAILED}
 
 
-async def system_user_of(primary: NodeShell, frame: Frame, replaced: Sequence[str] = ()) -> Credentials:
+async def system_user_of(primary: NodeShell, frame: Frame) -> Credentials:
     """Return a user of the primary's system account, which gets its key first if needed. Raises ``RepairRefused``."""
     alone = _alone(primary, frame)
     propose_keys(alone)
     cluster = await alone.observe()
     then = "Then join the nodes. Unless they extend a cluster, Symphony is unavailable while its storage is copied."
     accounts = [key.account for node in cluster.nodes for key in stream_directories(node)]
-    lost = [node.name if (node := find_node(cluster, name)) else name for name in replaced]
-    await get_system_account(alone, then, accounts, lost=lost, is_alone=True)
+    await get_system_account(alone, then, accounts, is_alone=True)
     frame.is_confirmed = alone.is_confirmed
     return await system_user(alone.access, alone.cluster)
 

@@ -1,0 +1,38 @@
+"""The peers of the meta group whose machines may be gone, and the nodes that could take their places."""
+
+from __future__ import annotations
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.safety.node_store import meta_store
+
+_NO_HOST = frozenset({Reason.NO_ROUTE, Reason.UNREACHABLE, Reason.UNRESOLVED, Reason.CONNECT_TIMED_OUT})
+
+
+def stored_peers(cluster: Cluster) -> frozenset[str]:
+    """Return the peer ids in the newest state of the meta group on the disk of a running node."""
+    stores = (meta_store(node) for node in cluster.nodes if node.is_up)
+    states = [store.value for store in stores if isinstance(store, Seen)]
+    return frozenset(max(states, key=lambda state: state.index).peers) if states else frozenset()
+
+
+def name_of(cluster: Cluster, peer: str) -> str:
+    """Return the server name of a peer id; empty if it is unknown."""
+    names = [node.peer_name for node in cluster.nodes]
+    for stream in cluster.streams:
+        if stream.state is not None:
+            names += (replica.name for replica in stream.state.replicas if replica.has_name)
+    known = dict.fromkeys(names)
+    return next((name for name in known if peer_id(name) == peer), None) or name_of_peer(peer, known) or ""
+
+
+def is_host_unreachable(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node is down, its files were not read, and its host does not even refuse connections."""
+    files = node.nats_config
+    if not node.is_down or not isinstance(files, Missing) or files.state in {State.ABSENT, State.DENIED}:
+        return False
+    routes = (route for other in cluster.nodes for route in items_of(other.configured_routes))
+    probes = [route.probe for route in routes if route.targets == (node.name,)]
+    return bool(probes) and all(isinstance(probe, Missing) and probe.reason in _NO_HOST for probe in probes)
