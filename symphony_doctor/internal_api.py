@@ -40,6 +40,7 @@ from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.safety.file_damage import is_empty, nats_models, reserved_ui_port, unusable_listeners
+from symphony_doctor.safety.lost_machines import is_host_unreachable, name_of, stored_peers
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import assignments_in, denied_data, held_by, meta_logs
@@ -140,6 +141,7 @@ __all__ = [
     "host_port",
     "is_absent",
     "is_empty",
+    "is_host_unreachable",
     "is_new",
     "is_plain_bucket",
     "is_refused_login",
@@ -151,6 +153,7 @@ __all__ = [
     "meta_logs",
     "meta_peers",
     "meta_view",
+    "name_of",
     "nats_models",
     "node_finding",
     "node_of",
@@ -170,6 +173,7 @@ __all__ = [
     "routes_between",
     "selects_all",
     "store_in_use",
+    "stored_peers",
     "stored_subjects",
     "texts",
     "timing",

@@ -32,6 +32,7 @@ from ..common.failure_causes import fatal_line, outdated_fatal_line
 from ..common.route_targets import host_of
 from ..common.wording import listing, verb
 from ..remedies.commands import LIST_SERVERS, lost_peers, rescue
+from ..remedies.lost_machines import replace_machines
 from ..remedies.network import dial_failure
 from ..remedies.replacing import form_again, has_no_stream
 from ..remedies.starting import bring_up, list_loading
@@ -69,7 +70,7 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     streams, as the log shows: that can take minutes, and begins again if you restart it.
 
     By hand: start the nodes that are down. Do not remove them from the meta group and do not delete anything: they may
-    have the only copy of the data.
+    have the only copy of the data. If their machines are lost, use `symphony-doctor join --replace`.
 
     Verify: `nats server list` shows a majority, and `nats server report jetstream` a leader.
     """
@@ -123,7 +124,8 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: a node that is restarting; use --wait to check again later.
 
-    By hand: start the node that is down. Do not restart other nodes before it is healthy.
+    By hand: start the node that is down. Do not restart other nodes before it is healthy. If its machine is lost,
+    use `symphony-doctor join --replace`.
 
     Verify: `nats server list` shows every node.
     """
@@ -162,7 +164,7 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     credentials, it could also be a firewall between the doctor and the node.
 
     By hand: start the node. If its host does not respond, check the host and the network. If it is permanently lost,
-    use `symphony-doctor remove-node NODE`.
+    use `symphony-doctor join --replace`, or `symphony-doctor remove-node NODE` for a smaller cluster.
 
     Verify: `nats server list` shows every node.
     """
@@ -233,7 +235,7 @@ def _finding(
     words += (f"{name} is loading {list_loading(its)}." for name in down if (its := node_of(cluster, name).loading))
     if stopped:
         words.append(f"The log of {listing(stopped)} ends with a clean shutdown.")
-    remedies = (*bring_up(cluster, down), *further)
+    remedies = (*replace_machines(cluster), *bring_up(cluster, down), *further)
     # nodes that were neither read nor found may be up
     unread = {(name,) for name in down if node_of(cluster, name).directory is None}
     routes = ((node.name, to) for node in cluster.nodes for to in items_of(node.configured_routes))

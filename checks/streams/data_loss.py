@@ -41,6 +41,7 @@ from symphony_doctor.internal_api import (
     gaps_in,
     gaps_of,
     held_by,
+    is_host_unreachable,
     items_of,
     meta_leader,
     node_finding,
@@ -60,6 +61,7 @@ from ..remedies.adoption import adopt
 from ..remedies.backups import back_up_and_restore
 from ..remedies.commands import PREPARED_START
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
+from ..remedies.lost_machines import replace_machines
 from ..remedies.procedures import stored_replicas
 from ..remedies.replacing import can_replace_others, copy_storage, has_every_replicated, start_in_order
 from ..remedies.replicas import bring_back
@@ -320,7 +322,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     disk, counts as restarting.
 
     By hand: start the node again, add replicas with `symphony-doctor fix --select JS001`, and only then replace or
-    remove the node.
+    remove the node. If its disk is lost, `symphony-doctor join --replace` restores the streams from a backup.
 
     Verify: `nats stream info STREAM` shows replicas on other nodes.
     """
@@ -347,7 +349,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
             evidence=_evidence(holders[0], "the state of the meta group", "a copy on a running node", tuple(streams)),
             remedies=find_out(cluster, unknown, "whether the data is still there")
             if unknown
-            else bring_back(cluster, holders, tuple(sorted(streams))),
+            else (*_without_holders(cluster, holders), bring_back(cluster, holders, tuple(sorted(streams)))),
         )
     if deleted:
         yield _deleted_by_renaming(cluster, dict(former.values()), tuple(sorted(deleted)))
@@ -361,6 +363,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
             nodes=(name,),
             evidence=_evidence(name, node_of(cluster, name).store.where, "the directory of the stream", gone),
             remedies=(
+                *replace_machines(cluster, (name,), f"{_names(gone)} can only come from a backup"),
                 restore_storage(cluster, name),
                 _start_without(name, gone),
                 restore_from_backup(cluster, gone, lead=f"Last resort, second step, when {name} runs"),
@@ -377,6 +380,12 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
             evidence=_evidence(name, node_of(cluster, name).store.where, "assigned to this server name", renamed),
             remedies=keep_name(cluster, name),
         )
+
+
+def _without_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the replacement of nodes with only copies, if their hosts are unreachable."""
+    nodes = map(cluster.node, holders)
+    return replace_machines(cluster) if all(node and is_host_unreachable(cluster, node) for node in nodes) else ()
 
 
 def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, tuple[str, str]]:

@@ -35,6 +35,7 @@ from symphony_doctor.safety.blind_restart import (
     restart_obstacle,
 )
 from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.lost_machines import is_host_unreachable
 from symphony_doctor.safety.recovery import server_id
 
 _STARTS_WITHIN: Final = 15.0
@@ -153,6 +154,7 @@ def unread_takers(cluster: Cluster, access: RepairAccess) -> list[str]:
     """Return the nodes that could probably take the key, if their files were reached."""
     gate, has_seed = Gate(cluster, is_preview=True), access.holders(trusted_signers(cluster), cluster)
     unread = (each for each in cluster.nodes if each.directory is None and has_seed)
+    unread = (each for each in unread if not is_host_unreachable(cluster, each))
     return [each.name for each in unread if each.is_down or not restart_obstacle(gate, each, Operation.RESTART)]
 
 
@@ -220,6 +222,7 @@ class _Addition:
     _record: journals.StepRecord | None = None
     _is_due = False
     """the key was written, and a node that was down may lack it"""
+    _told = ""
 
     def __init__(self, frame: Frame, plan: KeyPlan) -> None:
         self._frame, self._plan = frame, plan
@@ -301,9 +304,10 @@ class _Addition:
                 words = f"{plural(count, 'server')} accepted the key"
                 self._is_due = self._plan.spreads and len(key.endpoints) < self._key.cluster.size
                 self._record.write(journals.DONE, words)
-                self._frame.dialogue.tell(
-                    f"{words}. To remove it: symphony-doctor fix undo {self._record.template.step}"
-                )
+                if words != self._told:
+                    undo = f"symphony-doctor fix undo {self._record.template.step}"
+                    self._frame.dialogue.tell(f"{words}. To remove it: {undo}")
+                self._told = words
                 return True
             if any(each.loading for each in key.cluster.nodes):
                 attempt.extend(seconds)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
@@ -55,7 +54,7 @@ def choose_host(machine: Machine, written: Sequence[str], views: Sequence[Resolv
             return host
     if all(map(_is_address, written)):
         # the network of the other routes
-        return max(machine.addresses, key=lambda address: len(os.path.commonprefix([address, written[0]])), default="")
+        return min(machine.addresses, key=lambda address: _number(address) ^ _number(written[0]), default="")
     for name in _names_like(machine, written):
         if all(leads_there(name, view) for view in views):
             return name
@@ -84,6 +83,10 @@ def _names_like(machine: Machine, written: Sequence[str]) -> Iterator[str]:
             _, dot, domain = host.partition(".")
             yield from (f"{name.partition('.')[0]}{dot}{domain}" for name in machine.names)
     yield from machine.names
+
+
+def _number(address: str) -> int:
+    return int(ipaddress.ip_address(address))
 
 
 def _is_address(host: str) -> bool:

@@ -23,7 +23,7 @@ _LOGIN: Final = re.compile(r"(?<=://)([^@]*@)?")
 
 
 def fenced(nodes: Sequence[PlannedNode], mark: str) -> tuple[PlannedNode, ...]:
-    """Return the nodes with a new route password. It follows from the seeds and the join's ``mark``, so none stores it."""
+    """Return the nodes with a new route password. It follows from the seeds and the ``mark`` of the join."""
     password = "p" + hmac.new(nodes[0].before.symphony or b"", mark.encode(), "sha256").hexdigest()[:31]
     return tuple(_with_password(node, password) for node in nodes)
 

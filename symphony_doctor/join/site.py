@@ -243,8 +243,8 @@ class Site:
                 if node.name in frame.key_starts:
                     await self.stop((node,), _KEY_RESTART if node.is_member and self.record.grows else OUTAGE)
                 await self.start((node,))
-        if lacks_system_account(frame.cluster, frame.access):
-            raise JoinFailed(f"no access to the system account. Check the log of {node.name}")
+            if lacks_system_account(await frame.observe(), frame.access):
+                raise JoinFailed(f"no access to the system account. Check the log of {node.name}")
         frame.request = replace(request, credentials=await system_user(frame.access, frame.cluster))
 
     def restarter(self) -> Restarter:

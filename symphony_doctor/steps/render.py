@@ -391,7 +391,9 @@ class _Pass:
     def _doctor(self, step: Doctor) -> Command:
         access, options = self._renderer.access, self._renderer.surroundings.options
         own = access.accounts.get(step.account or self._account, ())
-        if step.command == "join":
+        if step.command == "join" and any(word.startswith("--replace") for word in step.arguments):
+            options = (*(word for word in options if word == "--sudo"), *access.tls, *access.credentials)
+        elif step.command == "join":
             # its arguments name the nodes; an account is the system account of another identity
             options = (*access.tls, *(own if step.account is not None else access.credentials))
         elif step.command == "fix" and own:

@@ -215,9 +215,11 @@ async def _lacks_options(plan: JoinPlan, site: Site) -> bool:
     if replacement is not None and not frame.dialogue.can_ask:
         needed = ["--system-key"] if replacement.key_node and not options.system_key else []
         needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(frame, plan.accounts) else []
-        needed += (f"--yes-destructive={loss.name}" for loss in plan.losses if loss.name not in options.confirmed)
+        if names := dict.fromkeys(loss.name for loss in plan.losses if loss.name not in options.confirmed):
+            site.tell(f"To confirm the loss, use {' '.join(map(confirmation, names))}")
+        needed += (f"--yes-destructive={name}" for name in names)
         if needed:
-            site.tell(offer(frame, needed, without="--dry-run", purpose="accept this plan"))
+            site.tell(offer(frame, needed, without="--dry-run", purpose="apply this plan"))
             return True
     return frame.request.credentials is not None and await _is_blocked(site)
 

@@ -41,7 +41,7 @@ async def with_backups(
         answer = frame.dialogue.ask(f"No backup has {first_few(names, 3)}. Type its directory, or nothing if none:  ")
         if not answer:
             break
-        directories = (*directories, Path(answer).expanduser())
+        directories = (*directories, Path(answer))
         found = await _search(streams, directories)
     return found
 

@@ -1,0 +1,86 @@
+"""The remedy for machines that are gone: `symphony-doctor join --replace`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+
+from symphony_doctor.api import Cluster, Doctor, Node, Prediction, Remedy, Risk, Seen, path_argument, peer_id, pod_of
+from symphony_doctor.internal_api import is_host_unreachable, name_of, stored_peers
+
+from ..common.wording import listing, verb
+from .commands import option
+
+_NEW_HOST = "NEW-HOST"
+_USER = re.compile(r"ssh://([^/@]+@)")
+
+
+def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str = "") -> tuple[Remedy, ...]:
+    """Replace the peers whose hosts are unreachable or in no route, and the ``emptied`` nodes on their own hosts.
+
+    Return nothing if there is no such peer, or if `join` would refuse. ``loss`` is a sentence on what that loses.
+    """
+    peers = stored_peers(cluster)
+    members = [node for node in cluster.nodes if node.is_up and peer_id(node.peer_name) in peers]
+    missing = peers - {peer_id(node.peer_name) for node in members}
+    if not missing or not all(map(_is_on_host, members)) or 1 < len(members) <= len(missing):
+        return ()
+    others = [node for node in cluster.nodes if node not in members]
+    unreachable = [node for node in others if node.directory is not None and is_host_unreachable(cluster, node)]
+    new_nodes = [node for node in others if node not in unreachable]
+    if not all(_can_be_new(node, peers, emptied) for node in new_nodes) or len(new_nodes) > len(missing):
+        return ()
+    if len(peers) % 2 == 0 and len(new_nodes) < len(missing) < len(members):
+        new_nodes.append(_joined_last(cluster, members))
+    staying = sorted((node for node in members if node not in new_nodes), key=lambda node: "://" in _place(node))
+    count = len(missing) - len(new_nodes)
+    placeholders = [_NEW_HOST] if count == 1 else [f"{_NEW_HOST}-{number + 1}" for number in range(count)]
+    names = sorted(name_of(cluster, peer) or "NAME" for peer in missing)
+    arguments = [_place(node) for node in (*staying, *new_nodes)]
+    arguments += (_on_host(host, [*unreachable, *reversed(staying)][0]) for host in placeholders)
+    for name in names:
+        arguments += option("--replace", name)
+    arguments += () if any(isinstance(node.server, Seen) for node in members) else ("--system-key",)
+    title = _title(names, [node.name for node in new_nodes], placeholders, is_silent=bool(unreachable))
+    command = Doctor("join", (*arguments, "--temporary-keys"))
+    return (Remedy(". ".join(filter(None, (title, loss))), (command,), Risk.DISRUPTIVE),)
+
+
+def _is_on_host(node: Node) -> bool:
+    """Tell whether the directory of a node is known, here or behind SSH."""
+    return node.directory is not None and pod_of(node) is None
+
+
+def _on_host(host: str, model: Node) -> str:
+    """Return the directory of a node on another host, with the same SSH user."""
+    user = _USER.match(model.directory or "")
+    return f"ssh://{user[1] if user else ''}{host}{model.host_directory}"
+
+
+def _can_be_new(node: Node, peers: Collection[str], emptied: Collection[str]) -> bool:
+    """Tell whether a node was read on a host, and is not a peer that only needs a start."""
+    is_stranger = isinstance(node.server_name, Seen) and peer_id(node.peer_name) not in peers
+    return _is_on_host(node) and (node.name in emptied or is_stranger)
+
+
+def _joined_last(cluster: Cluster, members: Collection[Node]) -> Node:
+    """Return the member with the fewest replicas: the one that was added by hand."""
+    assignments = (Prediction(cluster).assignments or {}).values()
+    return min(members, key=lambda node: sum(peer_id(node.peer_name) in stream.peers for stream in assignments))
+
+
+def _place(node: Node) -> str:
+    directory = node.directory or ""
+    return directory if directory.startswith("ssh://") else path_argument(directory)
+
+
+def _title(lost: list[str], new: list[str], placeholders: list[str], *, is_silent: bool) -> str:
+    if not placeholders:
+        if new == lost:
+            return (
+                f"If the old {verb(len(lost), 'disk is', 'disks are')} lost, fill {listing(new)} from the other nodes"
+            )
+        return f"If {listing(lost)} {verb(len(lost), 'is', 'are')} lost for good, let {listing(new)} take over"
+    machines = verb(len(lost), f"the machine of {lost[0]}", f"the machines of {listing(lost)}")
+    start = f"Start {machines}. If {verb(len(lost), 'it is', 'they are')}" if is_silent else f"If {listing(lost)} is"
+    return f"{start} lost, install Symphony on {listing(placeholders)} and run"
