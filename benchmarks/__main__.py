@@ -31,6 +31,7 @@ from benchmarks import (
     publishing,
     releases,
     removing,
+    replacing,
     scaling,
     timeline,
     transports,
@@ -65,6 +66,7 @@ def whole() -> None:
     asyncio.run(backups.main(backups.ROUNDS, backups.ACCOUNTS, backups.STREAMS, backups.MEGABYTES))
     timeline.main(timeline.ROUNDS, timeline.MEGABYTES)
     first_run.main(first_run.ROUNDS)
+    replacing.main(replacing.ROUNDS)
     users.main(users.ROUNDS, users.USERS)
     transports.main()
 

@@ -227,7 +227,7 @@ def log_kv_create_failed(
     explained_by=(
         *DIVIDED,
         REJECTED,
-        *anywhere("RT009", "RT008", "RT001", "RT004", "RT003"),
+        *anywhere("RT009", "RT008", "RT001", "RT004", "RT003", "RT013"),
         *on_same_node("RT005"),
         *anywhere("RT006", "RT007", "QU001"),
         *LESS_REDUNDANT,

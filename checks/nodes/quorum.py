@@ -265,7 +265,7 @@ def _finding(
     severity=Severity.WARNING,
     needs=(),
     # servers of one name are counted apart, and one of them is to be no node
-    explained_by=anywhere("RT004"),
+    explained_by=anywhere("RT004", "RT013"),
 )
 def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     """The cluster has an even number of nodes, which adds no fault tolerance.

@@ -28,7 +28,9 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
     others = [node for node in cluster.nodes if node not in members]
     unreachable = [node for node in others if node.directory is not None and is_host_unreachable(cluster, node)]
     new_nodes = [node for node in others if node not in unreachable]
-    if not all(_can_be_new(node, peers, emptied) for node in new_nodes) or len(new_nodes) > len(missing):
+    if not all(_can_be_new(node, peers, emptied, has_gone=bool(unreachable)) for node in new_nodes) or len(
+        new_nodes
+    ) > len(missing):
         return ()
     if len(peers) % 2 == 0 and len(new_nodes) < len(missing) < len(members):
         new_nodes.append(_joined_last(cluster, members))
@@ -57,10 +59,12 @@ def _on_host(host: str, model: Node) -> str:
     return f"ssh://{user[1] if user else ''}{host}{model.host_directory}"
 
 
-def _can_be_new(node: Node, peers: Collection[str], emptied: Collection[str]) -> bool:
-    """Tell whether a node was read on a host, and is not a peer that only needs a start."""
+def _can_be_new(node: Node, peers: Collection[str], emptied: Collection[str], *, has_gone: bool) -> bool:
+    """Tell whether a node is known to have no data, and is not a peer that only needs a start."""
+    directories = node.stream_directories
+    is_blank = not directories.value if isinstance(directories, Seen) else directories.is_absence
     is_stranger = isinstance(node.server_name, Seen) and peer_id(node.peer_name) not in peers
-    return _is_on_host(node) and (node.name in emptied or is_stranger)
+    return _is_on_host(node) and is_blank and (node.name in emptied or is_stranger or has_gone)
 
 
 def _joined_last(cluster: Cluster, members: Collection[Node]) -> Node:

@@ -30,7 +30,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import is_absent, items_of, node_finding, node_of, one_sample, require
 
-from ..common.causes import DOWN, on_same_node
+from ..common.causes import DOWN, anywhere, on_same_node
 from ..common.route_pools import lacks_connections, route_ends
 from ..common.route_targets import (
     address_of,
@@ -130,7 +130,7 @@ def _name_cluster(cluster: Cluster, nodes: list[str], name: str | None) -> Remed
     name="route-missing",
     severity=Severity.WARNING,
     needs=(Kind.CONFIGURED_ROUTES,),
-    explained_by=on_same_node("CF006", "RT001", "RT003", "RT005"),
+    explained_by=(*on_same_node("CF006", "RT001", "RT003", "RT005"), *anywhere("RT013")),
 )
 def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has no configured route to another node of the cluster.

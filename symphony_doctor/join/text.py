@@ -115,8 +115,8 @@ def machine_lines(nodes: Sequence[PlannedNode], record: JoinRecord) -> Iterator[
         for node in new:
             yield f"  {node.after.route_host or node.client.rpartition(':')[0]}: {', '.join(_ports(node))}"
     yield from wrapped(
-        f"The old machine of {join_names(record.replaced)} must not return. If it may still exist, power it off or "
-        "block it, and run `systemctl disable --now symphony` there before it is on the network again."
+        f"Do not let the old {join_names(record.replaced)} return. If a lost machine may still exist, keep it off the "
+        "network until you have run `systemctl disable --now symphony` there."
     )
 
 

@@ -33,6 +33,8 @@ _REMOVE = "$JS.API.SERVER.REMOVE"
 _RESCUE = "$JS.API.META.RESCUE"
 _NO_ACCOUNT = "the system account is unknown. Run the doctor on a node, or use --node"
 
+_REPLACE = "To replace the lost machines instead, see the `join` command of `symphony-doctor run --ssh`"
+
 
 def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
     lacking, system = missing_parameters(parameters, "peer"), system_account(cluster)
@@ -132,17 +134,14 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
         return Refusal(_NO_ACCOUNT)
     if any(view.leader for view in views.values()):
         return Refusal(f"the meta group has a leader, so a rescue is not needed. {DIAGNOSE}")
+    way_out = _REPLACE if parameters.get("lost") else "Start a majority of the nodes"
     unreachable = [node.name for node in alive if node.name not in views]
     if unreachable or not views:
-        return Refusal(
-            f"the meta group state of {', '.join(unreachable) or 'the servers'} was not read. Start the nodes that "
-            "are down, or use --creds with system-account credentials"
-        )
+        unread = ", ".join(unreachable) or "the servers"
+        return Refusal(f"the meta group state of {unread} was not read, which needs the system account. {way_out}")
     old = [node.name for node in alive if not _can_rescue(node)]
     if old:
-        return Refusal(
-            f"{', '.join(old)}: servers before 2.15 do not support META.RESCUE. Start a majority of the nodes"
-        )
+        return Refusal(f"{', '.join(old)}: servers before 2.15 do not support META.RESCUE. {way_out}")
     size, names = max(view.size for view in views.values()), {_server_name(cluster, node.name) for node in alive}
     quorum, lost = size // 2 + 1, frozenset(filter(None, parameters.get("lost", "").split(",")))
     gone = {replica.name for view in views.values() for replica in view.replicas} - names

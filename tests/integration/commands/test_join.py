@@ -286,7 +286,8 @@ def test_the_last_node_of_a_cluster_gets_new_nodes(documented: Documented, tmp_p
             refused = await asyncio.to_thread(one.join, *nodes, options=options)
             assert "its disk is not lost" in refused.stderr
             shutil.rmtree(one.directory("node4"))
-            assert "Healthy." in (await _follow(documented, "join", one)).out
+            confirmed = {"--temporary-keys": "--temporary-keys --yes-destructive node2 --yes-destructive node3"}
+            assert "Healthy." in (await _follow(documented, "join", one, confirmed)).out
             assert await one.complaints() == []
             again = await asyncio.to_thread(one.join, *nodes, options=options)
             assert "Nothing was changed" in again.stdout, (again.stdout, again.stderr)

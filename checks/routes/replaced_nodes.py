@@ -1,0 +1,89 @@
+"""Machines that were replaced, and have come back."""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    LogKind,
+    Node,
+    Remedy,
+    Seen,
+    Severity,
+    Subject,
+    check,
+)
+from symphony_doctor.internal_api import gaps_of, items_of, node_finding
+
+from ..common.ongoing_complaints import current_logs, ongoing_complaints
+from ..common.route_targets import are_connected, wrong_routes
+from ..common.wording import listing
+
+_STOP = "If it was replaced, run `systemctl disable --now symphony` there, and keep it out of the load balancer"
+
+
+@check("RT013", name="replaced-node-back", severity=Severity.ERROR, needs=(Kind.CONFIGURED_ROUTES,))
+def replaced_node_back(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A machine that was replaced runs again, and connects to the cluster.
+
+    What it means: the machine was only cut off. A single old node has no replicas any more, but can count as a fourth
+    peer. Two old nodes have a quorum of their own: what clients write there never reaches this cluster.
+
+    How it is seen: a server is connected, holds no replica, and no node has a route to it. Its own routes lack one of
+    the nodes, which is its successor. Or all nodes are connected, and still refuse the route login of another machine:
+    `symphony-doctor join` changes that password when it replaces a majority.
+
+    What else it could be: a new node with incomplete routes, or without the password for routes.
+
+    By hand: stop and disable Symphony on the old machine. Do not add routes to it.
+
+    Verify: `nats server list` shows only the present nodes, and the log has no new 'authentication error' of a route.
+    """
+    yield from gaps_of(cluster, Kind.CONFIGURED_ROUTES)
+    for node in cluster.nodes:
+        if successors := _successors(cluster, node):
+            yield node_finding(
+                title=f"The replaced node {node.name} is back",
+                detail=f"No node has a route to it, it holds no replica, and it has no route to {listing(successors)}.",
+                evidence=EvidenceEntry(node.name, node.configured_routes.where, "a stopped server", "it is connected"),
+                remedies=Remedy(f"Stop Symphony on {node.name}. {_STOP}", ()),
+            )
+    yield from _refused_machines(cluster)
+
+
+def _successors(cluster: Cluster, node: Node) -> list[str]:
+    """Return the nodes that a server does not know, if the other nodes are a whole cluster without it."""
+    others = [other for other in cluster.nodes if other is not node]
+    if not node.is_up or len(others) % 2 == 0 or len(others) == 1:
+        return []
+    for other in others:
+        if not items_of(other.configured_routes) or wrong_routes(cluster, other) != ([], [node.name]):
+            return []
+    states = [stream.state for stream in cluster.streams if stream.by_leader and stream.state is not None]
+    holders = {name for state in states for name in (state.leader, *(replica.name for replica in state.replicas))}
+    return wrong_routes(cluster, node)[1] if holders and node.peer_name not in holders else []
+
+
+def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
+    """Report refused logins on the route ports, if they cannot be those of a node."""
+    if not all(isinstance(node.routes, Seen) for node in cluster.nodes):
+        return
+    if not all(are_connected(*pair) for pair in combinations(cluster.nodes, 2)):
+        return
+    ongoing = ongoing_complaints(cluster, current_logs(cluster)[0], LogKind.ROUTE, lasts_seconds=10, silent_seconds=10)
+    refused = [complaint for complaint in ongoing if complaint.event.about == "authorization"]
+    if refused:
+        machines = listing(sorted({complaint.event.peer for complaint in refused} - {""})) or "an unknown address"
+        yield node_finding(
+            title=f"A replaced node may be back: routes from {machines} are refused",
+            detail="The password for routes keeps it out. Clients that still reach it write to another cluster.",
+            subject=Subject("cluster", "refused routes"),
+            evidence=(complaint.entry("routes from nodes only") for complaint in refused),
+            remedies=Remedy(f"Find the server at {machines}. {_STOP}", ()),
+        )
