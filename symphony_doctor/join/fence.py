@@ -1,7 +1,7 @@
 """A new password for the routes, which keeps replaced machines out of the cluster.
 
 Two old nodes that were only cut off still have a quorum, and the peer IDs of their successors. With a route to the
-cluster, their leaders could overwrite what it has acknowledged since.
+cluster, their leaders could overwrite its newer messages.
 """
 
 from __future__ import annotations

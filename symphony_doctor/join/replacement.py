@@ -77,7 +77,7 @@ def require_lost(
 def plan_replacement(
     cluster: Cluster, nodes: Sequence[PlannedNode], replaced: Sequence[str], *, inherits: bool, needs_key: bool
 ) -> tuple[Replacement, list[NamedLoss]]:
-    """Return the replacement of some servers by the planned nodes, and what it loses."""
+    """Return the replacement of some servers by the planned nodes, and its losses."""
     members = {node.name for node in nodes if node.is_member}
     gone = [name for name in replaced if name not in members]
     found = lost_with(cluster, Operation.REMOVE, gone) if gone else ()
@@ -118,7 +118,7 @@ def _named(loss: OnlyCopy | PossibleLoss, gone: Sequence[str]) -> NamedLoss:
 
 
 def _in_memory(cluster: Cluster, named: Collection[tuple[str, str]]) -> list[NamedLoss]:
-    """Return what the last node loses when it stops, by the log of the meta group."""
+    """Return the losses of a stop of the last node, by the log of the meta group."""
     losses = []
     for key, stream in (Prediction(cluster).assignments or {}).items():
         is_refilled = stream.is_mirror and is_system_view(key.name, stream.storage)
