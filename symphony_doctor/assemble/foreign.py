@@ -23,7 +23,8 @@ from symphony_doctor.sources.observation import NodeFiles, ServerAnswers
 def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> dict[str, ServerAnswers]:
     """Return what foreign servers answered, by their ids."""
     every, nodes = tuple(answers), tuple(files)
-    presumed = {each.directory for each in nodes if each.is_presumed}
+    # a node without routes has joined no other cluster
+    presumed = {each.directory for each in nodes if each.is_presumed and not _has_no_routes(each)}
     own = [each for each in nodes if not each.is_presumed]
     named = {each.server_name for each in own}
     accepting = {each.server_id for each in every if isinstance(each.server, Seen) or isinstance(each.ping, Seen)}
@@ -44,6 +45,11 @@ def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]
         return {key: each for key, each in outside.items() if each.refusal is not None}
     is_complete = size > 1 and peers <= {peer_id(each.server_name or "") for each in every}
     return outside if is_complete and len(outside) > 1 else {}
+
+
+def _has_no_routes(node: NodeFiles) -> bool:
+    config = node.nats_config
+    return isinstance(config, Seen) and config.value.cluster is None and config.value.lacking("cluster") is None
 
 
 def _peers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> tuple[int, frozenset[str]]:

@@ -49,7 +49,8 @@ class Gating:
             return self._with_losses(replace(remedy, procedure=steps))
         if any(each.operation is Operation.STOP for each in steps):
             # the other steps rely on the stop
-            return Remedy(f"{refusal}. Then run symphony-doctor again", (), refused_action=remedy.action or PROCEDURE)
+            title = f"{refusal}. Then run symphony-doctor again"
+            return Remedy(title, (), refused_action=remedy.action or PROCEDURE, rebuilds=remedy.rebuilds)
         edit = remedy.without_restart
         title = f"{edit}. {refusal}" if edit else f"{refusal}. Then: {remedy.title}"
         return replace(remedy, title=title, procedure=steps)

@@ -15,6 +15,8 @@ class Part(Struct, frozen=True):
     steps: tuple[AnyStep, ...] = ()
     obstacle: str = ""
     """why the node must not be rebuilt now, as a sentence without a full stop"""
+    loss: str = ""
+    """what the cluster no longer has afterwards, as a sentence without a full stop; it needs a typed confirmation"""
     owners: tuple[ChangeOwner, ...] = ()
     """changes of owners. They precede the stop, so that the server can still flush its buffers"""
     needs_start: bool = False

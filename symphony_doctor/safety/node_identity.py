@@ -14,7 +14,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.safety.next_start import store_in_use
-from symphony_doctor.safety.node_store import StreamKey, held_streams, stream_directories
+from symphony_doctor.safety.node_store import StreamKey, assignments_in, held_streams, meta_logs, stream_directories
 from symphony_doctor.safety.prediction import Prediction
 
 
@@ -44,7 +44,29 @@ def is_stranger(cluster: Cluster, node: Node) -> bool:
         return False
     others = (other.system_account for other in cluster.nodes if other is not node)
     system_accounts = {account.value for account in others if isinstance(account, Seen)}
-    return system_accounts.isdisjoint(node.store.value.accounts)
+    is_replaced = stream_directories(node) <= made_alone(cluster, node).keys()
+    return system_accounts.isdisjoint(node.store.value.accounts) and not is_replaced
+
+
+def made_alone(cluster: Cluster, node: Node) -> dict[StreamKey, str]:
+    """Return the replicated streams that a member created again while it ran alone, each with its Raft group.
+
+    Such a copy has other messages under the same numbers, and no server notices that after the node has rejoined.
+    """
+    config, name = node.nats_config, own_name(cluster, node)
+    has_routes = isinstance(config, Seen) and config.value.cluster is not None and bool(config.value.cluster.routes)
+    if has_routes or name is None:
+        return {}
+    # a server that runs alone reports no Raft groups, so the disks of the others decide
+    assignments = assignments_in(*(meta for other, meta in meta_logs(cluster) if other is not node))
+    found = {}
+    for directory in items_of(node.stream_directories):
+        key = StreamKey(directory.account, directory.name)
+        assigned = assignments.get(key)
+        is_replica = assigned is not None and len(assigned.peers) > 1 and peer_id(name) in assigned.peers
+        if assigned is not None and is_replica and directory.config is not None and directory.config.num_replicas == 1:
+            found[key] = assigned.raft_group
+    return found
 
 
 def unknown_streams(cluster: Cluster, node: Node) -> frozenset[StreamKey]:

@@ -37,7 +37,7 @@ from symphony_doctor.safety.prediction import Prediction
 
 META_GROUP: Final = "_meta_"
 
-_GROUP: Final = r"S-[\w-]{1,62}"
+GROUP_NAME: Final = r"S-[\w-]{1,62}"
 """The name of a stream's Raft group, which becomes part of a path."""
 
 
@@ -154,7 +154,7 @@ class StoreDamages:
         if replicas == 1:
             # the origin fills a mirror
             return "" if stream.config.mirror is not None else f"{node.name} has the only copy of {stream.name}"
-        if not re.fullmatch(_GROUP, torn.group):
+        if not re.fullmatch(GROUP_NAME, torn.group):
             return f"the Raft group of {stream.name} is unknown"
         if retention.setting(stream.config, "retention") == "interest" and not torn.has_messages:
             return f"a new replica of the interest stream {stream.name} would drop messages"

@@ -30,6 +30,8 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     if not any(other.is_down for other in cluster.nodes if other is not node):
         # with another node down, no wait would end
         steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
+    if files.loss:
+        return Remedy(f"{_title(node, files, data)}. {files.loss}", tuple(steps), Risk.DESTRUCTIVE, rebuilds=node.name)
     return Remedy(_title(node, files, data), tuple(steps), Risk.DISRUPTIVE, rebuilds=node.name)
 
 

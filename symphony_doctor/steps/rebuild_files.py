@@ -1,12 +1,26 @@
-"""The part of a rebuild that concerns the two configuration files of a node."""
+"""The part of a rebuild that concerns the two configuration files of a node, and the streams it made alone."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
+
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.rebuild import Part
-from symphony_doctor.model.steps import DeriveConfiguration
+from symphony_doctor.model.steps import Aside, DeriveConfiguration, MoveTorn
+from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.safety.file_damage import NATS, damage_of
-from symphony_doctor.safety.node_identity import is_stranger, known_store, own_name, route_plan, unknown_streams
+from symphony_doctor.safety.node_identity import (
+    is_stranger,
+    known_store,
+    made_alone,
+    own_name,
+    route_plan,
+    unknown_streams,
+)
+from symphony_doctor.safety.node_store import StreamKey, held_streams
+from symphony_doctor.safety.store_damage import GROUP_NAME
 
 
 def file_repair(cluster: Cluster, node: Node) -> Part:
@@ -21,12 +35,37 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
     name, routes = own_name(cluster, node), route_plan(cluster, node)
     if name is None or routes is None:
         return Part(obstacle=f"the peers of {node.name} do not show its server name and its address")
-    step = DeriveConfiguration(
-        files=damage,
-        server_name=name,
-        address=routes.own,
-        routes=routes.others,
-        store=known_store(node) if any(damaged.file == NATS for damaged in damage) else "",
+    files = tuple(damaged.file for damaged in damage)
+    store = known_store(node) if NATS in files else ""
+    derive = DeriveConfiguration(damage, name, routes.own, routes.others, store, node=node.name)
+    diverged = made_alone(cluster, node)
+    if not diverged:
+        return Part(files, (derive,))
+    if not _can_refill(cluster, node, diverged):
+        return Part(obstacle=f"too few other nodes are up with the streams that {node.name} created again")
+    # an instance that starts creates its own buckets, whether or not a user writes to them
+    of_users = sorted({key.name for key in diverged if key.account != cluster.symphony_account})
+    loss = f"What clients wrote to {first_few(of_users, 3)} on {node.name} while it ran alone is only kept aside"
+    # the streams go first: with the new file, an interrupted rebuild would no longer see them as made alone
+    steps = (_move_aside(cluster, node, diverged), derive)
+    return Part((*files, plural(len(diverged), "stream")), steps, loss=loss if of_users else "")
+
+
+def _can_refill(cluster: Cluster, node: Node, groups: Mapping[StreamKey, str]) -> bool:
+    holders = [other for other in cluster.nodes if other is not node and other.is_up]
+    holders = [other for other in holders if held_streams(other).issuperset(groups)]
+    return len(holders) >= cluster.majority and all(re.fullmatch(GROUP_NAME, group) for group in groups.values())
+
+
+def _move_aside(cluster: Cluster, node: Node, groups: Mapping[StreamKey, str]) -> MoveTorn:
+    """Return the step that takes streams and their Raft logs out of a store."""
+    store = node.store.get().path
+    logs = (f"{system_account(cluster)}/_js_/{group}" for group in groups.values())
+    streams = (f"{key.account}/streams/{key.name}" for key in groups)
+    return MoveTorn(
+        store,
+        (*logs, *streams),
+        Aside(store),
         node=node.name,
+        heading=f"Move aside the streams that {node.name} created while it ran alone. Their messages stay there",
     )
-    return Part(tuple(damaged.file for damaged in damage), (step,))

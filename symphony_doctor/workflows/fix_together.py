@@ -41,8 +41,11 @@ def with_one_rebuild_each(plan: Plan) -> tuple[Plan, frozenset[str]]:
         return rebuilds.get(node, planned) is not planned
 
     covered = frozenset(planned.finding for planned in plan.steps if is_covered(planned))
-    steps = tuple(planned for planned in plan.steps if not is_covered(planned) and planned.cause not in covered)
-    return replace(plan, steps=steps), covered
+    steps = [planned for planned in plan.steps if not is_covered(planned) and planned.cause not in covered]
+    # other repairs can need all nodes
+    steps.sort(key=lambda planned: not (planned.step.rebuilds and planned.cause is None))
+    numbered = (replace(planned, id=f"{plan.id}-{number}") for number, planned in enumerate(steps, 1))
+    return replace(plan, steps=tuple(numbered if rebuilds else steps)), covered
 
 
 def without_partial_edits(plan: Plan, report: Report) -> Plan:

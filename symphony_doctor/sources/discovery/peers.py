@@ -24,7 +24,7 @@ from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon
 from symphony_doctor.sources.discovery.search import FILES, Search
 from symphony_doctor.sources.discovery.systemd import units
 from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
-from symphony_doctor.sources.host.environment import server_directories, server_environment
+from symphony_doctor.sources.host.environment import LocalServers, server_directories, server_environment
 from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory, NodeReader
@@ -154,7 +154,10 @@ async def _config(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seco
 
 def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_data: bool) -> NodeReader:
     environment = partial(server_environment, node, files)
-    return NodeReader(node, *hosts.readers(lambda _: ""), lambda _: "", environment, files, read_data=read_data)
+    # the data can be in the working directory of the instance
+    instance = partial(hosts.instance, node, LocalServers()) if read_data else lambda: None
+    readers = hosts.readers(lambda _: "")
+    return NodeReader(node, *readers, lambda _: "", environment, files, instance, read_data=read_data)
 
 
 async def _former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -> list[tuple[str, int]]:
