@@ -39,6 +39,7 @@ nav:
       - Clients cannot connect: client-paths.md
       - Verify stored messages: verify.md
       - Repairs: repairs.md
+      - The data of a node: node-data.md
       - Support bundles: bundles.md
   - Routine work:
       - Maintenance: maintenance.md

@@ -68,6 +68,29 @@ def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False)
     )
 
 
+def intended_store_dir(cluster: Cluster, node: Node) -> str:
+    """Return the store_dir of all other nodes, if that of a node lacks one of its characters; else an empty string."""
+    own = _store_dir(node)
+    others = {_store_dir(other) for other in cluster.nodes if other is not node}
+    usual = others.pop() if len(others) == 1 else ""
+    return usual if own and any(usual[:index] + usual[index + 1 :] == own for index in range(len(usual))) else ""
+
+
+def _store_dir(node: Node) -> str:
+    block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
+    return block.store_dir.value if block is not None and block.store_dir is not None else ""
+
+
+def replace_former_store(name: str, used: str, former: str, store_dir: str) -> Remedy:
+    """Put the store in use in the place of a former one, which is older and is kept beside it."""
+    edit = open_file("nats.config", change=SettingChange("jetstream.store_dir", "set", store_dir))
+    return Remedy(
+        f"Move the store of {name} to {store_dir}, and set store_dir to it. The former store is kept",
+        _in_turn(f"Move the store of {name}", name, MoveAside(former, Aside(former)), Move(used, former), edit),
+        Risk.DISRUPTIVE,
+    )
+
+
 def use_former_store(cluster: Cluster, unused: Mapping[str, tuple[str, tuple[StreamKey, ...]]]) -> Remedy:
     """Bring back the streams of former stores where that is safe, and keep what was written since."""
     names, prediction = tuple(sorted(unused)), Prediction(cluster)

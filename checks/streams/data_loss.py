@@ -37,6 +37,7 @@ from symphony_doctor.api import (
     will_be_clustered,
 )
 from symphony_doctor.internal_api import (
+    StoreDamages,
     by_key,
     gaps_in,
     gaps_of,
@@ -47,9 +48,11 @@ from symphony_doctor.internal_api import (
     node_finding,
     node_of,
     one_sample,
+    rebuild,
     require,
     retention,
     timing,
+    with_condition,
 )
 
 from ..common.causes import DIVIDED, on_same_node
@@ -59,7 +62,7 @@ from ..common.unread import find_out, read_first, unread
 from ..common.wording import listing, verb
 from ..remedies.adoption import adopt
 from ..remedies.backups import back_up_and_restore
-from ..remedies.commands import PREPARED_START
+from ..remedies.commands import PREPARED_START, set_key
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
 from ..remedies.lost_machines import replace_machines
 from ..remedies.procedures import stored_replicas
@@ -67,7 +70,7 @@ from ..remedies.replacing import can_replace_others, copy_storage, has_every_rep
 from ..remedies.replicas import bring_back
 from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import keep_name, keep_system_account, rejoin, restore_named_storage
-from ..remedies.stores import move_store, restore_storage, use_former_store
+from ..remedies.stores import intended_store_dir, move_store, replace_former_store, restore_storage, use_former_store
 
 _MOST_ACCOUNTS = 5
 """Accounts whose directories are searched for."""
@@ -492,8 +495,25 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
         f"Do not restart {listing(names)} before you move the {verb(len(places), 'directory', 'directories')}.",
         subject=Subject("setting", "jetstream.store_dir"),
         evidence=(EvidenceEntry(name, node_of(cluster, name).nats_config.where, *changes[name]) for name in names),
-        remedies=move_store((name, *changes[name]) for name in names),
+        remedies=_store_change_remedies(cluster, changes),
     )
+
+
+def _store_change_remedies(cluster: Cluster, changes: Mapping[str, tuple[str, str]]) -> Iterator[Remedy]:
+    names = sorted(changes)
+    node, (used, configured) = node_of(cluster, names[0]), changes[names[0]]
+    if len(names) == 1 and (intended := intended_store_dir(cluster, node)) and _is_store_of(intended, used):
+        yield set_key(names, "jetstream.store_dir", intended)
+        return
+    yield move_store((name, *changes[name]) for name in names)
+    has_vanished = used == configured and StoreDamages(cluster).of(node).can_refill
+    if has_vanished and (remedy := rebuild(cluster, node)):
+        yield with_condition("If the former store is lost:", remedy)
+
+
+def _is_store_of(store_dir: str, store: str) -> bool:
+    """Tell whether a store is in a store_dir, which may be relative."""
+    return f"/{store}".endswith(f"/{store_dir.removeprefix('./').strip('/')}/jetstream")
 
 
 @check(
@@ -510,7 +530,8 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
     them. New data goes to the new store.
 
     How it is seen: the node's directory or its log shows a second directory with streams. No server has these streams,
-    or the servers have fewer messages.
+    or the servers have fewer messages. It is a warning if the servers have all messages, and store_dir of one node is
+    a misspelling of that of the others.
 
     What else it could be: an intentional copy of streams that were deleted since.
 
@@ -526,6 +547,7 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from gaps_in(name, node_of(cluster, name).nats_config)
         del unused[name]
     if not unused:
+        yield from filter(None, (_misspelt_store(cluster, node) for node in cluster.nodes))
         return
     names = tuple(sorted(unused))
     streams = tuple(sorted({key for _, keys in unused.values() for key in keys}))
@@ -541,6 +563,24 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies=read_first(cluster, Kind.STORE, "which nodes have changed their store")
         or read_first(cluster, Kind.NATS_CONFIG, "which store is in use")
         or use_former_store(cluster, unused),
+    )
+
+
+def _misspelt_store(cluster: Cluster, node: Node) -> Finding | None:
+    """Return the finding on a node that has copied its replicas into a new store, beside its former one."""
+    intended = intended_store_dir(cluster, node)
+    if not intended or not node.is_up or not isinstance(node.store, Seen) or not items_of(node.stream_directories):
+        return None
+    store = node.store.value
+    former = next((unused.path for unused in store.unused if _is_store_of(intended, unused.path)), None)
+    if former is None:
+        return None
+    return node_finding(
+        title=f"{node.name} started with a new store, because its store_dir is misspelt",
+        detail=f"It uses {store.path}. Its former store {former} is out of date, and the other nodes set {intended}.",
+        evidence=EvidenceEntry(node.name, node.nats_config.where, former, store.path),
+        remedies=replace_former_store(node.name, store.path, former, intended),
+        severity=Severity.WARNING,
     )
 
 

@@ -36,7 +36,7 @@ from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.reason import SLOW_READS
-from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.model.steps import Restart
 from symphony_doctor.remedies.plan import lack_of_room, repair_of
 from symphony_doctor.remedies.scaling_guard import Audit, ScalingGuard
@@ -110,6 +110,27 @@ def _is_unread(planned: PlannedStep, report: Report) -> bool:
     nodes = {dict(planned.step.parameters).get("node", ""), *planned.step.stops}
     gaps = (gap for result in report.results if result.code == planned.code for gap in result.gaps)
     return any(gap.node in nodes and gap.missing.reason in SLOW_READS for gap in gaps)
+
+
+def _uncovering(steps: Sequence[Step], before: Report, former: Cluster) -> Callable[[ReportedFinding], bool]:
+    """Return a test for the faults that a procedure has only made visible.
+
+    They concern a stream that no server had before, or only nodes that had an error and that it did not touch. Or
+    their check lacked the access that the start of a node has brought.
+    """
+    if any(step.action != PROCEDURE for step in steps):
+        return lambda _: False
+    faulty = {name for found in before.findings if found.severity >= Severity.ERROR for name in found.finding.nodes}
+    untouched = faulty.difference(name for step in steps for name in step.stops)
+    skipped = {result.code for result in before.results_of(Status.SKIPPED)}
+
+    def is_uncovered(found: ReportedFinding) -> bool:
+        subject, nodes = found.finding.subject, found.finding.nodes
+        if subject.kind == "stream" and former.stream(subject.account or "", subject.name) is None:
+            return True
+        return found.code in skipped or (bool(nodes) and untouched.issuperset(nodes))
+
+    return is_uncovered
 
 
 def _way_back(planned: PlannedStep, action: Action) -> str:
@@ -254,7 +275,7 @@ class Executor(Struct, frozen=True):
                 outcomes[each.planned.id] = each
             else:
                 made.append(each)
-        judged = await self._judge(made, findings) if made else []
+        judged = await self._judge(made, report, cluster) if made else []
         failed = {each.planned.id for each in made if each.has_failed}
         outcomes |= {each.planned.id: each for each in judged}
         done = (each for each in judged if each.planned.id not in failed and each.verdict is not Verdict.ROLLED_BACK)
@@ -398,8 +419,10 @@ class Executor(Struct, frozen=True):
             client, self.change, self.repair_access, record, together=together, join=self.join, compose=self.compose
         )
 
-    async def _judge(self, made: Sequence[_Made], known: Collection[str]) -> list[Outcome]:
-        """Diagnose until the findings are gone or the time is over. ``known`` are the findings before the steps."""
+    async def _judge(self, made: Sequence[_Made], before: Report, former: Cluster) -> list[Outcome]:
+        """Diagnose until the findings are gone or the time is over. ``before`` is the report on ``former``."""
+        known = {found.id for found in before.findings}
+        is_uncovered = _uncovering([each.planned.step for each in made], before, former)
         awaited = [each for each in made if each.audit is None or not each.audit.is_rolled_back]
         repaired = {each.planned.finding for each in awaited}
         # a server that gets the JWT of an account misses its streams until the restart that follows
@@ -408,6 +431,8 @@ class Executor(Struct, frozen=True):
 
         def is_new(found: ReportedFinding) -> bool:
             if found.finding.nodes and pending.issuperset(found.finding.nodes):
+                return False
+            if is_uncovered(found):
                 return False
             # a finding that an earlier fault explains can appear late; the step did not cause it
             return found.severity >= Severity.ERROR and found.id not in known and found.cause not in known

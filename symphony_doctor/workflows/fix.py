@@ -234,7 +234,9 @@ class Repair:
         self.has_changed |= bool(restarted)
         self._tried |= {(found.id, node) for found in report.roots for node in restarted}
         # what failed while a node was away may work now
-        final = applied(fresh) if restarted else [each.planned for each in fresh]
+        # a rebuild is refused if the damage has changed since its plan
+        settled = [each for each in fresh if each.verdict is not Verdict.REFUSED or not each.planned.step.rebuilds]
+        final = applied(fresh) if restarted else [each.planned for each in settled]
         self._tried |= {(each.finding, each.step.action) for each in final}
         return self.restarts and bool(fresh or restarted)
 

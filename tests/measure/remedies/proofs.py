@@ -170,6 +170,7 @@ ELSEWHERE: Mapping[str, str] = {
     "JS009 _stream": "tests/integration/checks/test_accounting.py",
     "JS028 _add_subjects": "tests/untidy/test_untidy_streams.py",
     "JS002 refill": "tests/untidy/test_untidy_streams.py",
+    "JS013 replace_former_store": "tests/measure/following/test_mistakes.py",
     "JS002 rebuild": "tests/untidy/test_untidy_streams.py",
     **dict.fromkeys(
         ("JS037 rebuild", "JS037 owner_repair", "JS038 rebuild", "JS003 rebuild", "QU002 rebuild"),

@@ -8,12 +8,12 @@ from symphony_doctor.checks.remedies.starting import bring_up
 
 from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen
 from symphony_doctor.model.instance import DeniedData, Instance
-from symphony_doctor.model.jetstream import StoreLayout
-from symphony_doctor.model.steps import ChangeOwner, CopyFiles, MakeDirectory, MoveTorn, Pause, Start, Stop, Wait
+from symphony_doctor.model.jetstream import Position, StoreLayout, UnusedStore
+from symphony_doctor.model.steps import ChangeOwner, CopyFiles, MakeDirectory, Move, MoveTorn, Pause, Start, Stop, Wait
 from symphony_doctor.safety.gate import Gate, Ground
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamages
 from symphony_doctor.steps.rebuild import rebuild
-from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, rebuilt
+from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, judge
 
 from .judging import causes, only, silent, with_streams
 from .node_data import node_of
@@ -131,7 +131,28 @@ def test_no_rebuild_of_a_server_that_has_the_only_copy_open():
 
 def test_a_node_without_account_jwts_gets_those_of_a_peer_with_its_own_user():
     cluster = changed(with_groups(), "node2", account_files=Missing.of(Reason.NOT_FOUND, "/node2/accounts"))
-    cluster = rebuilt(stopped(cluster, "node2"), stopped(cluster, "node2").nodes)
+    cluster = stopped(cluster, "node2")
     steps = rebuild(cluster, node_of(cluster, "node2")).commands
     assert [type(step) for step in steps] == [Stop, MakeDirectory, CopyFiles, ChangeOwner, Start, Wait]
     assert (steps[2].target, steps[3].path, steps[3].user) == ("/node2/accounts", "/node2/accounts", 990)
+
+
+def with_store_dir(cluster: Cluster, name: str, store_dir: str) -> Cluster:
+    config = node_of(cluster, name).nats_config
+    block = config.get().jetstream
+    block = replace(block, store_dir=replace(block.store_dir, value=store_dir))
+    return changed(cluster, name, nats_config=replace(config, value=replace(config.get(), jetstream=block)))
+
+
+@pytest.mark.parametrize(("store_dir", "is_reported"), [("storge", True), ("storage2", False)])
+def test_a_new_store_beside_the_former_one_is_reported_if_its_name_is_misspelt(store_dir, is_reported):
+    cluster = with_groups()
+    for name, value in {"node1": "storage", "node2": store_dir, "node3": "storage"}.items():
+        cluster = with_store_dir(cluster, name, value)
+    node, path = node_of(cluster, "node2"), f"/node2/{store_dir}/jetstream"
+    former = UnusedStore("/node2/storage/jetstream", (Position(*JOBS, 0, 0.0),))
+    store = Seen(replace(node.store.get(), path=path, unused=(former,)), path)
+    cluster = changed(cluster, "node2", store=store, jetstream=Seen(replace(node.jetstream.get(), store_dir=path), ""))
+    steps = [step for finding in judge("JS013", cluster).findings for step in finding.remedies[0].procedure]
+    moved = [step.path for step in steps if isinstance(step, Move)]
+    assert moved == ([former.path, path] if is_reported else [])
