@@ -53,7 +53,7 @@ def _functions(tree: ast.Module, file: str) -> Iterator[Proof]:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             shows = (ast.get_docstring(node) or "").partition("\n")[0].rstrip(".")
             for code, kind in proven_by(node.name):
-                yield Proof(code, kind, node.name, shows, file, "/integration/" in f"/{file}")
+                yield Proof(code, kind, node.name, shows, file, file.startswith(("tests/integration/", "tests/hosts/")))
 
 
 def _expected(tree: ast.Module, file: str) -> Iterator[Proof]:

@@ -84,7 +84,8 @@ def _refill(cluster: Cluster, node: Node, damage: StoreDamage) -> Iterator[AnySt
         parts = [logs]
     present = {(directory.account, directory.name) for directory in items_of(node.stream_directories)}
     keys = (torn.key for torn in damage.streams if not torn.has_messages)
-    parts += (f"{key.account}/streams/{key.name}" for key in keys if (key.account, key.name) in present)
+    # the positions of consumers stay
+    parts += (f"{key.account}/streams/{key.name}/msgs" for key in keys if (key.account, key.name) in present)
     heading = "Move the torn parts of the store aside"
     yield MoveTorn(damage.store, tuple(parts), Aside(damage.store), node=node.name, heading=heading)
     if damage.streams or node.is_up:

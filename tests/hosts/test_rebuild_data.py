@@ -48,7 +48,7 @@ def test_js037_fault_on_a_running_and_on_a_stopped_node(tmp_path):
         repair(lab)
         assert (foreign_entries(node2), pid_of(node2)) == ([f"{HOME}/accounts/link"], pid)
         assert node2.sh("stat -c %u /root-only").out == "0\n"
-        undone = node1.doctor("fix undo --yes --restart --ssh")
+        undone = node1.doctor("fix undo --yes --ssh")
         assert (undone.status, foreign_entries(node2), pid_of(node2)) == (0, before, pid), undone.out
 
         node2.sh(f"rm {HOME}/accounts/link; systemctl stop symphony; chown -R 0:0 {HOME}/storage")
@@ -78,6 +78,6 @@ def test_js038_fault_under_a_running_leader(tmp_path):
             assert roots(node1.doctor(DIAGNOSIS)) == [("JS038", ["node2"])]
             step = re.search(r"(\S+) fixed: Rebuild the store of node2", repair(lab))[1]
             pid = pid_of(node2)
-            undone = node1.doctor(f"fix undo {step} --yes --restart --ssh")
+            undone = node1.doctor(f"fix undo {step} --yes --ssh")
             assert (undone.status, "stay aside" in undone.out, pid_of(node2)) == (0, True, pid), undone.out
         assert_whole_after_restarts(lab, acknowledged)

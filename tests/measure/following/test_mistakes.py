@@ -34,6 +34,13 @@ REPAIRED = {
 
 
 @pytest.mark.cluster
+def test_a_node_that_started_with_a_misspelt_store_dir_gets_its_directory_back(tmp_path):
+    trial = follow_seed(1048, tmp_path, tmp_path / "screens.log")
+    assert "misspell the value of jetstream.store_dir" in trial.mistakes[0]
+    assert (trial.harm, trial.left, trial.has_effect) == ([], [], True), trial.transcript
+
+
+@pytest.mark.cluster
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", REPAIRED, ids=REPAIRED.values())
 def test_generated_mistakes_are_repaired(seed, tmp_path):

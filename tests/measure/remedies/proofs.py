@@ -102,6 +102,7 @@ SAME: Mapping[str, str] = {
     "JS002 resubmit": "JS003 resubmit",
     "JS025 fetch_again": "JS016 fetch_again",
     "JS026 fetch_again": "JS016 fetch_again",
+    "DL004 edit": "CF010 edit",
     "AC010 edit": "CF010 edit",
     "CF011 edit": "CF010 edit",
     "CF013 edit": "CF010 edit",
@@ -171,11 +172,6 @@ ELSEWHERE: Mapping[str, str] = {
     "JS028 _add_subjects": "tests/untidy/test_untidy_streams.py",
     "JS002 refill": "tests/untidy/test_untidy_streams.py",
     "JS013 replace_former_store": "tests/measure/following/test_mistakes.py",
-    "JS002 rebuild": "tests/untidy/test_untidy_streams.py",
-    **dict.fromkeys(
-        ("JS037 rebuild", "JS037 owner_repair", "JS038 rebuild", "JS003 rebuild", "QU002 rebuild"),
-        "tests/hosts/test_rebuild_data.py",
-    ),
     "JS016 _lead": "tests/integration/checks/test_copies.py",
     "JS016 refill": "tests/integration/checks/test_copies.py",
     # the same functions as for JS016, with which these are followed

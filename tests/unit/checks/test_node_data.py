@@ -90,7 +90,7 @@ def test_the_log_of_a_torn_stream_is_moved_before_its_messages_and_other_streams
     (remedy,) = only("JS038", torn(with_groups(), "node2", without_blocks=[JOBS])).remedies
     assert kinds(remedy.procedure) == [Stop, MoveTorn, Pause, Start]
     (move,) = (step for step in remedy.procedure if isinstance(step, MoveTorn))
-    assert move.parts == (f"{SYSTEM}/_js_/S-R3F-KV_jobs", f"{USER}/streams/KV_jobs")
+    assert move.parts == (f"{SYSTEM}/_js_/S-R3F-KV_jobs", f"{USER}/streams/KV_jobs/msgs")
 
 
 def test_a_stopped_node_with_a_log_but_no_messages_is_rebuilt_after_the_others_have_started():
