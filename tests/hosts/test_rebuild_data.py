@@ -37,27 +37,28 @@ async def lead(lab, node):
 
 def test_js037_fault_on_a_running_and_on_a_stopped_node(tmp_path):
     """A running server keeps its process, an undo restores the owners, and a killed repair is continued."""
-    with lab_of_hosts(tmp_path) as lab, writing(lab, "node3") as acknowledged:
+    with lab_of_hosts(tmp_path) as lab:
         node1, node2 = lab["node1"], lab["node2"]
-        time.sleep(3)  # the start of a process is known to a second
-        node2.sh(f"mkdir /root-only; ln -s /root-only {HOME}/accounts/link; chown -hR 0 {HOME}/accounts")
-        before, pid = foreign_entries(node2), pid_of(node2)
-        assert roots(node1.doctor(DIAGNOSIS)) == [("JS037", ["node2"])]
-        assert "another user owns" in node1.doctor("ok-to-stop node2 --ssh").out
+        with writing(lab, "node3") as acknowledged:
+            time.sleep(3)  # the start of a process is known to a second
+            node2.sh(f"mkdir /root-only; ln -s /root-only {HOME}/accounts/link; chown -hR 0 {HOME}/accounts")
+            before, pid = foreign_entries(node2), pid_of(node2)
+            assert roots(node1.doctor(DIAGNOSIS)) == [("JS037", ["node2"])]
+            assert "another user owns" in node1.doctor("ok-to-stop node2 --ssh").out
 
-        repair(lab)
-        assert (foreign_entries(node2), pid_of(node2)) == ([f"{HOME}/accounts/link"], pid)
-        assert node2.sh("stat -c %u /root-only").out == "0\n"
-        undone = node1.doctor("fix undo --yes --ssh")
-        assert (undone.status, foreign_entries(node2), pid_of(node2)) == (0, before, pid), undone.out
+            repair(lab)
+            assert (foreign_entries(node2), pid_of(node2)) == ([f"{HOME}/accounts/link"], pid)
+            assert node2.sh("stat -c %u /root-only").out == "0\n"
+            undone = node1.doctor("fix undo --yes --ssh")
+            assert (undone.status, foreign_entries(node2), pid_of(node2)) == (0, before, pid), undone.out
 
-        node2.sh(f"rm {HOME}/accounts/link; systemctl stop symphony; chown -R 0:0 {HOME}/storage")
-        node2.sh("systemctl start symphony", check=False)
-        assert roots(node1.doctor(DIAGNOSIS)) == [("JS037", ["node2"])]
-        kill_repair_when(lab, f'[ "$(stat -c %u {HOME}/storage)" != 0 ]')
-        repair(lab)
-        assert foreign_entries(node2) == []
-        assert_whole_after_restarts(lab, acknowledged.copy())
+            node2.sh(f"rm {HOME}/accounts/link; systemctl stop symphony; chown -R 0:0 {HOME}/storage")
+            node2.sh("systemctl start symphony", check=False)
+            assert roots(node1.doctor(DIAGNOSIS)) == [("JS037", ["node2"])]
+            kill_repair_when(lab, f'[ "$(stat -c %u {HOME}/storage)" != 0 ]')
+            repair(lab)
+            assert foreign_entries(node2) == []
+        assert_whole_after_restarts(lab, acknowledged)
 
 
 def test_js038_fault_under_a_running_leader(tmp_path):
