@@ -364,6 +364,8 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
 
     It is absent where a server would start a new meta group: with an empty store, or with another system account.
     """
+    if system is None and not store.accounts:
+        return Missing.of(Reason.NOT_FOUND, store.path)
     system = system or _only_system_account(store, files)
     if system is None:
         return Missing.of(Reason.UNREADABLE, store.path, "its system account is unknown")
