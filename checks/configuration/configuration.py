@@ -91,7 +91,8 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: --node names the wrong directory. If the doctor has no permission to read a file, it skips
     this check.
 
-    By hand: correct the reported line. The log of the last start names the reason, too.
+    By hand: correct the reported line. The log of the last start names the reason, too. With the files of the other
+    nodes, `fix` can derive what is lost.
 
     Verify: run symphony-doctor again on the same directory.
     """

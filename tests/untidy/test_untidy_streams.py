@@ -46,7 +46,7 @@ def test_missing_directories_come_back(tmp_path: Path, version: str, end: str) -
             async def moved() -> None:
                 while len([*one.lab.node(name).directory.glob("storage/jetstream.before-*/*/_js_/S-*")]) < len(
                     LED + FOLLOWED
-                ):  # noqa: ASYNC110
+                ):
                     await asyncio.sleep(1)
 
             async with clients.busy(one):

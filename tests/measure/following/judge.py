@@ -31,6 +31,12 @@ _ROUTE_HOST = re.compile(r"[^/@]+(?=:\d+$)")
 _SUBJECT = re.compile(rb"\$KV\.\w+\.(?:node\d\.\d+|record-\d+)")
 _LOGGED_SUBJECT = re.compile(rb"\$KV\.\w+\.node\d\.\d+(?=.\x00_INBOX)", re.DOTALL)
 """In a Raft log, the length of the reply subject follows, and can look like a further digit."""
+_DEFAULTS = {
+    "nats.config host": "0.0.0.0",  # noqa: S104
+    "nats.config port": "4222",
+    "nats.config websocket.host": "0.0.0.0",  # noqa: S104
+    "symphony.config network.uiport": 8080,
+}
 
 
 @dataclass(frozen=True)
@@ -101,6 +107,12 @@ def changed_settings(before: NodeState, now: NodeState) -> list[str]:
     """Return the keys whose values differ. A further seed is the key of the system account."""
     added = [key for key, value in now.settings.items() if key not in before.settings and not _is_seed(value)]
     return [key for key, value in before.settings.items() if now.settings.get(key) != value] + added
+
+
+def effective_changes(before: NodeState, now: NodeState) -> list[str]:
+    """Return the changed keys, except those that were dropped and had the value that applies without them."""
+    dropped = {key for key, default in _DEFAULTS.items() if before.settings.get(key) == default} - now.settings.keys()
+    return [key for key in changed_settings(before, now) if key not in dropped]
 
 
 def _is_seed(value: object) -> bool:

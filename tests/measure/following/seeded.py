@@ -165,7 +165,7 @@ def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.Node
     settings, files = [], []
     trouble = judge.trouble(site, _SETTLES_WITHIN if is_healthy else 0)
     for node, before in mistaken.items():
-        settings += [f"{node}: {key}" for key in judge.changed_settings(before, judge.state_of(site, node))]
+        settings += [f"{node}: {key}" for key in judge.effective_changes(before, judge.state_of(site, node))]
         files += [f"{node}: {words}" for words in judge.damaged_files(site, node)]
     for node in _NODES:
         files += [f"{node}: a route names the dead machine {dead}" for dead in judge.dead_routes(site, node)]
