@@ -44,9 +44,8 @@ def test_missing_directories_come_back(tmp_path: Path, version: str, end: str) -
             command += ["--service", lab_service(one.root), f"--journal={one.root / 'journal'}"]
 
             async def moved() -> None:
-                while len([*one.lab.node(name).directory.glob("storage/jetstream.before-*/*/_js_/S-*")]) < len(
-                    LED + FOLLOWED
-                ):
+                storage = one.lab.node(name).directory / layout.STORAGE
+                while len([*storage.glob("jetstream.before-*/*/_js_/S-*")]) < len(LED + FOLLOWED):  # noqa: ASYNC110
                     await asyncio.sleep(1)
 
             async with clients.busy(one):

@@ -13,6 +13,7 @@ from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import (
+    PROCEDURE,
     Action,
     ActionIO,
     RepairFailed,
@@ -25,9 +26,9 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Finding, Gap, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, Verdict
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.remedies.executor import Executor
+from symphony_doctor.remedies.executor import Executor, _uncovering
 from symphony_doctor.remedies.plan import make_plan
-from symphony_doctor.testing import healthy
+from symphony_doctor.testing import USER, healthy
 from tests.support.frames import MadeFrame
 
 CLUSTER = healthy()
@@ -191,3 +192,21 @@ def test_a_change_that_is_not_in_the_journal_is_not_made(tmp_path: Path) -> None
     (outcome,) = walk(tmp_path, [report(found("a"))], hasty)
     assert outcome.verdict is Verdict.REFUSED
     assert not path.exists()
+
+
+@pytest.mark.parametrize(
+    ("subject", "node", "is_uncovered"),
+    [
+        (Subject("stream", "ONLY_IN_THE_FORMER_STORE", USER), "node2", True),
+        (Subject("stream", "KV_jobs", USER), "node2", False),
+        (Subject("node", "node3"), "node3", True),
+        (Subject("node", "node1"), "node1", False),
+    ],
+)
+def test_a_procedure_is_not_blamed_for_a_fault_that_it_uncovers(subject: Subject, node: str, is_uncovered) -> None:
+    """Before the procedure on node2, node2 and node3 had an error."""
+    old, new = found("old"), found("new")
+    before = report(replace(old, finding=replace(old.finding, nodes=("node2", "node3"))))
+    step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
+    after = replace(new, finding=replace(new.finding, subject=subject, nodes=(node,)))
+    assert _uncovering([step], before, CLUSTER)(after) is is_uncovered

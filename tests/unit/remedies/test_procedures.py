@@ -20,9 +20,9 @@ from symphony_doctor.model.command import EDITOR, Command, Operation, SettingCha
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Plan, PlannedStep
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, OkToStop
+from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
 from symphony_doctor.remedies.actions import procedure as actions
-from symphony_doctor.remedies.actions.procedure import is_procedure, parameters_of, procedure
+from symphony_doctor.remedies.actions.procedure import is_procedure, is_repeatable, parameters_of, procedure
 from symphony_doctor.remedies.step_io import StepIO
 from symphony_doctor.reports.plan import plan_text
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -153,11 +153,11 @@ def test_a_procedure_that_is_killed_at_any_moment_is_put_back_exactly(
     step = planned(*MOVE_STORE[:2], copy, *MOVE_STORE[3:])
     before, execute, left = nodes.files(), actions._execute, [done]
 
-    async def killed(each, files: Mapping[str, bytes], action_io: ActionIO) -> None:
+    async def killed(each, files: Mapping[str, bytes], action_io: ActionIO, awaited: str) -> None:
         if not left[0]:
             raise KeyboardInterrupt
         left[0] -= 1
-        await execute(each, files, action_io)
+        await execute(each, files, action_io, awaited)
 
     monkeypatch.setattr(actions, "_execute", killed)
     with contextlib.suppress(KeyboardInterrupt):
@@ -264,3 +264,32 @@ def test_a_procedure_does_not_stop_its_node_after_another_one_has_failed(tmp_pat
     with pytest.raises(RepairFailed, match="node2 was not stopped: Quorum"):
         run(procedure.apply(planned(*MOVE_STORE), nodes.step_io))
     assert (nodes.files(), (tmp_path / "services").exists()) == (before, False)
+
+
+REFILL = (
+    stop("node2"),
+    MoveTorn("storage", ("absent/log", "./data"), Aside("storage"), node="node2"),
+    start("node2"),
+)
+
+
+def test_an_undo_leaves_torn_parts_aside_and_the_node_running(tmp_path: Path) -> None:
+    nodes, step = Nodes(tmp_path, f"echo {{action}} >> {tmp_path / 'services'}"), planned(*REFILL)
+    run(procedure.apply(step, nodes.step_io))
+    (tmp_path / "node2/storage/data").write_text("copied from the peers")
+    after = nodes.files()
+    assert "stay aside" in run(procedure.undo(step, nodes.before, nodes.step_io))
+    assert (nodes.files(), after["node2/storage.before-s-1/data"]) == (after, "node2")
+    assert (tmp_path / "services").read_text().split() == ["stop", "start"]
+
+
+def test_a_node_whose_torn_parts_could_not_be_moved_is_not_started(tmp_path: Path) -> None:
+    nodes, step = Nodes(tmp_path, f"echo {{action}} >> {tmp_path / 'services'}"), planned(*REFILL)
+    (tmp_path / "node2/storage.before-s-1").touch()
+    with pytest.raises(RepairFailed, match="node2 stays stopped"):
+        run(procedure.apply(step, nodes.step_io))
+    assert (tmp_path / "services").read_text().split() == ["stop"]
+
+
+def test_only_a_procedure_that_moves_nothing_it_needs_is_continued_by_a_new_plan() -> None:
+    assert [is_repeatable(planned(*steps)["steps"]) for steps in (REFILL, MOVE_STORE)] == [True, False]
