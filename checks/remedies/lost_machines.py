@@ -16,7 +16,7 @@ _USER = re.compile(r"ssh://([^/@]+@)")
 
 
 def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str = "") -> tuple[Remedy, ...]:
-    """Replace the peers whose hosts are unreachable or in no route, and the ``emptied`` nodes on their own hosts.
+    """Replace the peers whose hosts are unreachable or that have a successor, and the ``emptied`` nodes.
 
     Return nothing if there is no such peer, or if `join` would refuse. ``loss`` is a sentence on what that loses.
     """
@@ -32,8 +32,9 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
         new_nodes
     ) > len(missing):
         return ()
-    if len(peers) % 2 == 0 and len(new_nodes) < len(missing) < len(members):
-        new_nodes.append(_joined_last(cluster, members))
+    new_nodes += _added_later(cluster, members, missing)[: len(missing) - len(new_nodes)]
+    if not new_nodes and not unreachable:
+        return ()  # the peer was removed from the routes on purpose
     staying = sorted((node for node in members if node not in new_nodes), key=lambda node: "://" in _place(node))
     count = len(missing) - len(new_nodes)
     placeholders = [_NEW_HOST] if count == 1 else [f"{_NEW_HOST}-{number + 1}" for number in range(count)]
@@ -67,10 +68,12 @@ def _can_be_new(node: Node, peers: Collection[str], emptied: Collection[str], *,
     return _is_on_host(node) and is_blank and (node.name in emptied or is_stranger or has_gone)
 
 
-def _joined_last(cluster: Cluster, members: Collection[Node]) -> Node:
-    """Return the member with the fewest replicas: the one that was added by hand."""
+def _added_later(cluster: Cluster, members: Collection[Node], missing: frozenset[str]) -> list[Node]:
+    """Return the members that share no stream with the ``missing`` peers: they were added by hand since."""
     assignments = (Prediction(cluster).assignments or {}).values()
-    return min(members, key=lambda node: sum(peer_id(node.peer_name) in stream.peers for stream in assignments))
+    earlier = {peer for stream in assignments if not missing.isdisjoint(stream.peers) for peer in stream.peers}
+    added = [node for node in members if peer_id(node.peer_name) not in earlier]
+    return added if len(members) - len(added) > len(missing) else []
 
 
 def _place(node: Node) -> str:

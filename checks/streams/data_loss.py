@@ -386,9 +386,9 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
 
 
 def _without_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy, ...]:
-    """Return the replacement of nodes with only copies, if their hosts are unreachable."""
-    nodes = map(cluster.node, holders)
-    return replace_machines(cluster) if all(node and is_host_unreachable(cluster, node) for node in nodes) else ()
+    """Return the replacement of nodes with only copies, unless one of their hosts responds."""
+    nodes = filter(None, map(cluster.node, holders))
+    return replace_machines(cluster) if all(is_host_unreachable(cluster, node) for node in nodes) else ()
 
 
 def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, tuple[str, str]]:

@@ -36,6 +36,7 @@ from ..common.streams import running_meta_stores
 from ..common.unread import read_first
 from ..common.wording import listing, verb
 from ..remedies.commands import CHECK_SERVERS, lost_peers, remove_peer, rescue
+from ..remedies.lost_machines import replace_machines
 from ..remedies.replacing import form_again, has_no_stream
 
 _PACKETS = (1472, 1172)
@@ -247,7 +248,12 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
             nodes=(replica.label,),
             evidence=EvidenceEntry(leader, f"{where}, meta_cluster", "the nodes of the cluster", _state(replica)),
             # of two servers with one name, one needs this peer back
-            remedies=reading or (remove_peer(label, _id(replica), replica.label) if are_distinct else CHECK_SERVERS),
+            remedies=reading
+            or (
+                (*replace_machines(cluster), remove_peer(label, _id(replica), replica.label))
+                if are_distinct
+                else CHECK_SERVERS
+            ),
             severity=Severity.ERROR if is_tight else None,
         )
 

@@ -131,7 +131,7 @@ def plan_key(
         if node.is_up and not (flaws[node.name] or restart_obstacle(gate, node, Operation.RESTART, pauses=True)):
             lines = (_KEY, *_costs(gate, node, shells[node.name]), _PAUSE)
             return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
-    return _refusal(gate, access, flaws, reasons)
+    return _refusal(gate, access, flaws, reasons, lost or ())
 
 
 def _has_no_full_resolver(node: Node) -> bool:
@@ -139,12 +139,14 @@ def _has_no_full_resolver(node: Node) -> bool:
     return isinstance(config, Seen) and config.value.resolver is not None and config.value.resolver.directory is None
 
 
-def _refusal(gate: Gate, access: RepairAccess, flaws: Mapping[str, str], reasons: Sequence[str]) -> Refusal:
+def _refusal(
+    gate: Gate, access: RepairAccess, flaws: Mapping[str, str], reasons: Sequence[str], lost: Collection[str]
+) -> Refusal:
     cluster = gate.cluster
     step = "Repair that first" if flaws else "Use --service for the command that restarts a node"
     if name := next((each for each in flaws if not flaws[each] and gate.stopping((each,)).lost), ""):
         step = f"Let the owners scale that data to 3 replicas, or give it up with `restart {name} --system-key`"
-    if others := unread_takers(cluster, access):
+    if others := [name for name in unread_takers(cluster, access) if name not in lost]:
         step = f"With --ssh or --node, the doctor could use {join_names(others)}"
     away = [f"{each.name} is cut off" for each in cluster.nodes if each.name not in flaws and is_cut_off(cluster, each)]
     return Refusal(". ".join(("access to the system account needs one restart of a node", *reasons[:2], *away, step)))

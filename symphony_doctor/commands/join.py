@@ -96,7 +96,7 @@ def command(
     from symphony_doctor.model.action import RepairRefused
     from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.join import JoinRequest, Mode, join
-    from symphony_doctor.workflows.join_survey import has_unfinished_key, survey, system_user_of
+    from symphony_doctor.workflows.join_survey import has_unfinished_key, require_key_plan, survey, system_user_of
 
     if undo and (options.dry_run or config_only):
         raise UsageError("--undo cannot be used with --dry-run or --config-only")
@@ -128,6 +128,8 @@ def command(
             found = [run_interruptible(system_user_of(start.shells[0], frame))]
         except RepairRefused as error:
             raise UsageError(f"cannot read and compare all streams: {error}") from None
+    elif lacks_key and mode is Mode.DRY_RUN and start.is_up and not target.no_seeds:
+        run_interruptible(require_key_plan(start.shells[0], frame))
     # without --creds, --config-only and a dry run of nodes that are down need no server
     if found and (given or mode in {Mode.JOIN, Mode.UNDO} or (mode is Mode.DRY_RUN and start.is_up)):
         frame.request = replace(access, credentials=found[0], tls=start.tls)

@@ -32,6 +32,8 @@ async def load_routes(site: Site) -> list[str]:
     # the doctor's own connections go to the primary
     for node in reversed(outdated):
         await site.frame.diagnose()
+        site.record.restarting = node.name
+        site.save()
         try:
             before = await restarter.control(service_shell(node), Operation.RESTART)
         except GateRefused as error:
@@ -39,6 +41,7 @@ async def load_routes(site: Site) -> list[str]:
             refused.append(node.name)
         else:
             await restarter.recover(node.name, before, former=server_id(before[1], node.name))
+    site.record.restarting = ""
     return refused
 
 

@@ -125,6 +125,8 @@ class JoinRecord(Struct):
     """the hosts of the replaced nodes, as the routes named them"""
     is_unstarted: bool = False
     """this replacement has not started any new node yet"""
+    restarting: str = ""
+    """the member whose restart for its new routes has begun"""
 
     def is_noted(self, node: int, path: str) -> bool:
         """Tell whether the record already has the original state of a node's path."""

@@ -89,6 +89,7 @@ class Join:
             await (self._grow() if record.grows else self._inherit() if record.inherits else self._prepare())
         if record.phase is Phase.PREPARED:
             await self._start_cluster()
+        await self.site.start(node for node in self.site.nodes if node.name == record.restarting)
         if record.replaced:
             await self._get_system_account()
         if record.phase is Phase.ADOPTED:
@@ -269,11 +270,8 @@ class Join:
         """Get the system account and record the streams, if the plan was made without it."""
         site, record = self.site, self.record
         await site.get_system_account(key_node(site.nodes, inherits=record.inherits))
-        if (
-            record.replaced
-            and not record.streams
-            and record.phase is (Phase.CONFIGURED if record.grows else Phase.RECORDED)
-        ):
+        is_early = record.phase is (Phase.CONFIGURED if record.grows else Phase.RECORDED)
+        if record.replaced and not record.streams and is_early:
             await site.start((site.primary,) if record.inherits else ())
             async with site.system() as system:
                 record.streams = await site.streams(system, record.members)

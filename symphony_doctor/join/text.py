@@ -29,7 +29,7 @@ _RESTART: Final = 10
 """Seconds for the stop and the start of the primary."""
 
 _WIDTH: Final = 78
-_NEW_ROUTES: Final = "At the end, the earlier nodes restart one at a time to load their new routes"
+_NEW_ROUTES: Final = "At the end, the nodes whose routes have changed restart, one at a time"
 
 
 def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
@@ -101,8 +101,7 @@ def _replacement_lines(plan: JoinPlan, replacement: Replacement) -> Iterator[str
         if replacement.removed:
             steps.append(f"Remove {join_names(replacement.removed)} from the meta group")
         steps.append("Wait until the replicas are complete, while clients work")
-        if any(node.is_member and any(node.changes()) for node in plan.nodes):
-            steps.append(_NEW_ROUTES)
+        steps.append(_NEW_ROUTES)
     yield from _numbered(*steps)
     yield from _replica_lines(plan)
 

@@ -18,7 +18,7 @@ from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.system_access import lacks_system_account
-from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
+from symphony_doctor.derivation.node_files import NATS, plan_nodes, read_nodes
 from symphony_doctor.errors import DoctorError, InputError, UsageError
 from symphony_doctor.join.fence import fenced
 from symphony_doctor.join.memory import NamedLoss, refilled
@@ -38,7 +38,7 @@ from symphony_doctor.join.undo import (
     withdraw,
 )
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
-from symphony_doctor.model.command import confirmation
+from symphony_doctor.model.command import confirmation, shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
@@ -226,6 +226,10 @@ async def _lacks_options(plan: JoinPlan, site: Site) -> bool:
 
 async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, frame: Frame) -> int:
     """Continue an interrupted join, whose plan was confirmed."""
+    if record.places != request.places and record.replaced:
+        names = (f"--replace={name}" for name in record.replaced)
+        command = shell_line("symphony-doctor", "join", *record.places, *names, "--system-key", "--temporary-keys")
+        raise UsageError(f"an earlier join is not complete ({record.phase}). To continue it, run:\n  {command}")
     if record.places != request.places:
         raise UsageError(
             f"an earlier join is not complete ({record.phase}): {' '.join(record.places)}. To continue, run it with "
@@ -338,7 +342,7 @@ async def _carry_out(site: Site) -> int:
     site.tell("\n".join(result_lines(site.record.lost_streams)))
     if found or limited or not all(stream.is_restored for stream in site.record.lost_streams):
         return 1
-    site.tell("Healthy.")
+    site.tell("" if work.outdated else "Healthy.")
     return 0
 
 
@@ -353,8 +357,9 @@ def _unfinished(record: JoinRecord) -> str:
 
 def _is_final(record: JoinRecord) -> bool:
     """Tell whether a join cannot be undone. Beside a lost peer, the cluster needs a new one from its first start."""
-    if record.grows and record.replaced and record.phase is Phase.CONFIGURED:
-        return not record.is_unstarted and record.version > 2  # noqa: PLR2004 - earlier records do not show it
+    if record.replaced and record.phase is Phase.CONFIGURED and record.version > 2:  # noqa: PLR2004 - see VERSION
+        can_run = any(kept.node and kept.path.endswith(f"/{NATS}") for kept in record.kept)
+        return can_run if record.inherits else not record.is_unstarted
     return record.phase not in REVERSIBLE and (record.grows or record.inherits)
 
 
@@ -460,6 +465,7 @@ async def _plan_undo(site: Site) -> list[NamedLoss]:
     """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``."""
     frame, record, moves_streams = site.frame, site.record, site.record.phase not in REVERSIBLE
     if record.is_unstarted:
+        await _must_be_unstarted(site)
         return []
     has_cluster = moves_streams or record.grows or record.phase is Phase.PREPARED
     if frame.request.credentials is None and (has_cluster or record.is_held or record.keys or await site.left_keys()):
@@ -471,6 +477,14 @@ async def _plan_undo(site: Site) -> list[NamedLoss]:
         # any other undo only puts the server's own files back, and is the way out of a refusal
         await require_tested(site.nodes, frame.request)
     return [] if record.grows or record.inherits or record.phase is Phase.WITHDRAWN else await losses_of_undo(site)
+
+
+async def _must_be_unstarted(site: Site) -> None:
+    """Raise ``UsageError`` if a new node has run with its new files, as after a reboot. It is a peer then."""
+    for index, node in enumerate(site.nodes):
+        is_written = not node.is_member and site.record.is_noted(index, node.shell.path(NATS))
+        if is_written and await node.shell.exists(f"{node.after.store}/jetstream"):
+            raise UsageError(_why_final(site.record, site.primary.name))
 
 
 async def _put_back(site: Site, *, restarts: bool) -> None:

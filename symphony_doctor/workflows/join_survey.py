@@ -13,9 +13,10 @@ from symphony_doctor.changes import system_key
 from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user, with_working_directory
-from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account
+from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
 from symphony_doctor.derivation.node_files import read_nodes
-from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.errors import UsageError
+from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.safety.node_store import stream_directories
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
@@ -69,6 +70,14 @@ async def system_user_of(primary: NodeShell, frame: Frame) -> Credentials:
     await get_system_account(alone, then, accounts, is_alone=True)
     frame.is_confirmed = alone.is_confirmed
     return await system_user(alone.access, alone.cluster)
+
+
+async def require_key_plan(primary: NodeShell, frame: Frame) -> None:
+    """Raise ``UsageError`` if ``system_user_of`` would refuse to add the key."""
+    alone = _alone(primary, frame)
+    plan = plan_key(await alone.observe(), alone.access, alone.shells)
+    if isinstance(plan, Refusal):
+        raise UsageError(f"cannot read and compare all streams: {plan.reason}")
 
 
 async def start_with_key(primary: NodeShell, frame: Frame) -> None:

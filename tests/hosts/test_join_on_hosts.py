@@ -22,7 +22,7 @@ def test_ssh_finds_the_nodes_that_stay(tmp_path: Path) -> None:
         asyncio.run(sample_data.wait_settled(lab, ("node1", "node2")))
         command = "join /opt/symphony node4=ssh://node3/opt/symphony --timeout 15s --temporary-keys --yes"
         refused = lab["node1"].doctor(f"{command} --replace node3")
-        assert (refused.status, "use --ssh" in " ".join(refused.err.split())) == (2, True), refused
+        assert (refused.status, "--ssh finds" in " ".join(refused.err.split())) == (2, True), refused
         done = lab["node1"].doctor(f"{command} --replace node3 --ssh")
         assert "node1, node2, node4 are now one cluster of 3 nodes" in done.out, done
         assert "one cluster already" in lab["node1"].doctor(f"{command} --ssh").out

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import shutil
 import signal
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -44,6 +45,10 @@ async def _cluster(root: Path, version: str) -> AsyncIterator[Instance]:
         await site.lab.stop()
 
 
+def _writing(site: Instance) -> AbstractAsyncContextManager[clients.Work]:
+    return clients.busy(site.lab, "alice", replicas=3, creates_buckets=False)
+
+
 async def _lose(site: Instance, name: str) -> None:
     """Kill a node, and keep its directory under another name."""
     lab = site.lab
@@ -53,6 +58,14 @@ async def _lose(site: Instance, name: str) -> None:
     lab.save()
     if len(lab.nodes) > 1:
         await sample_data.wait_settled(lab, [node.name for node in lab.nodes])
+
+
+def _keep_ui_port(site: Instance, name: str) -> None:
+    """Give a blank node with an old name the UI port on which the lab still responds for that name."""
+    if (old := site.directory(f"old-{name}")).exists():
+        network = json.loads((old / "symphony.config").read_text())["network"]
+        site.directory(name).mkdir()
+        (site.directory(name) / "symphony.config").write_text(json.dumps({"network": network}))
 
 
 async def _doctor(site: Instance, *words: str, service: str = "") -> Done:
@@ -80,7 +93,7 @@ async def _assert_whole(site: Instance, work: clients.Work) -> None:
     """Assert that each replica has all data, also after a restart of every node."""
     for node in site.lab.nodes:
         await site.lab.restart_node(node.name)
-        await sample_data.wait_settled(site.lab, [node.name for node in site.lab.nodes])
+        await site.lab.wait_healthy(within=90)
     assert await site.complaints() == []
     assert work.acknowledged
     assert await clients.missing(site.lab, "alice", work) == set()
@@ -113,8 +126,9 @@ def test_a_new_machine_takes_the_place_of_a_dead_one(tmp_path: Path, version: st
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
             config = (site.directory("node1") / "nats.config").read_bytes()
-            async with clients.busy(site.lab, "alice", replicas=3) as work:
+            async with _writing(site) as work:
                 await _lose(site, "node3")
+                _keep_ui_port(site, new)
                 refused = await _join(site, nodes, "--replace=node3", "--dry-run")
                 assert refused.status == 1
                 assert " ".join(_KEYS) in refused.output
@@ -122,6 +136,8 @@ def test_a_new_machine_takes_the_place_of_a_dead_one(tmp_path: Path, version: st
                 assert (await _join(site, nodes, *options, "--undo")).status == 0
                 assert (site.directory("node1") / "nats.config").read_bytes() == config
                 await _join(site, nodes, *options, kill_at=f"start {new}")
+                if new == "node4":
+                    await _join(site, nodes, *options, kill_at="start node1")
                 done = await _join(site, nodes, *options)
             assert (done.status, done.output.endswith("Healthy.")) == (0, True)
             assert "cannot undo" in (await _join(site, nodes, *options, "--undo")).output
@@ -137,7 +153,7 @@ def test_a_replacement_that_was_begun_by_hand_is_finished(tmp_path: Path, versio
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
-            async with clients.busy(site.lab, "alice", replicas=3) as work:
+            async with _writing(site) as work:
                 await _lose(site, "node3")
                 assert (await _join(site, nodes, "--config-only")).status == 0
                 shutil.rmtree(site.lab.root / "journal")
@@ -158,7 +174,7 @@ def test_two_lost_nodes_are_replaced_and_cannot_return(tmp_path: Path, version: 
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
-            async with clients.busy(site.lab, "alice", replicas=3) as work:
+            async with _writing(site) as work:
                 await _lose(site, "node2")
                 await _lose(site, "node3")
                 refused = await _join(site, nodes, *options)
@@ -193,8 +209,9 @@ def test_the_only_copy_of_a_stream_comes_from_the_last_backup(tmp_path: Path, ve
             site.before = await contents.record(site.lab)
             places = (f"--node={node.directory}" for node in site.lab.nodes)
             assert (await _doctor(site, "backup", "save", str(tmp_path / "backups"), *places, *_KEYS)).status == 0
-            async with clients.busy(site.lab, "alice", replicas=3) as work:
+            async with _writing(site) as work:
                 await _lose(site, "node3")
+                _keep_ui_port(site, new)
                 refused = await _join(site, nodes, *options)
                 assert "--yes-destructive=LEGACY" in refused.output
                 await _join(site, nodes, *options, "--yes-destructive=LEGACY", kill_at=f"start {new}")
@@ -214,7 +231,7 @@ def test_a_replaced_node_that_returns_is_named(tmp_path: Path, version: str) -> 
         async with _cluster(tmp_path, version) as site:
             async with site.lab.client("alice") as client:
                 await contents.single_copy(site.lab, client, "LEGACY", "node3", 3)
-            async with clients.busy(site.lab, "alice", replicas=3) as work:
+            async with _writing(site) as work:
                 await _lose(site, "node3")
                 done = await _join(site, "node1 node2 node4", "--replace=node3", *_KEYS, "--yes-destructive=LEGACY")
                 assert (done.status, "Healthy." in done.output) == (1, False)
@@ -232,7 +249,7 @@ def test_a_replaced_node_that_returns_is_named(tmp_path: Path, version: str) -> 
 def test_a_cluster_is_healthy_after_it_has_grown_to_five_nodes(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with _cluster(tmp_path, NEWEST) as site:
-            async with clients.busy(site.lab, "alice", replicas=3) as work:
+            async with _writing(site) as work:
                 assert (await _join(site, "node1 node2 node3 node4 node5", *_KEYS)).status == 0
             assert "CF011" not in (await _run(site)).output
             await _assert_whole(site, work)

@@ -32,13 +32,15 @@ class Work:
 
 
 @asynccontextmanager
-async def busy(lab: Lab, account: str, *, replicas: int = 1) -> AsyncIterator[Work]:
+async def busy(lab: Lab, account: str, *, replicas: int = 1, creates_buckets: bool = True) -> AsyncIterator[Work]:
     """Let Symphony create its buckets on every node that runs, and publish to ``LIVE``, until the block ends."""
     work = Work()
     async with lab.client(account) as client:
         config = {"name": LIVE, "subjects": [f"{LIVE}.>"], "storage": "file", "num_replicas": replicas}
         await buckets.create_streams(client, [config])
-    tasks = [asyncio.create_task(_symphony(lab, work)), asyncio.create_task(_publish(lab, account, work))]
+    tasks = [asyncio.create_task(_publish(lab, account, work))]
+    if creates_buckets:
+        tasks.append(asyncio.create_task(_symphony(lab, work)))
     try:
         yield work
     finally:
