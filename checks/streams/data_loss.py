@@ -42,6 +42,7 @@ from symphony_doctor.internal_api import (
     gaps_in,
     gaps_of,
     held_by,
+    is_absent,
     is_host_unreachable,
     items_of,
     meta_leader,
@@ -268,10 +269,26 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
             )
             for node in cluster.nodes
         ),
-        remedies=copy_storage(cluster, holders[0], empty)
-        if has_every_replicated(cluster, holders[0])
-        else start_in_order(cluster, (*_newest_first(cluster, holders), *empty)),
+        remedies=(
+            *_fill_new_machines(cluster, prediction),
+            copy_storage(cluster, holders[0], empty)
+            if has_every_replicated(cluster, holders[0])
+            else start_in_order(cluster, (*_newest_first(cluster, holders), *empty)),
+        ),
     )
+
+
+def _fill_new_machines(cluster: Cluster, prediction: Prediction) -> tuple[Remedy, ...]:
+    """Return the replacement of an empty majority on blank hosts, which has each loss confirmed by name."""
+    nodes = [node_of(cluster, name) for name in prediction.empty_majority]
+    if not all(is_absent(node.nats_config) and (node.directory or "").startswith("ssh://") for node in nodes):
+        return ()
+    gone = tuple(key for node in nodes for key in prediction.emptied.get(node.name, ()))
+    return replace_machines(cluster, prediction.empty_majority, _only_in_backups(gone) if gone else "")
+
+
+def _only_in_backups(streams: tuple[StreamKey, ...]) -> str:
+    return f"{_names(streams)} can only come from a backup"
 
 
 def _newest_first(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
@@ -366,7 +383,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
             nodes=(name,),
             evidence=_evidence(name, node_of(cluster, name).store.where, "the directory of the stream", gone),
             remedies=(
-                *replace_machines(cluster, (name,), f"{_names(gone)} can only come from a backup"),
+                *replace_machines(cluster, (name,), _only_in_backups(gone)),
                 restore_storage(cluster, name),
                 _start_without(name, gone),
                 restore_from_backup(cluster, gone, lead=f"Last resort, second step, when {name} runs"),

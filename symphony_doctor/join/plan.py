@@ -119,7 +119,7 @@ async def plan_join(
         state, streams = await _primary_from_files(files, frame), ()
         leader = state if state.leader else None
     else:
-        return JoinPlan(plan_nodes(files))
+        return JoinPlan(plan_nodes(files, members=await _stored_members(files)))
     members = frozenset((leader.name, *leader.peers)) if leader is not None else frozenset[str]()
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size, inherits = 0, False
@@ -157,6 +157,12 @@ async def plan_join(
     limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
     grows = bool(state.leader)
     return JoinPlan(nodes, grows, state, streams, held, size, inherits, tuple(losses), limited, replacement)
+
+
+async def _stored_members(files: Sequence[NodeFiles]) -> frozenset[str]:
+    """Return the servers that are in the primary's cluster by their files, and have streams. They keep their stores."""
+    configured = [node for node in files if files[0].hosts_in_routes and node.is_in_cluster_of(files[0])]
+    return frozenset([node.server_name for node in configured if node.server_name and await _streams_in(node)])
 
 
 async def _primary_from_files(files: Sequence[NodeFiles], frame: Frame) -> ServerState:
@@ -321,8 +327,12 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
 
 async def on_disk(node: PlannedNode) -> set[tuple[str, str]]:
     """Return account and name of each stream in the store of a node."""
+    return await _streams_in(node.before)
+
+
+async def _streams_in(node: NodeFiles) -> set[tuple[str, str]]:
     script = 'cd -- "$1/jetstream" 2>/dev/null || exit 0; for d in */streams/*/; do [ -d "$d" ] && echo "$d"; done; :'
-    output = await node.shell.run(script, node.before.store, what=f"list {node.before.store}")
+    output = await node.shell.run(script, node.store, what=f"list {node.store}")
     parts = (line.rstrip("/").partition("/streams/") for line in output.decode("utf-8", "replace").splitlines())
     return {(account, name) for account, _, name in parts}
 

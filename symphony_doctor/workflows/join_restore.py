@@ -77,9 +77,9 @@ async def restore_streams(site: Site) -> None:
     record = site.record
     for index, stream in enumerate(record.lost_streams):
         if stream.backup and not stream.is_restored:
-            await _wait_until_assigned(site, stream)
+            is_empty = await _is_empty(site, stream)
             try:
-                is_restored = await _restore(stream, site.frame)
+                is_restored = await _restore(stream, site.frame, is_empty=is_empty)
             except DoctorError as error:
                 site.tell(f"Cannot restore {stream.name}: {error}")
             else:
@@ -87,23 +87,26 @@ async def restore_streams(site: Site) -> None:
                 site.save()
 
 
-async def _wait_until_assigned(site: Site, lost: LostStream) -> None:
+async def _is_empty(site: Site, lost: LostStream) -> bool:
+    """Wait until a node serves a lost stream again, and tell whether it has no messages."""
     async with site.system() as system:
         async for _ in poll(_ASSIGNED, 0.5):
-            if any(stream.key == lost.key and stream.leader for stream in await site.streams(system)):
-                return
+            for stream in await site.streams(system):
+                if stream.key == lost.key and stream.leader:
+                    return not stream.messages
+    return True
 
 
-async def _restore(stream: LostStream, outer: Frame) -> bool:
+async def _restore(stream: LostStream, outer: Frame, *, is_empty: bool) -> bool:
     """Restore a stream if it is empty. A bucket that clients have written to since gets only its missing keys."""
     backup, selection = read_backup(Path(stream.backup)), Selection((stream.account,), (stream.name,))
     frame = outer.at(outer.request)
     # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
     frame.options = replace(outer.options, yes=True, confirmed=frozenset(), typed=_arguments(stream))
     frame.dialogue = replace(outer.dialogue, yes=True)
-    if await backup_restore.restore(backup, selection, frame) == 0:
-        return True
     is_bucket = any(saved.key == stream.key and saved.is_bucket for saved in backup.manifest.streams)
+    if (is_empty or not is_bucket) and await backup_restore.restore(backup, selection, frame) == 0:
+        return True
     return is_bucket and await KeyCommand(frame, backup, (), only_missing=True).run(selection) == 0
 
 

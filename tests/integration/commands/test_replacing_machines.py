@@ -60,6 +60,18 @@ async def _lose(site: Instance, name: str) -> None:
         await sample_data.wait_settled(lab, [node.name for node in lab.nodes])
 
 
+async def _put_only_copy_on(site: Instance, name: str) -> None:
+    """Create and fill the stream LEGACY. A client of NATS 2.10 cannot choose its node."""
+    async with site.lab.client("alice") as client:
+        for _ in range(100):
+            info = await buckets.request(client, "STREAM.CREATE.LEGACY", contents.configuration("LEGACY", 1))
+            if info["cluster"]["leader"] == name:
+                break
+            await buckets.request(client, "STREAM.DELETE.LEGACY")
+        await contents.publish(client, "LEGACY", 50)
+        await contents.acknowledge(client, "LEGACY", 20)
+
+
 def _keep_ui_port(site: Instance, name: str) -> None:
     """Give a blank node with an old name the UI port on which the lab still responds for that name."""
     if (old := site.directory(f"old-{name}")).exists():
@@ -204,8 +216,7 @@ def test_the_only_copy_of_a_stream_comes_from_the_last_backup(tmp_path: Path, ve
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
-            async with site.lab.client("alice") as client:
-                await contents.single_copy(site.lab, client, "LEGACY", "node3", 3)
+            await _put_only_copy_on(site, "node3")
             site.before = await contents.record(site.lab)
             places = (f"--node={node.directory}" for node in site.lab.nodes)
             assert (await _doctor(site, "backup", "save", str(tmp_path / "backups"), *places, *_KEYS)).status == 0
@@ -229,8 +240,7 @@ def test_a_replaced_node_that_returns_is_named(tmp_path: Path, version: str) -> 
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
-            async with site.lab.client("alice") as client:
-                await contents.single_copy(site.lab, client, "LEGACY", "node3", 3)
+            await _put_only_copy_on(site, "node3")
             async with _writing(site) as work:
                 await _lose(site, "node3")
                 done = await _join(site, "node1 node2 node4", "--replace=node3", *_KEYS, "--yes-destructive=LEGACY")

@@ -155,10 +155,10 @@ def configuration(name: str, replicas: int) -> dict[str, Any]:
 async def _single_copies(lab: Lab, client: Client) -> None:
     """Put a stream of one replica on each node: of many replicas, the leader's is the one that stays."""
     everyone = common.names(lab)
-    await asyncio.gather(*(single_copy(lab, client, f"{LEGACY}-{name}", name, len(everyone)) for name in everyone))
+    await asyncio.gather(*(_single_copy(lab, client, f"{LEGACY}-{name}", name, len(everyone)) for name in everyone))
 
 
-async def single_copy(lab: Lab, client: Client, stream: str, holder: str, replicas: int) -> None:
+async def _single_copy(lab: Lab, client: Client, stream: str, holder: str, replicas: int) -> None:
     await buckets.create_streams(client, [configuration(stream, replicas)])
     await publish(client, stream, 50)
     await acknowledge(client, stream, 20)
