@@ -24,48 +24,52 @@ def states_of(site):
 
 
 def test_broken_files_are_derived_after_a_kill_and_can_be_put_back(tmp_path):
-    with lab_of_hosts(tmp_path, base=Site) as site, writing(site, "node3") as acknowledged:
-        node1, node2, before = site["node1"], site["node2"], states_of(site)
-        node2.sh(f"sed -i -e '1i # rack 7' -e 's/^  no_tls: true/& \"/' -e '/^cluster/,/^}}/d' {NATS}; : > {SYMPHONY}")
-        broken = node2.sh(f"cksum {NATS} {SYMPHONY}").out
+    with lab_of_hosts(tmp_path, base=Site) as site:
+        with writing(site, "node3") as acknowledged:
+            node1, node2, before = site["node1"], site["node2"], states_of(site)
+            node2.sh(
+                f"sed -i -e '1i # rack 7' -e 's/^  no_tls: true/& \"/' -e '/^cluster/,/^}}/d' {NATS}; : > {SYMPHONY}"
+            )
+            broken = node2.sh(f"cksum {NATS} {SYMPHONY}").out
 
-        preview = node1.doctor(f"{offered_fix(site)} --dry-run").out
-        assert "+ cluster.name: symphony-cluster" in preview
-        assert node2.sh(f"cksum {NATS} {SYMPHONY}").out == broken
+            preview = node1.doctor(f"{offered_fix(site)} --dry-run").out
+            assert "+ cluster.name: symphony-cluster" in preview
+            assert node2.sh(f"cksum {NATS} {SYMPHONY}").out == broken
 
-        kill_repair_when(site, IS_STOPPED)
-        repair(site)
-        assert changed_settings(site, before) == []
-        assert node2.sh(f"head -n 1 {NATS}").out == "# rack 7\n"
+            kill_repair_when(site, IS_STOPPED)
+            repair(site)
+            assert changed_settings(site, before) == []
+            assert node2.sh(f"head -n 1 {NATS}").out == "# rack 7\n"
 
-        node2.sh(f"sed -i '/^  port: 9222/d' {NATS}")
-        broken = node2.sh(f"cksum {NATS}").out
-        assert roots(node1.doctor(DIAGNOSIS)) == [("CF015", ["node2"])]
-        repair(site)
-        with site.following():
-            undone = node1.doctor("fix undo --yes --restart --ssh")
-        assert (undone.status, node2.sh(f"cksum {NATS}").out) == (0, broken), undone.out
-        repair(site)
-        assert changed_settings(site, before) == []
-        assert_whole_after_restarts(site, acknowledged.copy())
+            node2.sh(f"sed -i '/^  port: 9222/d' {NATS}")
+            broken = node2.sh(f"cksum {NATS}").out
+            assert roots(node1.doctor(DIAGNOSIS)) == [("CF015", ["node2"])]
+            repair(site)
+            with site.following():
+                undone = node1.doctor("fix undo --yes --restart --ssh")
+            assert (undone.status, node2.sh(f"cksum {NATS}").out) == (0, broken), undone.out + undone.err
+            repair(site)
+            assert changed_settings(site, before) == []
+        assert_whole_after_restarts(site, acknowledged)
 
 
 def test_a_blank_machine_with_the_old_address_becomes_the_old_node(tmp_path):
     """The rebuild is killed between its two files. Later an operator gets as far as step 2 of the specification."""
-    with lab_of_hosts(tmp_path, bridged=True, base=Site) as site, writing(site, "node3") as acknowledged:
-        before = states_of(site)
-        site.wipe(["node2"])
-        assert "shows the setup wizard" in " ".join(site["node1"].doctor("run --ssh").out.split())
-        kill_repair_when(site, f"[ -e {NATS} ]")
-        repair(site)
-        assert changed_settings(site, before) == []
+    with lab_of_hosts(tmp_path, bridged=True, base=Site) as site:
+        with writing(site, "node3") as acknowledged:
+            before = states_of(site)
+            site.wipe(["node2"])
+            assert "shows the setup wizard" in " ".join(site["node1"].doctor("run --ssh").out.split())
+            kill_repair_when(site, f"[ -e {NATS} ]")
+            repair(site)
+            assert changed_settings(site, before) == []
 
-        site.wipe(["node2"])
-        site["node1"].sh(
-            f"sed -e /^server_name/d -e '/^cluster/,/^}}/d' {NATS} | ssh node2 'umask 077; cat > {NATS}'; "
-            f"ssh node2 'umask 077; cat > {SYMPHONY}' < {SYMPHONY}"
-        )
-        site["node2"].sh(f"chown symphony {NATS} {SYMPHONY}; systemctl restart symphony")
-        repair(site)
-        assert changed_settings(site, before) == []
-        assert_whole_after_restarts(site, acknowledged.copy())
+            site.wipe(["node2"])
+            site["node1"].sh(
+                f"sed -e /^server_name/d -e '/^cluster/,/^}}/d' {NATS} | ssh node2 'umask 077; cat > {NATS}'; "
+                f"ssh node2 'umask 077; cat > {SYMPHONY}' < {SYMPHONY}"
+            )
+            site["node2"].sh(f"chown symphony {NATS} {SYMPHONY}; systemctl restart symphony")
+            repair(site)
+            assert changed_settings(site, before) == []
+        assert_whole_after_restarts(site, acknowledged)

@@ -35,6 +35,8 @@ BY_HAND = (
     "an address at which clients reach", "as in a backup", "the key that encrypted", "Restore the cluster block",
     # a part of the identity is never copied alone
     "from a node with a valid copy",
+    # the rebuild of the node, which is the next remedy, derives the value
+    "as on the other nodes",
     # `fix` completes a deletion that a resolver shows; the other decisions on such an account are manual
     "If the account is still needed",
 )  # fmt: skip

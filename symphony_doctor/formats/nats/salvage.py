@@ -12,7 +12,7 @@ from symphony_doctor.formats.position import FormatError
 _STARTS_ENTRY: Final = re.compile(r"""["']?[A-Za-z_]""")
 _CLOSERS: Final = ("", "}\n", "]\n", "  ]\n}\n", "  }\n}\n", "    ]\n  }\n}\n", "    }\n  }\n}\n")
 _MOST_LINES: Final = 200
-"""Lines of one entry that are left out in turn. Each attempt parses the whole entry."""
+"""Lines of one entry that are omitted in turn. Each attempt parses the whole entry."""
 
 
 class HasIncludeError(ValueError):
@@ -56,7 +56,7 @@ def _swallows_entries(text: str) -> bool:
 
 
 def _is_complete(before: str, entry: str) -> bool:
-    """Tell whether an entry is valid, and ends so that the next line begins an entry of its own."""
+    """Tell whether an entry is valid, and ends so that the next line begins a new entry."""
     try:
         last = parsed(f"{before}{entry}\nend_of_entry: 1\n", "nats.config").entries[-1:]
     except FormatError:

@@ -30,9 +30,9 @@ def test_cf015_fault_a_node_without_its_websocket_port(start):
     """The server starts without a complaint, and browsers cannot connect to it."""
     lab = start(nodes=3)
     node = lab.node("node2")
-    edit(lab, rf"  port: {node.address.websocket_port}\n", "")
+    edit(lab, rf"  port: {node.websocket_port}\n", "")
     with pytest.raises(ConnectionRefusedError):
-        socket.create_connection((node.host, node.address.websocket_port), timeout=3)
+        socket.create_connection((node.host, node.websocket_port), timeout=3)
     assert findings(lab) == [("CF015", ["node2"])]
 
 
