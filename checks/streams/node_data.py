@@ -88,7 +88,7 @@ def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
         *DIVIDED,
         *ISOLATED,
         FULL_DISK,
-        *on_same_node("JS037", "CF004", "AC010", "SV014", "SY005", "CF002"),
+        *on_same_node("JS037", "CF004", "AC010", "SV014", "SY005", "CF002", "RT003", "RT006"),
         *anywhere("QU001", "QU002"),
     ),
 )
@@ -112,8 +112,10 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     damages = StoreDamages(cluster)
     for node in cluster.nodes:
-        damage = damages.of(node) if node.is_up else StoreDamage()
-        if not damage.exists or _is_left_to_streams(cluster, node, damage) or _lacks_only_jwts(node, damage):
+        # a copy of the node's directory can lack any part
+        is_original = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
+        damage = damages.of(node) if node.is_up and is_original else StoreDamage()
+        if not damage.exists or _is_left_to_streams(cluster, node, damage) or _lacks_only_jwts(cluster, node, damage):
             continue
         remedy = rebuild(cluster, node) if damage.can_refill else None
         yield node_finding(
@@ -126,16 +128,21 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _is_left_to_streams(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:
     """Tell whether JS002 reports all of the damage, and has the better remedies: those for each stream."""
-    streams = [cluster.stream(torn.key.account, torn.key.name) for torn in damage.streams]
-    are_missing = [stream is not None and node.name not in stream.directories for stream in streams]
+    streams = [stream for torn in damage.streams if (stream := cluster.stream(torn.key.account, torn.key.name))]
+    are_missing = [node.name not in stream.directories for stream in streams]
     if damage.obstacle:
         return any(are_missing)
-    return are_missing == [True] and not damage.is_meta_torn
+    if damage.is_meta_torn or not all(are_missing):
+        return False
+    # a server that never started these replicas creates them without a restart
+    is_unlisted = isinstance(node.jetstream, Seen) and not any(node.name in stream.listed_by for stream in streams)
+    return len(streams) == 1 or is_unlisted
 
 
-def _lacks_only_jwts(node: Node, damage: StoreDamage) -> bool:
-    """Tell whether a server may never have created the streams, because it lacks the JWTs of their accounts."""
-    accounts = {file.account for file in items_of(node.account_files) if isinstance(file.token, Token)}
+def _lacks_only_jwts(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:
+    """Tell whether a server may never have created the streams, because it has no valid JWTs of their accounts."""
+    tokens = (file.token for file in items_of(node.account_files) if isinstance(file.token, Token))
+    accounts = {token.subject for token in tokens if not token.expires_at or token.expires_at > cluster.observed_at}
     is_unknown = accounts.isdisjoint(torn.key.account for torn in damage.streams)
     return bool(accounts) and is_unknown and not damage.is_meta_torn
 

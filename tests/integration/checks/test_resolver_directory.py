@@ -74,15 +74,15 @@ def test_ac010_fault_directory_of_root() -> None:
         # the lab has no UI for a server that it did not start itself
         findings = [each for each in report["findings"] if each["code"] != "UI001"]
         roots = [each for each in findings if each["cause"] is None]
-        assert [(each["code"], each["nodes"]) for each in roots] == [("AC010", ["node2"])]
+        assert [(each["code"], each["nodes"]) for each in roots] == [("JS037", ["node2"])]
         # replicas of the server that was started again may still catch up
-        assert {each["code"] for each in findings} - {"JS003"} == {"AC010", "AC001"}
+        assert {each["code"] for each in findings} - {"JS003"} == {"JS037", "AC010", "AC001"}
 
         (line,) = (each for each in roots[0]["remedies"][0]["commands"] if each.startswith("sudo chown"))
         subprocess.run(shlex.split(line)[1:], check=True)
         asyncio.run(push(lab, jwt))
         _, report = Doctor(lab).run("both")
-        assert [each["code"] for each in report["findings"] if each["code"] in {"AC001", "AC010"}] == []
+        assert [each["code"] for each in report["findings"] if each["code"] in {"AC001", "AC010", "JS037"}] == []
     finally:
         if server is not None:
             server.kill()
