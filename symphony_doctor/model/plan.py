@@ -60,7 +60,7 @@ class PlannedStep(Struct, frozen=True):
     step: Step
     cause: str | None = None
     difference: tuple[str, ...] = ()
-    """the lines that show how files change, if only reading them tells"""
+    """the lines that show how derived files change"""
 
     @property
     def changes(self) -> tuple[str, ...]:

@@ -186,8 +186,8 @@ class DamagedFile(Struct, frozen=True):
 class DeriveConfiguration(RemedyStep, frozen=True):
     """Complete the damaged files of a node from those of its peers. Its own values and comments stay.
 
-    The other fields are what the cluster knows of the node. ``address`` and ``routes`` are ``host:port`` of its own
-    route port and of the others. ``store`` is the store_dir that has its data; empty if unknown.
+    The other fields are what the cluster knows of the node. ``address`` and ``routes`` are ``host:port`` of its
+    route port and of those of the others. ``store`` is the store_dir that has its data; empty if unknown.
     """
 
     files: tuple[DamagedFile, ...]

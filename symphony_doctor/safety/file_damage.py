@@ -197,7 +197,7 @@ def _has_started_with(node: Node, config: NatsConfig | SymphonyConfig) -> bool:
 
 
 def _differs_in_identity(own: NatsConfig, model: NatsConfig) -> bool:
-    """Tell whether a file has an identity that is damaged. A JWT that was issued anew is valid, and no damage."""
+    """Tell whether a file has an identity that is damaged. A JWT that was reissued is valid, and no damage."""
     tokens = [*(operator.value for operator in own.operators), *(entry.token for entry in own.preload)]
     if not all(isinstance(token, Token) and token.signature_valid for token in tokens):
         return True
@@ -240,7 +240,7 @@ def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
 
 
 def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
-    """Return network.uiport of a node if it is below 1024, unlike that of its peers, and is not known to work."""
+    """Return network.uiport of a node if it is below 1024, unlike that of its peers, and may not work."""
     models = [config for _, config in _symphony_models(cluster, node)]
     if not models or not isinstance(node.symphony_config, Seen):
         return None

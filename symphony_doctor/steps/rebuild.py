@@ -1,4 +1,4 @@
-"""The one repair that derives a node from its peers: stop it, change what is broken, and start it again."""
+"""The one repair that derives a node from its peers: stop it, change its broken parts, and start it again."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, Start, Stop, Wait
-from symphony_doctor.model.words import join_names
+from symphony_doctor.model.words import first_few, join_names
+from symphony_doctor.safety.node_store import held_streams
+from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.steps.rebuild_data import data_repair, owner_repair
 from symphony_doctor.steps.rebuild_files import file_repair
@@ -30,9 +32,16 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     if not any(other.is_down for other in cluster.nodes if other is not node):
         # with another node down, no wait would end
         steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
-    if files.loss:
-        return Remedy(f"{_title(node, files, data)}. {files.loss}", tuple(steps), Risk.DESTRUCTIVE, rebuilds=node.name)
-    return Remedy(_title(node, files, data), tuple(steps), Risk.DISRUPTIVE, rebuilds=node.name)
+    title = ". ".join(filter(None, (_title(node, files, data), files.loss, _lost_with_disk(cluster, node))))
+    return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE, rebuilds=node.name)
+
+
+def _lost_with_disk(cluster: Cluster, node: Node) -> str:
+    """Name the positions of consumers and the streams in memory that only a node without a store had."""
+    if not node.is_down or held_streams(node):
+        return ""
+    lost = [loss.words for loss in lost_with(cluster, Operation.REPLACE, (node.name,)) if isinstance(loss, OnlyCopy)]
+    return f"No other node has {first_few(lost, 3)}" if lost else ""
 
 
 def _title(node: Node, files: Part, data: Part) -> str:

@@ -46,7 +46,7 @@ def test_broken_files_are_derived_after_a_kill_and_can_be_put_back(tmp_path):
             assert roots(node1.doctor(DIAGNOSIS)) == [("CF015", ["node2"])]
             repair(site)
             with site.following():
-                undone = node1.doctor("fix undo --yes --restart --ssh")
+                undone = node1.doctor("fix undo --yes --ssh")
             assert (undone.status, node2.sh(f"cksum {NATS}").out) == (0, broken), undone.out + undone.err
             repair(site)
             assert changed_settings(site, before) == []

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import re
 import shutil
 import signal
 from collections.abc import Awaitable, Callable
@@ -23,6 +22,7 @@ from tests.support.program import killing_service
 from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, draws, site, variants
 from tests.untidy.commands import NODES, Done
+from tests.untidy.joining import run_join
 from tests.untidy.site import Site
 
 pytestmark = pytest.mark.cluster
@@ -38,43 +38,9 @@ _PHASES = [
 _SEQUELS = pytest.mark.parametrize("sequel", ["continued", "undone"])
 
 
-async def _join(
-    one: Site,
-    *options: str,
-    nodes: tuple[str, ...] = NODES,
-    service: str = "",
-    stop_when: Callable[[], Awaitable[None]] | None = None,
-    stop_with: signal.Signals = signal.SIGKILL,
-) -> Done:
-    """Run join. If it asks to confirm losses, run it again with these confirmations."""
-    command = commands.join(one, *options, nodes=nodes, service=service)
-    confirmed: set[str] = set()
-    while True:
-        done = await commands.run(command, stop_when=stop_when, stop_with=stop_with)
-        names = set(re.findall(r"--yes-destructive[ =]'?([\w.-]*\w)", done.output)) - {"NAME"} - confirmed
-        if done.status <= 0 or not names:
-            return done
-        _expect_losses(one, names, is_undo="--undo" in options)
-        confirmed |= names
-        command += [word for name in sorted(names) for word in ("--yes-destructive", name)]
-
-
 async def _kill(one: Site, service: str, *options: str, nodes: tuple[str, ...] = NODES) -> None:
     """Run join with a service command that kills it."""
-    assert (await _join(one, *options, "--service", service, nodes=nodes)).status == -signal.SIGKILL
-
-
-def _expect_losses(one: Site, names: set[str], *, is_undo: bool) -> None:
-    """Accept the losses that the servers cannot avoid. Any other is a fault, confirmed or not."""
-    for (_, stream), record in one.records.items():
-        if stream not in names:
-            continue
-        is_in_memory = record.config["storage"] == "memory"
-        record.may_be_lost |= is_in_memory and one.minor_version < 15
-        record.may_skip |= is_undo and "sources" in record.config
-        for each in record.consumers.values():
-            # a backup from a cluster lacks the acknowledgements after the oldest pending message
-            each.may_restart |= (record.may_be_lost or is_undo) if is_in_memory else "mem_storage" in each.config
+    assert (await run_join(one, *options, "--service", service, nodes=nodes)).status == -signal.SIGKILL
 
 
 async def _assert_cluster(one: Site, done: Done, nodes: tuple[str, ...] = NODES) -> None:
@@ -110,7 +76,7 @@ def test_join_adds_its_temporary_keys_again(tmp_path: Path, seed: int) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1) as one:
             async with clients.busy(one), dropping_keys(one.lab, seed, 0.3):
-                done = await _join(one)
+                done = await run_join(one)
             await _assert_cluster(one, done)
 
     asyncio.run(scenario())
@@ -130,12 +96,12 @@ def test_a_memory_stream_under_lowered_limits_is_carried_or_stops_the_join(tmp_p
             await draws.limit(lab, "narrow", {"max_ack_pending": 10})
             before = await draws.content(lab, "narrow")
 
-            refused = await _join(one)
+            refused = await run_join(one)
             assert (refused.status, "could not be restored" in " ".join(refused.output.split())) == (1, True)
             assert await draws.content(one.lab, "narrow") == before
 
             await draws.limit(lab, "narrow", payload=16_000)
-            assert _is_joined(await _join(one))
+            assert _is_joined(await run_join(one))
             assert await draws.content(one.lab, "narrow") == before
 
     server = server_of(NEWEST)
@@ -147,7 +113,7 @@ def test_join_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool) ->
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
             async with clients.busy(one):
-                done = await _join(one)
+                done = await run_join(one)
             await _assert_cluster(one, done)
 
     server = server_of(version)
@@ -160,8 +126,8 @@ def test_undo_of_a_complete_join_loses_nothing(tmp_path: Path, version: str, *, 
         async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
             config = _config(one)
             async with clients.busy(one):
-                assert _is_joined(await _join(one))
-                done = await _join(one, "--undo")
+                assert _is_joined(await run_join(one))
+                done = await run_join(one, "--undo")
             await _assert_instance(one, done, config)
 
     server = server_of(version)
@@ -178,10 +144,10 @@ def test_an_undo_that_is_killed_loses_nothing(tmp_path: Path, moment: tuple[str,
         async with site.running(tmp_path / "lab", nodes=1) as one:
             config = _config(one)
             async with clients.busy(one):
-                assert _is_joined(await _join(one))
+                assert _is_joined(await run_join(one))
                 await _kill(one, killing_service(one.root, *moment), "--undo")
                 await asyncio.sleep(_DELAY)
-                done = await _join(one, "--undo")
+                done = await run_join(one, "--undo")
             await _assert_instance(one, done, config)
 
     asyncio.run(scenario())
@@ -198,7 +164,7 @@ async def _finish(one: Site, disturbed: Callable[[], Awaitable[None]], sequel: s
     config = _config(one)
     async with clients.busy(one):
         await disturbed()
-        done = await (_join(one) if sequel == "continued" else _join(one, "--undo"))
+        done = await (run_join(one) if sequel == "continued" else run_join(one, "--undo"))
     await (_assert_cluster(one, done) if sequel == "continued" else _assert_instance(one, done, config))
 
 
@@ -210,7 +176,7 @@ def test_a_join_that_is_stopped_loses_nothing(
     tmp_path: Path, version: str, phase: Phase, number: signal.Signals, sequel: str
 ) -> None:
     async def stop(one: Site) -> None:
-        if _is_joined(await _join(one, stop_when=partial(_reaches, one, phase), stop_with=number)):
+        if _is_joined(await run_join(one, stop_when=partial(_reaches, one, phase), stop_with=number)):
             pytest.skip(f"the join did not stay in phase {phase.name}")
         await asyncio.sleep(_DELAY)
 
@@ -235,7 +201,7 @@ def test_a_node_that_starts_late_loses_nothing(tmp_path: Path, version: str, nod
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
             async with clients.busy(one):
-                done = await _join(one, service=str(slow))
+                done = await run_join(one, service=str(slow))
             await _assert_cluster(one, done)
 
     server = server_of(version)
@@ -248,7 +214,7 @@ def test_growing_to_five_nodes_loses_nothing(tmp_path: Path) -> None:
         async with site.running(tmp_path / "lab", nodes=3) as one:
             async with clients.busy(one):
                 await commands.run(commands.fix(one))
-                done = await _join(one, nodes=(*NODES, "node4", "node5"))
+                done = await run_join(one, nodes=(*NODES, "node4", "node5"))
             assert await audit.after_change(one) == []
             assert _is_joined(done)
             assert len(one.lab.urls()) == 5
@@ -268,10 +234,10 @@ def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequ
                 await commands.run(commands.fix(one))
                 await _kill(one, killing_service(one.root, "start", "node5"), nodes=five)
                 if sequel == "continued":
-                    assert _is_joined(await _join(one, nodes=five))
+                    assert _is_joined(await run_join(one, nodes=five))
                 else:
                     await _kill(one, killing_service(one.root, "stop", "node5"), "--undo", nodes=five)
-                    assert (await _join(one, "--undo", nodes=five)).status == 0
+                    assert (await run_join(one, "--undo", nodes=five)).status == 0
             # on 2.10, the replicas of a scaled stream with interest retention can differ by an acknowledged message
             one.records["alice", "EVENTS"].may_keep_more = version == OLDEST
             await wait_for_peers(one.lab, len(five if sequel == "continued" else NODES))
@@ -290,12 +256,12 @@ def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, variant: str) -> No
         """Kill the join before the new node starts, and when the dead one has been removed."""
         await _kill(one, killing_service(one.root, "start"), *replace, nodes=nodes)
         removed = partial(_reaches, one, Phase.STARTED)
-        assert (await _join(one, *replace, nodes=nodes, stop_when=removed)).status == -signal.SIGKILL
+        assert (await run_join(one, *replace, nodes=nodes, stop_when=removed)).status == -signal.SIGKILL
 
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, encrypted=variant == "encrypted") as one:
             async with clients.busy(one):
-                assert _is_joined(await _join(one))
+                assert _is_joined(await run_join(one))
                 before = await audit.replica_counts(one)
                 lab = one.lab
                 await lab.stop_node("node3", kill=True)
@@ -305,7 +271,7 @@ def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, variant: str) -> No
                 await sample_data.wait_settled(lab, ["node1", "node2"])
                 if variant == "killed":
                     await kill_twice(one)
-                done = await _join(one, *replace, nodes=nodes)
+                done = await run_join(one, *replace, nodes=nodes)
             assert _is_joined(done)
             assert await audit.after_change(one) == []
             assert await audit.replica_counts(one) == before

@@ -282,7 +282,7 @@ def rename_key(text: str, file: str, path: Path, name: str) -> str:
 
 
 def keys_in(text: str, file: str, block: Path) -> list[str] | None:
-    """Return the keys of a block as they appear in a path; ``None`` if there is no such block."""
+    """Return the keys of a block as they appear in a path; ``None`` if the block does not exist."""
     found = _find(text, file, block) if block else _spans(text, file)
     if found is None or found.kind != "MAP_START":
         return None

@@ -1,0 +1,62 @@
+"""The rebuild of a node by ``fix``, on untidy data and under load, killed halfway and run again."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+
+from symphony_doctor.lab import sample_data
+from tests.support.program import lab_service
+from tests.support.servers import server_of
+from tests.untidy import audit, clients, commands, site, variants
+from tests.untidy.joining import run_join
+from tests.untidy.site import Site
+
+pytestmark = pytest.mark.cluster
+
+
+def _damage(directory: Path, *, keeps_data: bool) -> None:
+    """Cut nats.config, and remove symphony.config. The ports stay, because the clients of the test know them."""
+    config = directory / "nats.config"
+    text = config.read_text()
+    config.write_text(text[: text.index("operator: ") + 40])
+    (directory / "symphony.config").unlink()
+    for name in () if keeps_data else ("storage", "accounts"):
+        shutil.rmtree(directory / name)
+
+
+async def _rebuild_after_a_kill(one: Site) -> commands.Done:
+    command = commands.fix(one, "--select", "CF001,QU", "--restart", "--service", lab_service(one.root))
+
+    async def has_written_a_file() -> None:
+        while not list((one.root / "node3").glob("nats.config.before-*-1")):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+    assert (await commands.run(command, stop_when=has_written_a_file)).status == -signal.SIGKILL
+    return await commands.run(command)
+
+
+@variants.every_server
+@pytest.mark.parametrize("keeps_data", [True, False], ids=["files", "blank"])
+def test_a_rebuild_loses_nothing(tmp_path: Path, version: str, *, encrypted: bool, keeps_data: bool) -> None:
+    """The node has no single copy: join puts them all on the first node."""
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, server=server, encrypted=encrypted) as one:
+            async with clients.busy(one):
+                await run_join(one)
+                before = await audit.replica_counts(one)
+                await one.lab.stop_node("node3", kill=True)
+                _damage(one.root / "node3", keeps_data=keeps_data)
+                await sample_data.wait_settled(one.lab, ["node1", "node2"])
+                done = await _rebuild_after_a_kill(one)
+            assert done.status == 0, done.output
+            assert await audit.after_change(one) == []
+            assert await audit.replica_counts(one) == before
+
+    server = server_of(version)
+    asyncio.run(scenario())
