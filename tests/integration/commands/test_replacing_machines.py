@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.lab import buckets, sample_data
+from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
 from tests.measure.joining import clients
 from tests.measure.joining.instance import Instance
@@ -63,13 +63,21 @@ async def _lose(site: Instance, name: str) -> None:
 async def _put_only_copy_on(site: Instance, name: str) -> None:
     """Create and fill the stream LEGACY. A client of NATS 2.10 cannot choose its node."""
     async with site.lab.client("alice") as client:
-        for _ in range(100):
-            info = await buckets.request(client, "STREAM.CREATE.LEGACY", contents.configuration("LEGACY", 1))
-            if info["cluster"]["leader"] == name:
-                break
-            await buckets.request(client, "STREAM.DELETE.LEGACY")
+        await buckets.create_streams(client, [contents.configuration("LEGACY", 3)])
         await contents.publish(client, "LEGACY", 50)
         await contents.acknowledge(client, "LEGACY", 20)
+
+        async def complaint() -> str | None:
+            info = await buckets.request(client, "STREAM.INFO.LEGACY")
+            if info["cluster"].get("leader") != name:
+                await buckets.request(client, "STREAM.LEADER.STEPDOWN.LEGACY")
+            elif info["config"]["num_replicas"] > 1:
+                await buckets.request(client, "STREAM.UPDATE.LEGACY", contents.configuration("LEGACY", 1), attempt=5)
+            elif not info["cluster"].get("replicas"):
+                return None
+            return f"LEGACY is not on {name} alone"
+
+        await control.until(complaint, within=90, every=1)
 
 
 def _keep_ui_port(site: Instance, name: str) -> None:
@@ -148,8 +156,6 @@ def test_a_new_machine_takes_the_place_of_a_dead_one(tmp_path: Path, version: st
                 assert (await _join(site, nodes, *options, "--undo")).status == 0
                 assert (site.directory("node1") / "nats.config").read_bytes() == config
                 await _join(site, nodes, *options, kill_at=f"start {new}")
-                if new == "node4":
-                    await _join(site, nodes, *options, kill_at="start node1")
                 done = await _join(site, nodes, *options)
             assert (done.status, done.output.endswith("Healthy.")) == (0, True)
             assert "cannot undo" in (await _join(site, nodes, *options, "--undo")).output
@@ -257,10 +263,14 @@ def test_a_replaced_node_that_returns_is_named(tmp_path: Path, version: str) -> 
 
 
 def test_a_cluster_is_healthy_after_it_has_grown_to_five_nodes(tmp_path: Path) -> None:
+    """The join is killed while the first node is down for its new routes."""
+
     async def scenario() -> None:
         async with _cluster(tmp_path, NEWEST) as site:
             async with _writing(site) as work:
-                assert (await _join(site, "node1 node2 node3 node4 node5", *_KEYS)).status == 0
+                nodes, credentials = "node1 node2 node3 node4 node5", f"--creds={site.lab.system_credentials}"
+                await _join(site, nodes, *_KEYS, credentials, kill_at="start node1")
+                assert (await _join(site, nodes, *_KEYS, credentials)).status == 0
             assert "CF011" not in (await _run(site)).output
             await _assert_whole(site, work)
 
