@@ -7,15 +7,16 @@ import contextlib
 import shlex
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count, cycle
 from pathlib import Path
 from threading import Event
 
 import pytest
+from nats.aio.client import Client
 
-from symphony_doctor.lab import buckets, control
+from symphony_doctor.lab import buckets, control, http
 from symphony_doctor.lab.cluster import Lab
 from tests.measure.following.screens import Screen, changes, next_offer, transcript_of
 from tests.measure.following.symphony import UNAVAILABLE
@@ -65,8 +66,18 @@ def install(request: pytest.FixtureRequest, lab: Lab, tmp_path_factory: pytest.T
             yield lambda folder, layout: StatefulSet(cluster, lab, folder, layout)
 
 
-def connected(site: Installation, account: str, node: str):
-    return control.connected(f"nats://{site.address(node)}:4222", site.lab.credentials_of(account))
+@contextlib.asynccontextmanager
+async def connected(site: Installation, account: str, node: str) -> AsyncIterator[Client]:
+    address = site.address(node)
+    # the client would try again for minutes
+    if not await http.sends_greeting(address, 4222):
+        await asyncio.sleep(0.1)
+        raise ConnectionError(f"{node} does not respond")
+    async with (
+        asyncio.timeout(15),
+        control.connected(f"nats://{address}:4222", site.lab.credentials_of(account)) as client,
+    ):
+        yield client
 
 
 @contextlib.contextmanager
