@@ -40,7 +40,7 @@ from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.safety.file_damage import is_empty, nats_models, reserved_ui_port, unusable_listeners
-from symphony_doctor.safety.lost_machines import is_host_unreachable, name_of, stored_peers
+from symphony_doctor.safety.lost_machines import is_host_unreachable, name_of, stored_peers, voters
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import assignments_in, denied_data, held_by, meta_logs
@@ -178,5 +178,6 @@ __all__ = [
     "texts",
     "timing",
     "unusable_listeners",
+    "voters",
     "with_condition",
 ]

@@ -48,6 +48,7 @@ from ..common.settings import setting_of
 from ..common.terminating import terminating
 from ..common.unread import read_first
 from ..remedies.commands import RESTART, copy_key, edit, restart, set_key
+from ..remedies.lost_machines import replace_machines
 from ..remedies.starting import lacks_store_key
 from .symphony_not_loaded import symphony_not_loaded
 
@@ -99,7 +100,7 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         # a directory with neither file is that of a new machine
         if is_absent(node.symphony_config) and is_absent(node.nats_config) and (source := _with_identity(cluster)):
-            yield _without_files(node, source)
+            yield _without_files(cluster, node, source)
             continue
         for name, evidence in (("symphony.config", node.symphony_config), ("nats.config", node.nats_config)):
             if isinstance(evidence, Missing) and _is_unknown(evidence):
@@ -133,7 +134,7 @@ def _with_identity(cluster: Cluster) -> str | None:
     return next((each.name for each in cluster.nodes if _has_identity(each.symphony_config, each.nats_config)), None)
 
 
-def _without_files(node: Node, source: str) -> Finding:
+def _without_files(cluster: Cluster, node: Node, source: str) -> Finding:
     """Report a node that has neither file: both are copied at once."""
     files = {"symphony.config": node.symphony_config, "nats.config": node.nats_config}
     symphony, nats = (
@@ -147,7 +148,11 @@ def _without_files(node: Node, source: str) -> Finding:
         title=f"{node.name} has neither symphony.config nor nats.config",
         detail=f"{_WIZARD if node.has_process else 'Without them, it shows the setup wizard'}. {_NO_WIZARD}",
         evidence=(*symphony.evidence, *nats.evidence),
-        remedies=(with_condition(f"If the machine of {node.name} is new:", copy), *nats.remedies),
+        remedies=(
+            *replace_machines(cluster),
+            with_condition(f"If the machine of {node.name} is new:", copy),
+            *nats.remedies,
+        ),
     )
 
 

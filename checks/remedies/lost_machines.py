@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection
 
 from symphony_doctor.api import Cluster, Doctor, Node, Prediction, Remedy, Risk, Seen, path_argument, peer_id, pod_of
-from symphony_doctor.internal_api import is_host_unreachable, name_of, stored_peers
+from symphony_doctor.internal_api import is_host_unreachable, name_of, stored_peers, voters
 
 from ..common.wording import listing, verb
 from .commands import option
@@ -21,7 +21,7 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
     Return nothing if there is no such peer, or if `join` would refuse. ``loss`` is a sentence on what that loses.
     """
     peers = stored_peers(cluster)
-    members = [node for node in cluster.nodes if node.is_up and peer_id(node.peer_name) in peers]
+    members = voters(cluster)
     missing = peers - {peer_id(node.peer_name) for node in members}
     if not missing or not all(map(_is_on_host, members)) or 1 < len(members) <= len(missing):
         return ()

@@ -17,7 +17,7 @@ from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.words import join_names
-from symphony_doctor.safety.lost_machines import name_of, stored_peers
+from symphony_doctor.safety.lost_machines import name_of, stored_peers, voters
 from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import Content, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
@@ -42,7 +42,7 @@ def state_from_files(cluster: Cluster, greeting: Greeting) -> ServerState:
     name, peers = greeting.server_name, stored_peers(cluster)
     if not peers:
         raise UsageError(f"--replace: {name} is not in a cluster" if not greeting.cluster else _unreadable(name))
-    up = {node.peer_name for node in cluster.nodes if node.is_up and peer_id(node.peer_name) in peers}
+    up = {node.peer_name for node in voters(cluster)}
     leader = name if 2 * len(up) > len(peers) else ""
     others = tuple(sorted(up - {name}))
     return ServerState(name, greeting.server_id, greeting.version, leader, others, len(peers), is_clustered=True)
@@ -137,7 +137,7 @@ def _former_hosts(nodes: Sequence[PlannedNode]) -> tuple[str, ...]:
 def require_quorum_nodes(primary: str, cluster: Cluster, count: int, replaced: Sequence[str]) -> None:
     """Raise ``UsageError`` unless the primary is the last of its cluster, and ``count`` nodes replace the others."""
     lost = {peer: name_of(cluster, peer) for peer in stored_peers(cluster) - {peer_id(primary)}}
-    if up := sorted(node.peer_name for node in cluster.nodes if node.is_up and peer_id(node.peer_name) in lost):
+    if up := sorted(node.peer_name for node in voters(cluster) if peer_id(node.peer_name) in lost):
         raise UsageError(
             f"{primary} has no quorum, but {join_names(up)} is up as well, and can have newer data. join restores a "
             "quorum only from the last node of a cluster. `symphony-doctor run --ssh` shows the repair"

@@ -18,6 +18,30 @@ def stored_peers(cluster: Cluster) -> frozenset[str]:
     return frozenset(max(states, key=lambda state: state.index).peers) if states else frozenset()
 
 
+def voters(cluster: Cluster) -> list[Node]:
+    """Return the running peers of the meta group, without those that have lost their stores.
+
+    Such a node must not count toward a quorum: with one new node, it would outvote the last one that has the data.
+    """
+    peers = stored_peers(cluster)
+    running = (node for node in cluster.nodes if node.is_up and peer_id(node.peer_name) in peers)
+    return [node for node in running if not has_lost_store(node)]
+
+
+def has_lost_store(node: Node) -> bool:
+    """Tell whether a node is known to have neither streams nor a state of the meta group from a leader."""
+    meta = meta_store(node)
+    has_no_state = meta.value.is_new if isinstance(meta, Seen) else meta.is_absence
+    return has_no_state and not items_of(node.stream_directories)
+
+
+def needs_replacement(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node without a store cannot be filled, because a quorum needs a host that is unreachable."""
+    has_quorum = 2 * len(voters(cluster)) > len(stored_peers(cluster))
+    is_host_gone = any(is_host_unreachable(cluster, other) for other in cluster.nodes)
+    return has_lost_store(node) and is_host_gone and not has_quorum
+
+
 def name_of(cluster: Cluster, peer: str) -> str:
     """Return the server name of a peer id; empty if it is unknown."""
     names = [node.peer_name for node in cluster.nodes]

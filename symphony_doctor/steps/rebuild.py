@@ -10,6 +10,7 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, Start, Stop, Wait
 from symphony_doctor.model.words import first_few, join_names
+from symphony_doctor.safety.lost_machines import needs_replacement
 from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
@@ -25,7 +26,7 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     files, data = file_repair(cluster, node), data_repair(cluster, node)
     if files.obstacle or data.obstacle or not (files.steps or data.steps or data.needs_start):
         return None
-    if _start_loses_data(cluster, node, files, data):
+    if needs_replacement(cluster, node) or _start_loses_data(cluster, node, files, data):
         return None
     steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *files.steps, *data.steps]
     steps.append(Start(node=node.name, is_prepared=True))
