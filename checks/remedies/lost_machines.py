@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection
 
 from symphony_doctor.api import Cluster, Doctor, Node, Prediction, Remedy, Risk, Seen, path_argument, peer_id, pod_of
-from symphony_doctor.internal_api import is_host_unreachable, name_of, stored_peers, voters
+from symphony_doctor.internal_api import is_host_unreachable, is_unusable, name_of, stored_peers, voters
 
 from ..common.wording import listing, verb
 from .commands import option
@@ -25,6 +25,8 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
     missing = peers - {peer_id(node.peer_name) for node in members}
     if not missing or not all(map(_is_on_host, members)) or 1 < len(members) <= len(missing):
         return ()
+    if any(is_unusable(node.nats_config) or is_unusable(node.symphony_config) for node in members):
+        return ()  # join reads these files, so their rebuild comes first
     others = [node for node in cluster.nodes if node not in members]
     unreachable = [node for node in others if node.directory is not None and is_host_unreachable(cluster, node)]
     new_nodes = [node for node in others if node not in unreachable]

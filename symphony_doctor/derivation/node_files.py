@@ -492,7 +492,7 @@ def _ui_port(raw: bytes | None, shell: NodeShell) -> int | None:
         return None
     try:
         value = json.loads(json_places.text_of(raw, shell.path(SYMPHONY))[0])
-    except (FormatError, *NOT_JSON):
+    except (FormatError, json.JSONDecodeError, *NOT_JSON):
         raise InputError(f"{shell.name}: {shell.path(SYMPHONY)} is not valid JSON") from None
     network = value.get("network") if isinstance(value, dict) else None
     port = network.get("uiport") if isinstance(network, dict) else None

@@ -38,8 +38,17 @@ def has_lost_store(node: Node) -> bool:
 def needs_replacement(cluster: Cluster, node: Node) -> bool:
     """Tell whether a node without a store cannot be filled, because a quorum needs a host that is unreachable."""
     has_quorum = 2 * len(voters(cluster)) > len(stored_peers(cluster))
-    is_host_gone = any(is_host_unreachable(cluster, other) for other in cluster.nodes)
-    return has_lost_store(node) and is_host_gone and not has_quorum
+    return has_lost_store(node) and _is_host_gone(cluster) and not has_quorum
+
+
+def is_needed_for_replacement(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a host is unreachable, and the stop of a running node would leave no quorum."""
+    others = [voter for voter in voters(cluster) if voter is not node]
+    return node.is_up and _is_host_gone(cluster) and 2 * len(others) <= len(stored_peers(cluster))
+
+
+def _is_host_gone(cluster: Cluster) -> bool:
+    return any(is_host_unreachable(cluster, node) for node in cluster.nodes)
 
 
 def name_of(cluster: Cluster, peer: str) -> str:

@@ -10,7 +10,7 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, Start, Stop, Wait
 from symphony_doctor.model.words import first_few, join_names
-from symphony_doctor.safety.lost_machines import needs_replacement
+from symphony_doctor.safety.lost_machines import is_needed_for_replacement, needs_replacement
 from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
@@ -28,6 +28,9 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
         return None
     if needs_replacement(cluster, node) or _start_loses_data(cluster, node, files, data):
         return None
+    if is_needed_for_replacement(cluster, node) and not (data.steps or data.needs_start or files.loss):
+        # it may not stop before the lost machine is replaced, and that needs its files and restarts it
+        return Remedy(_title(node, files, data), (*data.owners, *files.steps), Risk.DISRUPTIVE, rebuilds=node.name)
     steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *files.steps, *data.steps]
     steps.append(Start(node=node.name, is_prepared=True))
     if not any(other.is_down for other in cluster.nodes if other is not node):
