@@ -37,8 +37,21 @@ def has_lost_store(node: Node) -> bool:
 
 def needs_replacement(cluster: Cluster, node: Node) -> bool:
     """Tell whether a node without a store cannot be filled, because a quorum needs a host that is unreachable."""
-    has_quorum = 2 * len(voters(cluster)) > len(stored_peers(cluster))
-    return has_lost_store(node) and _is_host_gone(cluster) and not has_quorum
+    return has_lost_store(node) and _is_host_gone(cluster) and not _has_quorum(cluster)
+
+
+def peers_to_start_first(cluster: Cluster, node: Node) -> list[str]:
+    """Return the nodes that must be up before one without a store starts.
+
+    Without a leader, an empty node votes for any peer, also for one that lacks the last writes.
+    """
+    if not has_lost_store(node) or _has_quorum(cluster):
+        return []
+    return [peer.name for peer in cluster.nodes if peer.is_down and items_of(peer.stream_directories)]
+
+
+def _has_quorum(cluster: Cluster) -> bool:
+    return 2 * len(voters(cluster)) > len(stored_peers(cluster))
 
 
 def is_needed_for_replacement(cluster: Cluster, node: Node) -> bool:

@@ -10,7 +10,7 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import AnyStep, Start, Stop, Wait
 from symphony_doctor.model.words import first_few, join_names
-from symphony_doctor.safety.lost_machines import is_needed_for_replacement, needs_replacement
+from symphony_doctor.safety.lost_machines import is_needed_for_replacement, needs_replacement, peers_to_start_first
 from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
@@ -32,11 +32,15 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
         # it may not stop before the lost machine is replaced, and that needs its files and restarts it
         return Remedy(_title(node, files, data), (*data.owners, *files.steps), Risk.DISRUPTIVE, rebuilds=node.name)
     steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *files.steps, *data.steps]
-    steps.append(Start(node=node.name, is_prepared=True))
+    title = _title(node, files, data)
+    if earlier := peers_to_start_first(cluster, node):
+        title += f". Start it only after {join_names(earlier)}"
+    else:
+        steps.append(Start(node=node.name, is_prepared=True))
     if not any(other.is_down for other in cluster.nodes if other is not node):
         # with another node down, no wait would end
         steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
-    title = ". ".join(filter(None, (_title(node, files, data), files.loss, _lost_with_disk(cluster, node))))
+    title = ". ".join(filter(None, (title, files.loss, _lost_with_disk(cluster, node))))
     return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE, rebuilds=node.name)
 
 

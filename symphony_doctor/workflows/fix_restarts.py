@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Iterable
 
 from symphony_doctor.changes.frame import Frame, GateRefused
 from symphony_doctor.changes.restarter import Restarter, RestartFailed
+from symphony_doctor.model import timing
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
@@ -14,6 +16,7 @@ from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.remedies.plan import first_remedy
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate
+from symphony_doctor.safety.lost_machines import has_lost_store
 from symphony_doctor.steps.earlier_commands import typed
 
 
@@ -122,8 +125,13 @@ async def restart_nodes(
         while turns := [each for each in still_due().items() if each[0] in left]:
             # the restart of any other node needs the quorum that these restore
             gate = Gate(frame.cluster)
-            name, operation = min(turns, key=lambda turn: gate.serves((turn[0],)))
+            # an empty node would vote for a peer that is behind, so those with data elect their leaders first
+            empty = {node.name for node in frame.cluster.nodes if node.is_down and has_lost_store(node)}
+            name, operation = min(turns, key=lambda turn: (turn[0] in empty, gate.serves((turn[0],))))
             left.remove(name)
+            if name in empty and (restarted or outcomes) and any(node.is_up for node in frame.cluster.nodes):
+                tell(f"{name}: waiting until the other nodes have elected their leaders")
+                await asyncio.sleep(timing.ELECTION)
             pauses = frame.options.allow_pause or any(each.costs for each in confirmed if each.node == name)
             restarter = Restarter(change, Consent(pauses=pauses))
             was_down = is_revival(name, operation)
