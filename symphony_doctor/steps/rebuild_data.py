@@ -93,12 +93,15 @@ def _refill(cluster: Cluster, node: Node, damage: StoreDamage) -> Iterator[AnySt
 
 
 def _copy_accounts(cluster: Cluster, node: Node) -> Iterator[AnyStep]:
-    """Yield the steps that fill an absent or empty resolver directory.
+    """Yield the steps that fill a resolver directory that is absent, or has only the JWTs from nats.config.
 
     A server looks up the accounts of its streams when it starts, before it has routes, and does not try again.
     """
     own = node.account_files
-    is_empty = own.is_absence if isinstance(own, Missing) else not own.value
+    preloaded = {entry.account for entry in items_of(node.preload)}
+    has_users = any(account.key not in preloaded for account in cluster.accounts)
+    usual = preloaded if has_users else set()
+    is_empty = own.is_absence if isinstance(own, Missing) else all(file.account in usual for file in own.value)
     peers = [peer for peer in cluster.nodes if peer is not node and _whole_jwts(cluster, peer)]
     if not is_empty or not peers:
         return

@@ -2,21 +2,29 @@
 
 import pytest
 
+from symphony_doctor.lab import buckets
 from tests.measure.following import judge
 from tests.measure.following.hosts import Site
+from tests.measure.following.symphony import in_use
 
-from .clients import writing
 from .lab import lab_of_hosts, roots
-from .repairing import DIAGNOSIS, assert_whole_after_restarts, kill_repair_when, offered_fix, repair
+from .repairing import DIAGNOSIS, kill_repair_when, offered_fix, repair
 
 pytestmark = pytest.mark.cluster
 
 NATS, SYMPHONY = "/opt/symphony/nats.config", "/opt/symphony/symphony.config"
+WRITTEN = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
 IS_STOPPED = "! systemctl is-active --quiet symphony"
 
 
 def changed_settings(site, before):
     return [key for name in before for key in judge.changed_settings(before[name], judge.state_of(site, name))]
+
+
+def assert_works_after_restarts(site):
+    for name in site.machines:
+        site.systemctl(name, "restart")
+        assert judge.trouble(site, 90) == ""
 
 
 def states_of(site):
@@ -25,7 +33,7 @@ def states_of(site):
 
 def test_broken_files_are_derived_after_a_kill_and_can_be_put_back(tmp_path):
     with lab_of_hosts(tmp_path, base=Site) as site:
-        with writing(site, "node3") as acknowledged:
+        with in_use(site, WRITTEN) as acknowledged:
             node1, node2, before = site["node1"], site["node2"], states_of(site)
             node2.sh(
                 f"sed -i -e '1i # rack 7' -e 's/^  no_tls: true/& \"/' -e '/^cluster/,/^}}/d' {NATS}; : > {SYMPHONY}"
@@ -50,13 +58,15 @@ def test_broken_files_are_derived_after_a_kill_and_can_be_put_back(tmp_path):
             assert (undone.status, node2.sh(f"cksum {NATS}").out) == (0, broken), undone.out + undone.err
             repair(site)
             assert changed_settings(site, before) == []
-        assert_whole_after_restarts(site, acknowledged)
+            assert_works_after_restarts(site)
+        assert acknowledged
+        assert judge.missing_keys(site, acknowledged, 45) == set()
 
 
 def test_a_blank_machine_with_the_old_address_becomes_the_old_node(tmp_path):
     """The rebuild is killed between its two files. Later an operator gets as far as step 2 of the specification."""
     with lab_of_hosts(tmp_path, bridged=True, base=Site) as site:
-        with writing(site, "node3") as acknowledged:
+        with in_use(site, WRITTEN) as acknowledged:
             before = states_of(site)
             site.wipe(["node2"])
             assert "shows the setup wizard" in " ".join(site["node1"].doctor("run --ssh").out.split())
@@ -72,4 +82,6 @@ def test_a_blank_machine_with_the_old_address_becomes_the_old_node(tmp_path):
             site["node2"].sh(f"chown symphony {NATS} {SYMPHONY}; systemctl restart symphony")
             repair(site)
             assert changed_settings(site, before) == []
-        assert_whole_after_restarts(site, acknowledged)
+            assert_works_after_restarts(site)
+        assert acknowledged
+        assert judge.missing_keys(site, acknowledged, 45) == set()
