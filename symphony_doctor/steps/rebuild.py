@@ -31,7 +31,8 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     if is_needed_for_replacement(cluster, node) and not (data.steps or data.needs_start or files.loss):
         # it may not stop before the lost machine is replaced, and that needs its files and restarts it
         return Remedy(_title(node, files, data), (*data.owners, *files.steps), Risk.DISRUPTIVE, rebuilds=node.name)
-    steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *files.steps, *data.steps]
+    # the files come last, so that an interrupted rebuild is offered again instead of a plain start
+    steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *data.steps, *files.steps]
     title = _title(node, files, data)
     if earlier := peers_to_start_first(cluster, node):
         title += f". Start it only after {join_names(earlier)}"

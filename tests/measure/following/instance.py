@@ -91,7 +91,7 @@ def accompany(server_output: int, settings: dict) -> None:
     """Serve the UI port and rewrite the server's lines, until the server has ended."""
     # systemd ends all processes of the unit together, and the server's last lines matter most
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    is_ready, is_clustered = threading.Event(), False
+    is_ready, is_clustered, is_old = threading.Event(), False, False
     threading.Thread(target=ui_server(settings, is_ready).serve_forever, daemon=True).start()
     with os.fdopen(server_output, errors="replace") as lines:
         for line in lines:
@@ -103,6 +103,9 @@ def accompany(server_output: int, settings: dict) -> None:
             log(_LEVELS.get(level, "ERROR"), message, component="nats")
             is_clustered |= "Starting JetStream cluster" in message
             has_started = _HAS_JETSTREAM.search(message) if is_clustered else message == "Server is ready"
+            # on 2.10, a server that finds a meta leader in office does not log it
+            is_old |= message.startswith("  Version:  2.10.")
+            has_started = has_started or (is_old and is_clustered and "Route connection created" in message)
             if has_started and not is_ready.is_set():
                 is_ready.set()
                 log("INFO", "Symphony ready")
