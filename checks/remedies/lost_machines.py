@@ -90,6 +90,8 @@ def _title(lost: list[str], new: list[str], placeholders: list[str], *, is_silen
                 f"If the old {verb(len(lost), 'disk is', 'disks are')} lost, fill {listing(new)} from the other nodes"
             )
         return f"If {listing(lost)} {verb(len(lost), 'is', 'are')} lost for good, let {listing(new)} take over"
+    # a blank machine at its old address needs no start and no installation
+    lost = [name for name in lost if name not in new]
     machines = verb(len(lost), f"the machine of {lost[0]}", f"the machines of {listing(lost)}")
     start = f"Start {machines}. If {verb(len(lost), 'it is', 'they are')}" if is_silent else f"If {listing(lost)} is"
     return f"{start} lost, install Symphony on {listing(placeholders)} and run"

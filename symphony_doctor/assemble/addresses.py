@@ -19,6 +19,7 @@ from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.listeners import ALL_INTERFACES, FIRST_FREE_PORT, LOOPBACK_HOSTS
 from symphony_doctor.model.names import format_address
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import RouteGreeting
 
 
@@ -70,7 +71,8 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
             targets[address] = target
     _eliminate(addresses, targets, own, listeners)
     shared = further_names(addresses, targets, own, listeners, probes)
-    expected = tuple(_expected([each for each in addresses if each not in {*shared, *balancers}], targets, own, probes))
+    single = [each for each in addresses if each not in {*shared, *balancers}]
+    expected = tuple(_expected(single, targets, own, probes, _absent_peers(everyone)))
     placed = {*targets, *shared, *dict(expected)}
     shared |= own_names([each for each in addresses if each not in placed], targets, own, listeners, probes)
     return RouteMap(listed, targets, expected, shared)
@@ -199,6 +201,7 @@ def _expected(
     targets: Mapping[str, str],
     own: Mapping[str, frozenset[str]],
     probes: Mapping[str, Evidence[RouteGreeting]],
+    absent_peers: frozenset[str],
 ) -> Iterable[tuple[str, str | None]]:
     lists = [listed for listed in own.values() if listed]
     for address in addresses:
@@ -208,8 +211,20 @@ def _expected(
         if isinstance(probe, Seen):
             # a route port with TLS tells no name: some node is there all the same
             yield address, probe.value.server_name or None
-        elif 2 * sum(address in each for each in lists) > len(lists):
+            continue
+        host, listers = split(address)[0], sum(address in each for each in lists)
+        is_peer = not absent_peers.isdisjoint(map(peer_id, (host, host.partition(".")[0])))
+        # one lost route must not make a peer that is down look removed
+        if 2 * listers > len(lists) or (is_peer and 2 * listers == len(lists)):
             yield address, None
+
+
+def _absent_peers(members: list[NodeDraft]) -> frozenset[str]:
+    """Return the ids of the peers that every state of the meta group on a disk has, and that no member is."""
+    metas = [member.node.store.value.meta for member in members if isinstance(member.node.store, Seen)]
+    states = [frozenset(meta.value.peers) for meta in metas if isinstance(meta, Seen)]
+    present = {peer_id(member.server_name or member.node.name) for member in members}
+    return frozenset.intersection(*states) - present if states else frozenset()
 
 
 def split(address: str) -> tuple[str, int]:

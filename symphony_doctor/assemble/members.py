@@ -13,7 +13,8 @@ These need not agree. Believed, in this order:
 4. an address that more than half of the nodes are configured to connect to, or that answers as a route
    port, and at which no node above is, is a node that is down or was not looked at: it bears the name
    that it answers with, or that of the one unaccounted peer of the meta group where there is just one
-   such address and one such peer, else it is called by its host.
+   such address and one such peer, else it is called by its host. Half of the nodes are enough if the host has the
+   name of such a peer.
 
 A peer of the meta group alone is no node: it may be a ghost of one that was removed. An address alone is none either
 where all peers of the meta group are known nodes, and those that list the address have no route to one of them: that

@@ -68,7 +68,9 @@ def filled_in(offer: str, new_addresses: Mapping[str, str]) -> str | None:
     if not new_addresses.keys() >= {*replaced}:
         return None
     for node in replaced:
-        offer = _PLACEHOLDER.sub(new_addresses[node], offer, count=1)
+        # the offer already names a blank machine at its old address
+        if new_addresses[node] not in offer:
+            offer = _PLACEHOLDER.sub(new_addresses[node], offer, count=1)
     return offer
 
 

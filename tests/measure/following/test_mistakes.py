@@ -40,9 +40,22 @@ def test_a_node_that_started_with_a_misspelt_store_dir_gets_its_directory_back(t
     assert (trial.harm, trial.left, trial.has_effect) == ([], [], True), trial.transcript
 
 
+LOST_MACHINES = {
+    2504: "a machine is replaced",
+    2510: "a machine is replaced, and a running node has a torn file",
+    2561: "a machine is wiped, and a peer lacks the route to it",
+    2607: "two machines are wiped",
+}
+
+
 @pytest.mark.cluster
-@pytest.mark.extended
-@pytest.mark.parametrize("seed", REPAIRED, ids=REPAIRED.values())
+@pytest.mark.parametrize(
+    "seed",
+    [
+        *(pytest.param(seed, id=words, marks=pytest.mark.extended) for seed, words in REPAIRED.items()),
+        *(pytest.param(seed, id=words) for seed, words in LOST_MACHINES.items()),
+    ],
+)
 def test_generated_mistakes_are_repaired(seed, tmp_path):
     trial = follow_seed(seed, tmp_path, tmp_path / "screens.log")
     # on a busy machine, a timeout can cost a further command
