@@ -10,7 +10,8 @@ from tests.measure.following.symphony import in_use
 from .lab import lab_of_hosts, roots
 from .repairing import DIAGNOSIS, kill_repair_when, offered_fix, repair
 
-pytestmark = pytest.mark.cluster
+# nats-py leaves a socket open when a server that runs alone refuses the writer
+pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")]
 
 NATS, SYMPHONY = "/opt/symphony/nats.config", "/opt/symphony/symphony.config"
 WRITTEN = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
