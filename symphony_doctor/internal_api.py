@@ -40,7 +40,7 @@ from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.safety.file_damage import is_empty, is_unusable, nats_models, reserved_ui_port, unusable_listeners
-from symphony_doctor.safety.lost_machines import is_host_unreachable, name_of, stored_peers, voters
+from symphony_doctor.safety.lost_machines import has_moved, is_host_unreachable, name_of, stored_peers, voters
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import assignments_in, denied_data, held_by, meta_logs
@@ -136,6 +136,7 @@ __all__ = [
     "format_address",
     "gaps_in",
     "gaps_of",
+    "has_moved",
     "has_newer_settings",
     "held_by",
     "host_port",

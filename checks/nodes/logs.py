@@ -29,6 +29,7 @@ from ..common.handshakes import TLS, handshake_cause
 from ..common.ongoing_complaints import UNREACHABLE, Complaint, current_logs, ongoing_complaints
 from ..common.wording import account_words, listing, verb
 from ..remedies.commands import CHECK_SERVERS, LIST_SERVERS, REPORT_JETSTREAM, check_log, show
+from ..remedies.lost_machines import follow_moved_node
 from ..remedies.network import dial_failure
 
 _QUORUM = (
@@ -271,6 +272,7 @@ def log_route_errors(
             nodes=nodes,
             evidence=(each.entry("stable routes") for each in found),
             remedies=(
+                *(follow_moved_node(cluster) if dials else ()),
                 *((cause.remedy,) if cause else dials.values()),
                 Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,)),
                 check_log(nodes, 500),

@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection
 
 from symphony_doctor.api import Cluster, Doctor, Node, Prediction, Remedy, Risk, Seen, path_argument, peer_id, pod_of
-from symphony_doctor.internal_api import is_host_unreachable, is_unusable, name_of, stored_peers, voters
+from symphony_doctor.internal_api import has_moved, is_host_unreachable, is_unusable, name_of, stored_peers, voters
 
 from ..common.wording import listing, verb
 from .commands import option
@@ -43,12 +43,26 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
     names = sorted(name_of(cluster, peer) or "NAME" for peer in missing)
     arguments = [_place(node) for node in (*staying, *new_nodes)]
     arguments += (_on_host(host, [*unreachable, *reversed(staying)][0]) for host in placeholders)
-    for name in names:
-        arguments += option("--replace", name)
-    arguments += () if any(isinstance(node.server, Seen) for node in members) else ("--system-key",)
     title = _title(names, [node.name for node in new_nodes], placeholders, is_silent=bool(unreachable))
-    command = Doctor("join", (*arguments, "--temporary-keys"))
-    return (Remedy(". ".join(filter(None, (title, loss))), (command,), Risk.DISRUPTIVE),)
+    return (Remedy(". ".join(filter(None, (title, loss))), (_join(cluster, arguments, names),), Risk.DISRUPTIVE),)
+
+
+def follow_moved_node(cluster: Cluster) -> tuple[Remedy, ...]:
+    """Correct the routes to a node that was set up by hand on a new machine, under its old name."""
+    moved = [node for node in cluster.nodes if has_moved(cluster, node)]
+    if len(moved) != 1 or not all(node.is_up and _is_on_host(node) for node in cluster.nodes):
+        return ()
+    node, is_read = moved[0], isinstance(moved[0].nats_config, Seen)
+    places = sorted((_place(other) for other in cluster.nodes if other is not node), key=lambda place: "://" in place)
+    places.append(_place(node) if is_read else _on_host(_NEW_HOST, node))
+    title = f"If {node.name} has moved to {'a new machine' if is_read else _NEW_HOST}, let the routes follow"
+    return (Remedy(title, (_join(cluster, places, [node.peer_name]),), Risk.DISRUPTIVE),)
+
+
+def _join(cluster: Cluster, places: list[str], replaced: list[str]) -> Doctor:
+    options = [word for name in replaced for word in option("--replace", name)]
+    options += () if any(isinstance(node.server, Seen) for node in cluster.nodes) else ("--system-key",)
+    return Doctor("join", (*places, *options, "--temporary-keys"))
 
 
 def _is_on_host(node: Node) -> bool:

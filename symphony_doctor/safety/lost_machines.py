@@ -79,6 +79,18 @@ def is_host_unreachable(cluster: Cluster, node: Node) -> bool:
     files = node.nats_config
     if not node.is_down or not isinstance(files, Missing) or files.state in {State.ABSENT, State.DENIED}:
         return False
+    return _dead_ends(cluster, node) == {True}
+
+
+def has_moved(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a server runs, although a route to it leads to an unreachable host, which is not its own."""
+    dead_ends, files = _dead_ends(cluster, node), node.nats_config
+    is_unread = node.directory is not None and isinstance(files, Missing) and files.state is State.UNREACHABLE
+    return node.is_up and True in dead_ends and (False in dead_ends or is_unread)
+
+
+def _dead_ends(cluster: Cluster, node: Node) -> set[bool]:
+    """Return whether the host is unreachable, for each route to a node."""
     routes = (route for other in cluster.nodes for route in items_of(other.configured_routes))
-    probes = [route.probe for route in routes if route.targets == (node.name,)]
-    return bool(probes) and all(isinstance(probe, Missing) and probe.reason in _NO_HOST for probe in probes)
+    probes = (route.probe for route in routes if route.targets == (node.name,))
+    return {isinstance(probe, Missing) and probe.reason in _NO_HOST for probe in probes}

@@ -241,8 +241,8 @@ def test_the_only_copy_of_a_stream_comes_from_the_last_backup(tmp_path: Path, ve
 
 
 @_VERSIONS
-def test_a_replaced_node_that_returns_is_named(tmp_path: Path, version: str) -> None:
-    """It had the only copy of a stream, of which there is no backup."""
+def test_rt013_fault_a_replaced_node_returns(tmp_path: Path, version: str) -> None:
+    """node3 starts again after node4 has replaced it. It had the only copy of a stream, of which there is no backup."""
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
