@@ -230,6 +230,9 @@ class Repair:
                 self._confirmed_restarts += whole.restarts
                 edits = (*self._edits_without_restart(), *fresh)
                 restarted = await restart_nodes(frame, edits, self._tried, ignored, self._confirmed_restarts)
+            if whole.key is not None and whole.key.node in frame.key_starts:
+                # its node did not start after all, so another start must bring the key
+                self._permits |= {Permit.SYSTEM_KEY}
         self._has_restarted |= bool(restarted)
         self.has_changed |= bool(restarted)
         self._tried |= {(found.id, node) for found in report.roots for node in restarted}
