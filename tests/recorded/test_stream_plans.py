@@ -99,7 +99,7 @@ def test_a_node_without_files_is_stopped_only_if_the_others_have_all_of_theirs()
     cluster = without(seen("config-split", "symphony-seed-ssh"), "node2", "KV_ext_jobs")
     (remedy,) = {each.remedies[0] for each in judge("JS002", cluster).findings}
     kinds = [type(each).__name__ for each in remedy.procedure if not isinstance(each, OkToStop)]
-    assert kinds == ["Stop", *["MakeDirectory", "MoveAside"] * 3, "Pause", "Start", "Wait"]
+    assert kinds == ["Stop", "MoveTorn", "Pause", "Start", "Wait"]
     for stream in ("KV_ext_jobs", "KV_ext_catalog"):
         findings = judge("JS002", without(cluster, "node3", stream)).findings
         assert {(it.needs_system_account, it.procedure) for each in findings for it in each.remedies} == {(True, ())}
