@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Final
-
-from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.finding import Remedy, Severity
-from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import CopyConfiguration, Edit
 from symphony_doctor.safety.file_damage import damage_of, has_damaged_identity, is_unusable
 from symphony_doctor.steps.rebuild import rebuild
@@ -22,7 +19,6 @@ _ABOUT_FILES: Final = frozenset(
     }
 )  # fmt: skip
 """The checks whose findings can follow from a damaged configuration file."""
-_ABOUT_WHOLE_FILES: Final = frozenset({"CF001", "CF006", "CF015"})
 
 
 def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
@@ -36,31 +32,6 @@ def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tupl
             for found in own:
                 remedies.setdefault(found.id, remedy)
     return tuple(_with_remedy(found, remedies[found.id]) if found.id in remedies else found for found in findings)
-
-
-def with_one_cause_per_rebuild(report: Report) -> Report:
-    """Fold the root findings for which `fix` offers the same rebuild, so that the screen shows it once."""
-    by_node = by_key(
-        (remedy.rebuilds, found)
-        for found in report.roots
-        for remedy in found.finding.remedies[:1]
-        if remedy.rebuilds and remedy.fix_arguments and found.finding.nodes == (remedy.rebuilds,)
-    )
-    causes: dict[str, str] = {}
-    for findings in by_node.values():
-        first = max(findings, key=lambda found: (found.severity, found.code in _ABOUT_WHOLE_FILES))
-        causes |= {found.id: first.id for found in findings if found is not first}
-    if not causes:
-        return report
-    folded = [replace(found, cause=causes.get(found.id, found.cause)) for found in report.findings]
-    effects = by_key((found.cause, found) for found in folded)
-
-    def with_effects(cause: str | None) -> Iterator[ReportedFinding]:
-        for found in effects.get(cause, ()):
-            yield found
-            yield from with_effects(found.id)
-
-    return replace(report, findings=tuple(with_effects(None)))
 
 
 def _needs_rebuild(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -> bool:

@@ -12,7 +12,6 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.engine.isolation import log_traceback
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
-from symphony_doctor.engine.rebuilds import with_one_cause_per_rebuild
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
@@ -89,9 +88,7 @@ def with_fix_commands(
                 offered[found.id] = found.with_remedies(
                     _refused(it, reasons[found.id]) for it in found.finding.remedies
                 )
-    report = with_one_cause_per_rebuild(
-        replace(report, findings=tuple(offered.get(each.id, each) for each in report.findings))
-    )
+    report = replace(report, findings=tuple(offered.get(each.id, each) for each in report.findings))
     if not usual_plans or request.verification is not None:
         return report
     permits = _permits_for_all(report, usual_plans, planner)

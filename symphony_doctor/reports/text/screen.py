@@ -32,6 +32,7 @@ from symphony_doctor.reports._words import clock, plural
 from symphony_doctor.reports.areas import Area, State, areas_of
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
+from symphony_doctor.reports.text.rebuilds import with_one_cause_per_rebuild
 from symphony_doctor.reports.text.recap import DATA_AT_RISK, ROWS, add_recap
 
 _MARKS: Final = {
@@ -59,6 +60,7 @@ def to_screen(
     ``verbosity`` -1 is one line; 1 adds the nodes, the evidence and what was read; 2 adds every check with its time.
     ``changes`` are the latest lines of `--watch`.
     """
+    report = report if verbosity else with_one_cause_per_rebuild(report)
     page = ReportPage(width)
     if verbosity < 0:
         page.add((one_line_verdict(report), _verdict_style(verdict(report)) if color else ""))
