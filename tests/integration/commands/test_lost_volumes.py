@@ -18,6 +18,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.lab import buckets, control, http
 from symphony_doctor.lab.cluster import Lab
+from symphony_doctor.lab.errors import LabError
 from tests.measure.following.screens import Screen, changes, next_offer, transcript_of
 from tests.measure.following.symphony import UNAVAILABLE
 from tests.support import containers, images, kubernetes
@@ -109,18 +110,22 @@ def writing(site: Installation) -> Iterator[set[str]]:
 def is_whole(site: Installation) -> bool:
     """Tell whether a client can write through each node, and all servers are healthy and have each bucket."""
 
-    async def look() -> bool:
+    async def look() -> None:
         for node in PODS:
             async with connected(site, "alice", node) as client:
                 await buckets.put(client, f"$KV.{BUCKET}.seen", b"x", within=2)
         async with connected(site, "system", PODS[0]) as system:
             health = await control.ping(system, "HEALTHZ", expect=len(PODS))
-        return [health.get(node, {}).get("status") for node in PODS] == ["ok"] * len(PODS)
+        unhealthy = {node: health.get(node) for node in PODS if health.get(node, {}).get("status") != "ok"}
+        if unhealthy:
+            raise LabError(f"HEALTHZ: {unhealthy}")
 
     try:
-        return asyncio.run(look())
-    except UNAVAILABLE:
+        asyncio.run(look())
+    except UNAVAILABLE as error:
+        print(repr(error))  # noqa: T201
         return False
+    return True
 
 
 async def replicas_of(site: Installation) -> list[dict[tuple[str, str], tuple[int, int]]]:

@@ -44,7 +44,6 @@ LOST_MACHINES = {
     2504: "a machine is replaced",
     2510: "a machine is replaced, and a running node has a torn file",
     2561: "a machine is wiped, and a peer lacks the route to it",
-    2607: "two machines are wiped",
 }
 
 
