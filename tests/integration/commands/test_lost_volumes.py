@@ -114,6 +114,10 @@ def is_whole(site: Installation) -> bool:
         for node in PODS:
             async with connected(site, "alice", node) as client:
                 await buckets.put(client, f"$KV.{BUCKET}.seen", b"x", within=2)
+        # this also gives the meta group an entry: while it is idle, NATS 2.10 can call a restarted node not current
+        async with connected(site, "bob", LOST) as client:
+            await buckets.request(client, "STREAM.CREATE.KV_new", buckets.bucket_config("KV_new", 3), within=5)
+            await buckets.request(client, "STREAM.DELETE.KV_new", within=5, attempt=5)
         async with connected(site, "system", PODS[0]) as system:
             health = await control.ping(system, "HEALTHZ", expect=len(PODS))
         unhealthy = {node: health.get(node) for node in PODS if health.get(node, {}).get("status") != "ok"}
