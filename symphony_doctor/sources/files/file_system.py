@@ -191,13 +191,13 @@ def device_of(source: str) -> str:
 
 
 def inode_of(number: int, changed_at: int, source: str) -> str:
-    """Return an identifier of a directory that is the same on all hosts; empty on a local disk.
+    """Return an identifier of a directory that is the same on all hosts; empty unless a file server has it.
 
     ``changed_at`` is in nanoseconds. A server changes its store at each start, so that a copied disk has another time.
     """
-    # each overlay counts its inodes from the start, and replicas change their stores in the same tick of the clock
-    is_local = device_of(source) or source == "overlay"
-    return f"{number} {changed_at}" if changed_at % 1_000_000_000 and not is_local else ""
+    # tmpfs, overlays and ZFS count their inodes alike, and replicas change their stores in the same tick of the clock
+    is_on_server = not device_of(source) and (":" in source or source.startswith("//") or source == "ceph-fuse")
+    return f"{number} {changed_at}" if changed_at % 1_000_000_000 and is_on_server else ""
 
 
 def _local_mount(path: Path) -> tuple[str, str, str]:

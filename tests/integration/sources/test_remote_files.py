@@ -473,6 +473,9 @@ def test_variables_come_from_the_unit_on_that_host(behind: Callable[..., RemoteF
         ),
         ("/dev/vda      1527808         0   1527808   0% /mnt/a 400 100 ext2/ext3|{ctime}", "", ""),
         ("overlay      1527808         0   1527808   0% /mnt/a 400 100 overlayfs|{ctime}", "", ""),
+        ("tmpfs      1527808         0   1527808   0% /mnt/a 400 100 tmpfs|{ctime}", "", ""),
+        ("rpool/data      1527808         0   1527808   0% /mnt/a 400 100 zfs|{ctime}", "", ""),
+        ("//files/js      1527808         0   1527808   0% /mnt/a 400 100 smb2|{ctime}", "", "77 1798140472233848497"),
     ],
 )
 def test_a_directory_of_an_nfs_server(line: str, share: str, inode: str) -> None:
