@@ -22,7 +22,7 @@ from symphony_doctor.internal_api import (
     is_empty,
     nats_models,
     node_finding,
-    one_sample,
+   
     reserved_ui_port,
     unusable_listeners,
 )
@@ -36,7 +36,6 @@ _IF_EMPTY = {
 }
 
 
-@one_sample("only an operator changes a setting")
 @check(
     "CF015",
     name="setting-unusable",
