@@ -22,7 +22,6 @@ from symphony_doctor.internal_api import (
     is_empty,
     nats_models,
     node_finding,
-   
     reserved_ui_port,
     unusable_listeners,
 )
