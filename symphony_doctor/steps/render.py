@@ -72,7 +72,8 @@ def tar_members(members: Iterable[str]) -> tuple[str, ...]:
     """Return the tar arguments that pack ``members`` and the entries of their parents; without members, everything."""
     every = tuple(members)
     parents = dict.fromkeys("/".join(each.split("/")[:at]) for each in every for at in range(2, each.count("/") + 1))
-    return ("--no-recursion", *parents, "--recursion", *every) if every else (".",)
+    # the tar of BusyBox, in containers, has no --recursion
+    return ("--no-recursion", *parents, "--recursion", *every) if parents else every or (".",)
 
 
 class Renderer:
