@@ -49,7 +49,7 @@ healthy, each node is restarted, and the cluster must recover.
 - HARM: An acknowledged key is lost, or a node without a mistake has other settings or another store. Keys that were
   gone before the first command are reported, but do not count. A key must be on a disk, and its bucket must list it if
   it responds. The signing key that a repair adds to the system account is no other setting, nor is a route that
-  follows a replaced machine.
+  follows a replaced machine, or a route password after the loss of two.
 - done: After at most three commands, the last screen is healthy. Clients work through every node, each bucket has three
   equal replicas, the settings are those of before, and the service owns its data. A new machine has the settings of the
   lost one, but may have its own server name. No route names a dead machine.

@@ -34,6 +34,8 @@ class Site(HostLab):
 
     log_format = "text"
     configuration = data = "/opt/symphony"
+    lost: frozenset[str] = frozenset()
+    """the nodes whose machines were wiped or replaced"""
 
     def configuration_of(self, node: str) -> Path:
         """Return the directory of a node's configuration files."""
@@ -68,6 +70,7 @@ class Site(HostLab):
             self.node_state(node).address = replace(spare, name=node, domain_name=f"{spare.name}.{DOMAIN}")
 
     def _destroy(self, nodes: Sequence[str]) -> None:
+        self.lost |= {*nodes}
         for node in nodes:
             os.kill(self[node].init, signal.SIGKILL)
         for node in nodes:
