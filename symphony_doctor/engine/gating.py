@@ -80,11 +80,15 @@ class Gating:
         if step.operation is Operation.STOP:
             # the title names the loss, and ``fix`` wants it confirmed; a stopped pod keeps its volumes
             yield from (Ground.MEMORY, Ground.VOLUME, *(() if self._gate.has_quorum else (Ground.QUORUM,)))
-            edits = (
-                each for each in steps if isinstance(each, Edit | CopyConfiguration | DeriveConfiguration | ChangeOwner)
-            )
-            if any(edit.node == step.node for edit in edits):
+            own_steps = [each for each in steps if each.node == step.node]
+            if any(isinstance(each, Edit | CopyConfiguration | DeriveConfiguration) for each in own_steps):
                 yield from COMING_BACK
+            elif any(isinstance(each, ChangeOwner) for each in own_steps) and self._has_valid_files(step.node or ""):
+                # what remains of this objection is the owner
+                yield Ground.CONFIGURATION
+
+    def _has_valid_files(self, name: str) -> bool:
+        return not self._gate.stopping((name,)).unstartable
 
     def _decide(
         self, step: AnyStep, names: tuple[str, ...], waived: set[Ground], *, is_outage: bool
