@@ -11,6 +11,7 @@ from symphony_doctor.model.rebuild import Part
 from symphony_doctor.model.steps import Aside, DeriveConfiguration, MoveTorn
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.safety.file_damage import NATS, damage_of
+from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_identity import (
     is_stranger,
     known_store,
@@ -36,6 +37,8 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
     if name is None or routes is None:
         return Part(obstacle=f"the peers of {node.name} do not show its server name and its address")
     files = tuple(damaged.file for damaged in damage)
+    if NATS not in files and cannot_start(node):
+        return Part(obstacle=f"{node.name} cannot start with its {NATS}, and its peers do not show the right one")
     store = known_store(node) if NATS in files else ""
     derive = DeriveConfiguration(damage, name, routes.own, routes.others, store, node=node.name)
     diverged = made_alone(cluster, node)

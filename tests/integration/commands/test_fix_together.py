@@ -46,13 +46,13 @@ def test_two_edits_of_a_node_are_applied(root):
     assert b'"short"' in (root / "node2/symphony.config").read_bytes()
 
 
-def test_no_edit_is_planned_for_a_node_that_needs_one_by_hand(root):
+def test_no_edit_is_planned_for_a_node_whose_rebuild_is_not_allowed(root):
     change(root / "node2/nats.config", rb"server_name: node2\n", b"")
     change(root / "node2/nats.config", rb"cluster \{.*?\]\n\}", b"")
     before = configuration(root)
     done = fix(root)
     assert configuration(root) == before, done.stdout
-    assert "it works only together with the repair of" in done.stdout
+    assert "Use --restart" in done.stdout
 
 
 def test_another_node_is_still_repaired(root):
@@ -71,6 +71,10 @@ def test_an_edit_is_rolled_back_if_another_one_of_its_node_fails(root):
 
 
 def test_no_edit_is_planned_for_a_node_that_cannot_start_with_another_line(root):
+    # a file that includes another one is not derived from the peers
+    for node in NODES:
+        (root / node.name / "extra.conf").write_text("max_payload: 2MB\n")
+        change(root / node.name / "nats.config", rb"jetstream \{", b'include "extra.conf"\njetstream {')
     change(root / "node2/nats.config", rb"jetstream \{", b"jetsream {")
     before = configuration(root)
     done = fix(root)
