@@ -16,7 +16,7 @@ from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.remedies.plan import first_remedy
 from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.gate import Consent, Gate
-from symphony_doctor.safety.lost_machines import has_lost_store
+from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.steps.earlier_commands import typed
 
 
@@ -129,9 +129,8 @@ async def restart_nodes(
             empty = {node.name for node in frame.cluster.nodes if node.is_down and has_lost_store(node)}
             name, operation = min(turns, key=lambda turn: (turn[0] in empty, gate.serves((turn[0],))))
             left.remove(name)
-            if name in empty and (restarted or outcomes) and any(node.is_up for node in frame.cluster.nodes):
-                tell(f"{name}: waiting until the other nodes have elected their leaders")
-                await asyncio.sleep(timing.ELECTION)
+            if name in empty and not await _peers_have_voted(frame, name, after_changes=bool(restarted or outcomes)):
+                continue
             pauses = frame.options.allow_pause or any(each.costs for each in confirmed if each.node == name)
             restarter = Restarter(change, Consent(pauses=pauses))
             was_down = is_revival(name, operation)
@@ -147,3 +146,16 @@ async def restart_nodes(
                 left.clear()
             restarted.add(name)
     return frozenset(restarted)
+
+
+async def _peers_have_voted(frame: Frame, name: str, *, after_changes: bool) -> bool:
+    """Wait for the elections of the peers of an empty node. Return false if a peer that they need is down."""
+    cluster, tell = frame.cluster, frame.dialogue.tell
+    node = cluster.node(name)
+    if node is not None and (stopped := peers_to_start_first(cluster, node)):
+        tell(f"{name} was not started: it has no data, and could outvote {listing(stopped)}")
+        return False
+    if after_changes and any(peer.is_up for peer in cluster.nodes):
+        tell(f"{name}: waiting until the other nodes have elected their leaders")
+        await asyncio.sleep(timing.ELECTION)
+    return True
