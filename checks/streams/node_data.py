@@ -41,7 +41,6 @@ _MOST_EVIDENCE = 10
     name="data-wrong-owner",
     severity=Severity.ERROR,
     needs=(Kind.STORE,),
-    repairs_start=True,
     explained_by=DIVIDED,
 )
 def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
