@@ -215,6 +215,9 @@ def is_option(run: list[str], at: int) -> bool:
     word, program = run[at], run[0]
     if "--" in run[:at] or run[at - 1] in TAKES_ANY_VALUE:
         return False
+    if any('"$s/$p"' in script for script in run[:at]):
+        # this script uses its arguments only behind a directory
+        return False
     return word.startswith(("-", {"nats": "@"}.get(program, "-")))
 
 
