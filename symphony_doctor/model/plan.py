@@ -118,3 +118,5 @@ class Outcome(Struct, frozen=True):
     verdict: Verdict
     words: str
     differences: tuple[str, ...] = ()
+    is_outdated: bool = False
+    """it was refused because its finding needs other steps now, which a new plan can have"""

@@ -402,12 +402,12 @@ class Executor(Struct, frozen=True):
         if isinstance(steps, DeclinedStep):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
         if all(each.action != planned.step.action for each in steps):
-            return Outcome(planned, Verdict.REFUSED, "the cluster changed since the plan: a different repair is needed")
-        if planned.step not in steps:
-            return Outcome(
-                planned, Verdict.REFUSED, "the cluster changed since the plan: the step is no longer correct"
-            )
-        return None
+            change = "a different repair is needed"
+        elif planned.step not in steps:
+            change = "the step is no longer correct"
+        else:
+            return None
+        return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {change}", is_outdated=True)
 
     async def _log_in(self, stack: AsyncExitStack, access: Access, cluster: Cluster, lifetime: float) -> JetStream:
         keys = replace(self.frame.keys, repair_access=self.repair_access)

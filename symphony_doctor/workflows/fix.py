@@ -237,8 +237,7 @@ class Repair:
         self.has_changed |= bool(restarted)
         self._tried |= {(found.id, node) for found in report.roots for node in restarted}
         # what failed while a node was away may work now
-        # a rebuild is refused if the damage has changed since its plan
-        settled = [each for each in fresh if each.verdict is not Verdict.REFUSED or not each.planned.step.rebuilds]
+        settled = [each for each in fresh if not _needs_new_plan(each)]
         final = applied(fresh) if restarted else [each.planned for each in settled]
         self._tried |= {(each.finding, each.step.action) for each in final}
         return self.restarts and bool(fresh or restarted)
@@ -330,6 +329,11 @@ class Repair:
         if not self.restarts:
             frame.dialogue.tell(afterwards_text(outcomes, _printer(cluster, frame.request)))
         return outcomes
+
+
+def _needs_new_plan(outcome: Outcome) -> bool:
+    """Tell whether a step was refused, and may be right in another form. The damage of a node can change."""
+    return outcome.is_outdated or (outcome.verdict is Verdict.REFUSED and bool(outcome.planned.step.rebuilds))
 
 
 def _has_two_directions(found: ReportedFinding) -> bool:

@@ -82,3 +82,16 @@ def test_js038_fault_under_a_running_leader(tmp_path):
             undone = node1.doctor(f"fix undo {step} --yes --ssh")
             assert (undone.status, "stay aside" in undone.out, pid_of(node2)) == (0, True, pid), undone.out
         assert_whole_after_restarts(lab, acknowledged)
+
+
+def test_a_step_is_planned_again_when_a_rebuild_has_changed_what_it_needs(tmp_path):
+    """The plan copies a JWT to the stopped node. Once that node runs, the JWT has to be pushed instead."""
+    with lab_of_hosts(tmp_path) as lab:
+        with writing(lab, "node3") as acknowledged:
+            lab["node2"].sh(
+                f"systemctl stop symphony; sed -i s/routes/route/ {HOME}/nats.config; "
+                f"truncate -s 200 {HOME}/accounts/{lab.keys.users[-1].key}.jwt"
+            )
+            assert "the cluster changed since the plan" in repair(lab)
+            assert roots(lab["node1"].doctor(DIAGNOSIS)) == []
+        assert_whole_after_restarts(lab, acknowledged)
