@@ -114,8 +114,9 @@ def changed_settings(before: NodeState, now: NodeState) -> list[str]:
 
 
 def effective_changes(before: NodeState, now: NodeState) -> list[str]:
-    """Return the changed keys, except those that were dropped and had the value that applies without them."""
-    dropped = {key for key, default in _DEFAULTS.items() if before.settings.get(key) == default} - now.settings.keys()
+    """Return the changed keys, except those that were dropped or emptied and had the value that applies then."""
+    defaults = {key for key, default in _DEFAULTS.items() if before.settings.get(key) == default}
+    dropped = {key for key in defaults if now.settings.get(key, "") in ("", '""')}
     return [key for key in changed_settings(before, now) if key not in dropped]
 
 
