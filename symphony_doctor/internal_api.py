@@ -39,7 +39,14 @@ from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
-from symphony_doctor.safety.file_damage import is_empty, is_unusable, nats_models, reserved_ui_port, unusable_listeners
+from symphony_doctor.safety.file_damage import (
+    is_empty,
+    is_unusable,
+    nats_models,
+    reserved_ui_port,
+    unusable_listeners,
+    valid_key_paths,
+)
 from symphony_doctor.safety.lost_machines import has_moved, is_host_unreachable, name_of, stored_peers, voters
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
@@ -180,6 +187,7 @@ __all__ = [
     "texts",
     "timing",
     "unusable_listeners",
+    "valid_key_paths",
     "voters",
     "with_condition",
 ]

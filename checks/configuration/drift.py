@@ -54,7 +54,8 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: a change that was not copied to the other nodes yet. If the file with the odd value is the
     newer one and its node works, you choose: the report has one command that reverts the change, and one that copies it
     to the other nodes. Keys and the salt are never copied that way. A missing or empty value is not such a change.
-    If most nodes lack a key and their files are newer, the remedy copies it from the node that still has it.
+    If most nodes lack a key and their files are newer, the remedy copies it from the node that still has it. A seed or
+    a JWT that is not valid is never copied over a valid one.
 
     By hand: copy the correct value from another node, keep network.uiport, and restart the instance.
 

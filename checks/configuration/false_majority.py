@@ -1,4 +1,4 @@
-"""Majorities that are no model: a setting that most nodes have lost, or a file with which no server starts."""
+"""Majorities that are no model: a lost or garbled setting, or a file with which no server starts."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 
 from msgspec.structs import replace
-from symphony_doctor.api import Cluster, Difference, cannot_start
-from symphony_doctor.internal_api import node_of
+from symphony_doctor.api import Cluster, Difference, Seen, cannot_start
+from symphony_doctor.internal_api import node_of, valid_key_paths
 
 from ..common.file_times import written_by_own_clock
 from ..common.wording import Settings
@@ -52,7 +52,21 @@ def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Diff
     is_lost = len(holders) == 1 and difference.model in lacking and are_all_newer(cluster, file, lacking, holders[0])
     if is_lost:
         return replace(difference, usual=values[holders[0]][0], model=holders[0], odd=lacking)
+    valid = _nodes_with_valid_key(cluster, difference) if file == "symphony.config" else []
+    if valid and difference.model in holders and difference.model not in valid:
+        garbled = tuple(sorted(values.keys() - set(valid)))
+        return replace(difference, usual=values[valid[0]][0], model=valid[0], odd=garbled)
     majority = values.keys() - set(difference.odd)
     if file == "nats.config" and all(cannot_start(node_of(cluster, name)) for name in majority):
         return replace(difference, usual="the same on all nodes", model=None, odd=tuple(sorted(values)))
     return difference
+
+
+def _nodes_with_valid_key(cluster: Cluster, difference: Difference) -> list[str]:
+    """Return the nodes whose symphony.config has a valid seed or JWT in the setting that differs."""
+    configs = {name: node_of(cluster, name).symphony_config for name in sorted(difference.values)}
+    return [
+        name
+        for name, config in configs.items()
+        if isinstance(config, Seen) and difference.path in valid_key_paths(config.value)
+    ]

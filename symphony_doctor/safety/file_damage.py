@@ -253,12 +253,31 @@ def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
 
 
 def _symphony_models(cluster: Cluster, node: Node) -> list[tuple[str, SymphonyConfig]]:
+    configs = _symphony_configs(cluster)
+    valid_somewhere = {path for config in configs.values() for path in valid_key_paths(config)}
     models = [
-        (peer.name, peer.symphony_config.value)
-        for peer in cluster.nodes
-        if peer is not node and isinstance(peer.symphony_config, Seen) and peer.symphony_config.value.has_identity
+        (name, config)
+        for name, config in configs.items()
+        if name != node.name and config.has_identity and not _has_garbled_key(config, valid_somewhere)
     ]
     return sorted(models, key=lambda model: model[1].written_at or 0.0)
+
+
+def _symphony_configs(cluster: Cluster) -> dict[str, SymphonyConfig]:
+    return {node.name: node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)}
+
+
+def valid_key_paths(config: SymphonyConfig) -> set[KeyPath]:
+    """Return the settings that have a seed with the right checksum, or a JWT with a valid signature."""
+    places = {seed.where for seed in config.seeds}
+    places |= {token.where for token in config.tokens if token.value.signature_valid}
+    return {setting.path for setting in config.settings if setting.where in places}
+
+
+def _has_garbled_key(config: SymphonyConfig, valid_somewhere: set[KeyPath]) -> bool:
+    """Tell whether a file has other text in a setting where some node has a valid seed or JWT."""
+    written = {setting.path for setting in config.settings if not is_empty(setting)}
+    return bool((written & valid_somewhere) - valid_key_paths(config))
 
 
 def _identity_of(config: SymphonyConfig) -> set[str]:
