@@ -230,7 +230,7 @@ def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
     if not models or not isinstance(node.symphony_config, Seen):
         return None
     own, configs = node.symphony_config.value, [config for _, config in models]
-    if own.has_identity and not _can_overrule(own, configs):
+    if own.has_identity and not _has_garbled_key(own, configs) and not _can_overrule(own, configs):
         return None
     shared = set.intersection(*(_with_blocks(config.settings) for config in configs))
     is_damaged = shared - _with_blocks(own.settings) or has_damaged_identity(cluster, node)
@@ -254,11 +254,10 @@ def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
 
 def _symphony_models(cluster: Cluster, node: Node) -> list[tuple[str, SymphonyConfig]]:
     configs = _symphony_configs(cluster)
-    valid_somewhere = {path for config in configs.values() for path in valid_key_paths(config)}
     models = [
         (name, config)
         for name, config in configs.items()
-        if name != node.name and config.has_identity and not _has_garbled_key(config, valid_somewhere)
+        if name != node.name and config.has_identity and not _has_garbled_key(config, configs.values())
     ]
     return sorted(models, key=lambda model: model[1].written_at or 0.0)
 
@@ -274,8 +273,9 @@ def valid_key_paths(config: SymphonyConfig) -> set[KeyPath]:
     return {setting.path for setting in config.settings if setting.where in places}
 
 
-def _has_garbled_key(config: SymphonyConfig, valid_somewhere: set[KeyPath]) -> bool:
-    """Tell whether a file has other text in a setting where some node has a valid seed or JWT."""
+def _has_garbled_key(config: SymphonyConfig, others: Iterable[SymphonyConfig]) -> bool:
+    """Tell whether a file has other text in a setting where another file has a valid seed or JWT."""
+    valid_somewhere = {path for other in others for path in valid_key_paths(other)}
     written = {setting.path for setting in config.settings if not is_empty(setting)}
     return bool((written & valid_somewhere) - valid_key_paths(config))
 
