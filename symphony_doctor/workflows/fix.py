@@ -237,7 +237,7 @@ class Repair:
         self.has_changed |= bool(restarted)
         self._tried |= {(found.id, node) for found in report.roots for node in restarted}
         # what failed while a node was away may work now
-        settled = [each for each in fresh if not _needs_new_plan(each)]
+        settled = [each for each in fresh if not _needs_new_plan(each, report)]
         final = applied(fresh) if restarted else [each.planned for each in settled]
         self._tried |= {(each.finding, each.step.action) for each in final}
         return self.restarts and bool(fresh or restarted)
@@ -331,9 +331,14 @@ class Repair:
         return outcomes
 
 
-def _needs_new_plan(outcome: Outcome) -> bool:
-    """Tell whether a step was refused, and may be right in another form. The damage of a node can change."""
-    return outcome.is_outdated or (outcome.verdict is Verdict.REFUSED and bool(outcome.planned.step.rebuilds))
+def _needs_new_plan(outcome: Outcome, report: Report) -> bool:
+    """Tell whether the finding of a step may need the same action in another form."""
+    if not outcome.planned.step.rebuilds:
+        return outcome.is_outdated
+    # the damage of a node can change after the plan, and a plan rebuilds only one node of a finding
+    nodes = next((found.finding.nodes for found in report.findings if found.id == outcome.planned.finding), ())
+    has_further_node = outcome.verdict is Verdict.NOT_FIXED and len(nodes) > 1
+    return outcome.verdict is Verdict.REFUSED or has_further_node
 
 
 def _has_two_directions(found: ReportedFinding) -> bool:

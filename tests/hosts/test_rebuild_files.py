@@ -86,3 +86,17 @@ def test_a_blank_machine_with_the_old_address_becomes_the_old_node(tmp_path):
             assert_works_after_restarts(site)
         assert acknowledged
         assert judge.missing_keys(site, acknowledged, 45) == set()
+
+
+def test_two_nodes_with_the_same_garbled_seed_are_rebuilt_in_turn(tmp_path):
+    with lab_of_hosts(tmp_path, base=Site) as site:
+        with in_use(site, WRITTEN) as acknowledged:
+            before = states_of(site)
+            for name in ("node2", "node3"):
+                site[name].sh(f"sed -i '/signing_seeds/,/]/s/\"SA./\"SA/' {SYMPHONY}")
+            assert len(changed_settings(site, before)) == 2
+            repair(site)
+            assert changed_settings(site, before) == []
+            assert_works_after_restarts(site)
+        assert acknowledged
+        assert judge.missing_keys(site, acknowledged, 45) == set()
