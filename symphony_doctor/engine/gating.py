@@ -21,6 +21,7 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.steps import AnyStep, ChangeOwner, CopyConfiguration, DeriveConfiguration, Edit, OkToStop
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.gate import Gate, Ground, Objection
+from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.refusal import danger_words
@@ -88,7 +89,8 @@ class Gating:
                 yield Ground.CONFIGURATION
 
     def _has_valid_files(self, name: str) -> bool:
-        return not self._gate.stopping((name,)).unstartable
+        node = self._cluster.node(name)
+        return node is None or not cannot_start(node)
 
     def _decide(
         self, step: AnyStep, names: tuple[str, ...], waived: set[Ground], *, is_outage: bool
