@@ -46,7 +46,7 @@ def server_crashing(
     move. The usual causes are too little memory and a watchdog or probe that kills the server.
 
     How it is seen: within recent_seconds, the log contains at least most_restarts starts without a preceding shutdown.
-    There is no finding after a clean restart, or once the server has run three times as long as before its crashes.
+    A clean restart clears the finding. So does an uptime of three times the longest run between the crashes.
     Failed starts do not count after a successful one. If the server runs, and the log ends with 'address already in
     use', a second process of the node fails to start. This happens when a former process still runs, or when both a
     container and a service use one nats.config. If the server was stopped at least twice while it was loading streams,

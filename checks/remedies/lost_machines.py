@@ -18,7 +18,7 @@ _USER = re.compile(r"ssh://([^/@]+@)")
 def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str = "") -> tuple[Remedy, ...]:
     """Replace the peers whose hosts are unreachable or that have a successor, and the ``emptied`` nodes.
 
-    Return nothing if there is no such peer, or if `join` would refuse. ``loss`` is a sentence on what that loses.
+    Return nothing if no peer is lost, or if `join` would refuse. ``loss`` describes the data that would be lost.
     """
     peers = stored_peers(cluster)
     members = voters(cluster)

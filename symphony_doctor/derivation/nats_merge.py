@@ -76,7 +76,7 @@ class _Merger:
         """Correct the misspelt keys of a block, and add what is missing or empty in it and in its inner blocks."""
         wanted = keys_in(self._model, NATS, block) or []
         usual = {key for peer in self._peers for key in _keys(peer, block)} | set(wanted)
-        # a valid option is no typing error, however similar
+        # never treat a valid option as a misspelling of another one
         usual |= set() if block else set(TOP)
         for key, right in list(misspelt_keys(_keys(self.text, block), usual, wanted)):
             if not self._is_accepted((*block, key)):

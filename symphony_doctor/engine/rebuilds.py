@@ -50,7 +50,7 @@ def _has_exact_repair(found: ReportedFinding) -> bool:
 
 
 def _with_remedy(found: ReportedFinding, remedy: Remedy) -> ReportedFinding:
-    """Put the rebuild first, unless the first remedy tells a person which line or setting to edit."""
+    """Add the rebuild as the first remedy, or as the last if the first one is a manual edit."""
     others = [other for other in found.finding.remedies if not _has_step(other, CopyConfiguration)]
     if others and _has_step(others[0], Edit):
         return found.with_remedies((*others, remedy))

@@ -1,4 +1,4 @@
-"""What the rest of a cluster knows about one node: its identity, its server name, its address and its store."""
+"""Determines the identity, server name, address and store of a node from the other nodes."""
 
 from __future__ import annotations
 

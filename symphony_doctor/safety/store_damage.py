@@ -50,7 +50,7 @@ class TornStream(Struct, frozen=True):
 
 
 class StoreDamage(Struct, frozen=True):
-    """What the ``store`` of a node lacks. ``obstacle`` is why the other nodes cannot fill it now; empty if they can."""
+    """The missing parts of a node's ``store``. ``obstacle`` explains why a refill is not possible now."""
 
     store: str = ""
     streams: tuple[TornStream, ...] = ()

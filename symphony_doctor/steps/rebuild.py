@@ -18,7 +18,7 @@ from symphony_doctor.steps.rebuild_data import data_repair, owner_repair
 from symphony_doctor.steps.rebuild_files import file_repair
 
 _FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPARATION})
-"""Dangers of a start that derived files remove: they have the store, the name and the identity of before."""
+"""The dangers that do not apply after a rebuild, which restores the store directory, server name and identity."""
 
 
 def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
