@@ -10,7 +10,6 @@ import contextlib
 import os
 import re
 import shlex
-import shutil
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
@@ -27,7 +26,7 @@ from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.discovery.docker import DockerVolumes, docker_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line
-from symphony_doctor.sources.remote.session import SSH_OPTIONS
+from symphony_doctor.sources.remote.ssh_client import ssh_command
 from symphony_doctor.steps.containers import (
     fails_to_start,
     remove_files_pod,
@@ -359,10 +358,8 @@ class NodeShell(Struct, frozen=True):
             if host.is_pod or not self.works_while_stopped:
                 return (*host.words, *here)
             return ("sh", "-c", _IN_DOCKER, "sh", host.host, self.volumes.image, self.volumes.user, *here)
-        program = shutil.which("ssh", path=self.environment.get("PATH")) or "ssh"
-        port = ("-p", str(host.port)) if host.port else ()
         there = shlex.join((*(("sudo", "-n") if host.sudo else ()), *here))
-        return (program, *SSH_OPTIONS, "-o", "ConnectTimeout=10", *port, "--", host.destination, there)
+        return ssh_command(host, self.environment, there)
 
     def _outside(self, path: str) -> str:
         """Map a path that the container cannot replace to its path on this machine. Other paths stay the same."""

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import os
 import re
 import secrets
 import shutil
 import signal
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
 
 from symphony_doctor.model.command import shell_line
@@ -23,6 +22,7 @@ from symphony_doctor.sources.files.file_system import UnreachedError
 from symphony_doctor.sources.remote.container_host import ContainerHost, container_failure, harmless_line, quoted
 from symphony_doctor.sources.remote.host import RemoteHost, SshHost
 from symphony_doctor.sources.remote.script import GREETING, WATCH, script
+from symphony_doctor.sources.remote.ssh_client import choose_login, ssh_command, ssh_environment
 
 
 def connection_failure(host: RemoteHost, where: str, printed: bytes, status: int | None) -> Missing:
@@ -72,15 +72,6 @@ _LAST_WORDS: Final = 1.0
 """Seconds to wait for the exit of ssh and for its error output, after its standard output has closed."""
 
 _OUTPUT, _ERRORS = 1, 2
-
-# no prompts, extra commands, forwarding or lasting connections; the user's configuration decides the rest
-SSH_OPTIONS: Final = (
-    "-T", "-a", "-x",
-    *("-o", "BatchMode=yes"), *("-o", "ControlMaster=no"), *("-o", "ClearAllForwardings=yes"),
-    *("-o", "PermitLocalCommand=no"), *("-o", "RemoteCommand=none"), *("-o", "EscapeChar=none"),
-    *("-o", "LogLevel=ERROR"), *("-o", "ServerAliveInterval=15"),
-)  # fmt: skip
-
 
 _READ_SCRIPT: Final = 'eval "$(dd bs=1 count={size} 2>/dev/null)"'
 """Lets sh read the script of that size from its input, and run it."""
@@ -211,7 +202,7 @@ class RemoteSession:
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
         program_there = script(self._mark)
         try:
-            await self._start(program, *self._arguments(len(program_there), deadline))
+            await self._start_shell(program, len(program_there), deadline)
         except OSError as error:
             why = f"cannot run {name}: {(error.strerror or 'unknown error').lower()}"
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why)) from None
@@ -227,16 +218,18 @@ class RemoteSession:
         connection = lines[0].split(" ")
         self.seen_as = connection[2] if len(connection) == 4 else None  # noqa: PLR2004 - client, port, server, port
 
-    def _arguments(self, size: int, deadline: Deadline) -> tuple[str, ...]:
-        """Return the arguments with which the program runs the script of that size on the host."""
-        if isinstance(self.host, ContainerHost):
-            return (*self.host.words[1:], "sh", "-c", _READ_SCRIPT.format(size=size), "symphony-doctor")
-        seconds = max(1, math.ceil(deadline.remaining))
-        port = ("-p", str(self.host.port)) if self.host.port else ()
-        options = (*SSH_OPTIONS, "-o", f"ConnectTimeout={seconds}", *port)
-        return (*options, "--", self.host.destination, _command(size, sudo=self.host.sudo))
+    async def _start_shell(self, program: str, size: int, deadline: Deadline) -> None:
+        """Start the program that runs the script of that size on the host. Raises ``OSError``."""
+        host = self.host
+        if isinstance(host, ContainerHost):
+            words = (program, *host.words[1:], "sh", "-c", _READ_SCRIPT.format(size=size), "symphony-doctor")
+            await self._start(words, child_environment(self.environment))
+            return
+        await choose_login(host, self.environment, deadline.remaining)
+        words = ssh_command(host, self.environment, _command(size, sudo=host.sudo), connect_seconds=deadline.remaining)
+        await self._start(words, ssh_environment(host, self.environment))
 
-    async def _start(self, *arguments: str) -> None:
+    async def _start(self, words: Sequence[str], environment: Mapping[str, str]) -> None:
         """Start the program in a new process group. Raises ``OSError``."""
 
         def keep(started: tuple[asyncio.SubprocessTransport, object]) -> None:
@@ -245,9 +238,9 @@ class RemoteSession:
         await complete_start(
             asyncio.get_running_loop().subprocess_exec(
                 lambda: self._ends,
-                *arguments,
+                *words,
                 start_new_session=True,
-                env={**child_environment(self.environment), "SSH_ASKPASS_REQUIRE": "never"},
+                env=environment,
             ),
             keep,
         )
