@@ -42,7 +42,7 @@ find_newest_python() {
 install_programs() {
     from_debian nginx libnginx-mod-stream haproxy openssh-client openssh-server sudo iproute2 zsh fish libarchive-tools
     from_debian caddy
-    from_debian systemd-container procps
+    from_debian systemd-container procps dbus nftables
     from_debian docker.io busybox-static containernetworking-plugins
     test -n "${COMPOSE_PROGRAMS:-}" || from_conda_forge compose docker-compose traefik
     test -n "${KUBERNETES_PROGRAMS:-}" || command -v kube-apiserver >/dev/null || from_conda_forge kubernetes kubernetes-server etcd

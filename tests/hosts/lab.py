@@ -11,7 +11,7 @@ import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -23,7 +23,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.processes import Process
 from symphony_doctor.lab.state import NodeState
 from tests.support import sshd
-from tests.support.namespaces import OPERATOR, Hosts, hosts
+from tests.support.namespaces import JUMP_HOST, OPERATOR, Hosts, hosts
 from tests.support.program import Done
 from tests.support.tools import ROOT
 
@@ -79,10 +79,15 @@ class HostLab(Lab):
     network: ClassVar[Hosts]
     stack: ClassVar[contextlib.ExitStack]
     has_monitoring: ClassVar[bool]
+    unit: ClassVar[str]
+    """the name of the service, without ``.service``"""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.machines: dict[str, Machine] = {}
+        self.jump_host: Machine | None = None
+        self.prepare_machine: Callable[[Machine], None] = lambda _: None
+        """sets up each machine that boots from now on"""
         self._booted = self.stack.enter_context(contextlib.ExitStack())
         self._power: dict[str, contextlib.ExitStack] = {}
 
@@ -93,7 +98,7 @@ class HostLab(Lab):
         name = node.address.name
         machine = self.machines.get(name) or self._boot(name)
         self.give_to_service(name)
-        machine.sh("systemctl reset-failed; systemctl restart symphony", check=False)
+        machine.sh(f"systemctl reset-failed; systemctl restart {self.unit}", check=False)
         return self.server_of(machine)
 
     def give_to_service(self, name: str) -> None:
@@ -101,7 +106,7 @@ class HostLab(Lab):
         subprocess.run(["chown", "-R", f"{SERVICE_USER}:{SERVICE_USER}", self.root / name], check=False)
 
     def log_of(self, name: str) -> str:
-        return self[name].sh("journalctl --unit symphony --output cat").out
+        return self[name].sh(f"journalctl --unit {self.unit} --output cat").out
 
     def server_of(self, machine: Machine) -> Process:
         """Return the server that runs on a host, or a process that is not alive."""
@@ -138,7 +143,7 @@ class HostLab(Lab):
         """Copy the log of each server out of its host, for a test that fails."""
         for name, machine in self.machines.items():
             with (self.root / f"{name}-journal.log").open("w") as file:
-                command = machine.command("journalctl", "--unit=symphony", "--output=cat", "--lines=20000")
+                command = machine.command("journalctl", f"--unit={self.unit}", "--output=cat", "--lines=20000")
                 subprocess.run(command, stdout=file, stderr=file, check=False)
 
     async def stop(self) -> None:
@@ -147,14 +152,20 @@ class HostLab(Lab):
         self.machines.clear()
         await super().stop()
 
-    def installed(self, name: str) -> tuple[dict[str, str], dict[Path, str]]:
-        """Return the files of a new host with their texts, and the paths from outside that it mounts."""
+    @property
+    def unit_file(self) -> str:
+        """The path of the service's unit on each node."""
+        return f"/etc/systemd/system/{self.unit}.service"
+
+    def _hosts_file(self) -> dict[str, str]:
         names = {each: f"{each}.{DOMAIN} {each}" for each in self.network.names} | {OPERATOR: BALANCER}
         lines = ("127.0.0.1 localhost", *(f"{self.network.address(each)} {text}" for each, text in names.items()))
-        files = {
-            "etc/hosts": "".join(f"{each}\n" for each in lines),
-            "etc/systemd/system/symphony.service": UNIT.format(data="/opt/symphony", configuration="/opt/symphony"),
-        }
+        return {"etc/hosts": "".join(f"{each}\n" for each in lines)}
+
+    def installed(self, name: str) -> tuple[dict[str, str], dict[Path, str]]:
+        """Return the files of a new host with their texts, and the paths from outside that it mounts."""
+        files = self._hosts_file()
+        files[self.unit_file[1:]] = UNIT.format(data="/opt/symphony", configuration="/opt/symphony")
         return files, {self.root / name: "/opt/symphony", self.root.parent / "symphony": PROGRAM}
 
     def _boot(self, name: str) -> Machine:
@@ -169,11 +180,21 @@ class HostLab(Lab):
         files, binds = self.installed(host)
         if not (self.root.parent / "symphony").exists():
             shutil.copy(self.state.server, self.root.parent / "symphony")
+        return self._power_on(host, files, binds)
+
+    def power_on_jump_host(self) -> Machine:
+        """Return the machine without Symphony, and boot it if it does not run."""
+        assert JUMP_HOST in self.network.names, "the lab needs jump_host=True"
+        self.jump_host = self.jump_host or self._power_on(JUMP_HOST, self._hosts_file(), {})
+        return self.jump_host
+
+    def _power_on(self, host: str, files: dict[str, str], binds: dict[Path, str]) -> Machine:
         namespace, key = self.network.namespace(host), self.root.parent / "key"
         self._power[host] = self._booted.enter_context(contextlib.ExitStack())
         machine = self._power[host].enter_context(booted(host, self.root.parent / host, namespace, key, files, binds))
         # see ``block``
         machine.sh("ip rule add pref 10 table local; ip rule del pref 0 table local", check=False)
+        self.prepare_machine(machine)
         return machine
 
     def power_off(self, host: str) -> None:
@@ -205,14 +226,12 @@ class HostLab(Lab):
     def split(self) -> None:
         """Move the configuration of each node to /etc/symphony and its data to /var/lib/symphony, and restart it."""
         for machine in self.machines.values():
-            machine.write(
-                "/etc/systemd/system/symphony.service",
-                UNIT.format(data="/var/lib/symphony", configuration="/etc/symphony"),
-            )
+            machine.write(self.unit_file, UNIT.format(data="/var/lib/symphony", configuration="/etc/symphony"))
             machine.sh(
-                "systemctl daemon-reload; systemctl stop symphony; mkdir /etc/symphony /var/lib/symphony; "
+                f"systemctl daemon-reload; systemctl stop {self.unit}; mkdir /etc/symphony /var/lib/symphony; "
                 "mv /opt/symphony/*.config /etc/symphony; mount --move /opt/symphony /var/lib/symphony 2>/dev/null || "
-                "{ mount --bind /opt/symphony /var/lib/symphony; umount /opt/symphony; }; systemctl start symphony"
+                "{ mount --bind /opt/symphony /var/lib/symphony; umount /opt/symphony; }; "
+                f"systemctl start {self.unit}"
             )
         self.follow_services()
         asyncio.run(self.wait_healthy())
@@ -247,11 +266,13 @@ def lab_of_hosts(
     monitoring: bool = False,
     bridged: bool = False,
     spare: int = 0,
+    jump_host: bool = False,
+    unit: str = "symphony",
     base: type[HostLab] = HostLab,
 ) -> Iterator[HostLab]:
     """Boot hosts and start a filled cluster on them. Skips the test where that is not possible.
 
-    ``spare`` further hosts have a name and an address, but no machine.
+    ``spare`` further hosts have a name and an address, but no machine. So has the ``jump_host``: see ``operators.py``.
     """
     if why := why_impossible():
         pytest.skip(why)
@@ -259,8 +280,9 @@ def lab_of_hosts(
     for package in ("symphony_doctor", "checks"):
         compileall.compile_dir(ROOT / package, quiet=2)
     sshd.key(folder / "key")
-    with hosts(size + spare, bridged=bridged) as network, contextlib.ExitStack() as stack:
-        kind: Any = type("HostLab", (base,), {"network": network, "stack": stack, "has_monitoring": monitoring})
+    with hosts(size + spare, bridged=bridged, jump_host=jump_host) as network, contextlib.ExitStack() as stack:
+        attributes = {"network": network, "stack": stack, "has_monitoring": monitoring, "unit": unit}
+        kind: Any = type("HostLab", (base,), attributes)
         addresses = [replace(each, domain_name=f"{each.name}.{DOMAIN}") for each in network.nodes()[:size]]
         lab = asyncio.run(kind.create(folder / "lab", addresses=addresses, tls=tls))
         stack.callback(lambda: asyncio.run(lab.stop()))

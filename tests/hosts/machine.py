@@ -26,11 +26,16 @@ HOME = "/var/operator"
 PATIENCE = " --timeout 15s"
 """On a busy machine, hosts behind SSH take longer than the default timeout."""
 
+DOCTOR_DIRECTORIES = frozenset(
+    {Path(sys.prefix), Path(sys.base_prefix), Path(symphony_doctor.__file__).parents[1], PROGRAM.parent}
+)
+"""Each host mounts these, read-only and at the same paths."""
+
 _CGROUPS = Path("/sys/fs/cgroup")
 _BOOTS_WITHIN = 60.0
 _INHERITED = ("PYTHONPATH", "GOMAXPROCS", evidence_tap.VARIABLE)
 
-_FILES = {
+FILES = {
     "etc/machine-id": "",
     "etc/fstab": "",
     "etc/resolv.conf": "",
@@ -38,6 +43,7 @@ _FILES = {
     "etc/passwd": (
         f"root:*:0:0::{HOME}:/bin/sh\nsshd:*:101:65534::/run/sshd:/bin/false\nadmin:*:1000:1000::/:/bin/sh\n"
         f"symphony:*:{SERVICE_USER}:{SERVICE_USER}::/opt/symphony:/bin/false\n"
+        "messagebus:*:100:65534::/:/bin/false\n"
     ),
     "etc/shadow": "root:*:1::::::\nadmin:*:1::::::\n",
     "etc/sudoers": "Defaults !pam_session, !pam_acct_mgmt\nroot ALL=(ALL) ALL\nadmin ALL=(root) NOPASSWD: ALL\n",
@@ -118,7 +124,7 @@ def booted(
             shutil.rmtree(root / each, ignore_errors=True)
         public = key.with_suffix(".pub").read_text()
         keys = {"etc/ssh/key": key.read_text(), "etc/ssh/key.pub": public, "etc/ssh/ssh_known_hosts": f"* {public}"}
-        for path, text in (_FILES | keys | {"etc/hostname": name, f"{HOME[1:]}/.profile": ""} | {**files}).items():
+        for path, text in (FILES | keys | {"etc/hostname": name, f"{HOME[1:]}/.profile": ""} | {**files}).items():
             (root / path).parent.mkdir(parents=True, exist_ok=True)
             (root / path).unlink(missing_ok=True)
             (root / path).write_text(text)
@@ -128,7 +134,7 @@ def booted(
             shutil.rmtree(root / f"usr/lib/systemd/system/{wants}.target.wants", ignore_errors=True)
         (root / "usr/local/bin/symphony-doctor").unlink(missing_ok=True)
         (root / "usr/local/bin/symphony-doctor").symlink_to(PROGRAM)
-        own = {Path(sys.prefix), Path(sys.base_prefix), Path(symphony_doctor.__file__).parents[1], PROGRAM.parent}
+        own = {*DOCTOR_DIRECTORIES}
         if evidence := os.environ.get(evidence_tap.VARIABLE):
             own.add(Path(evidence_tap.__file__).parent)
             binds = {**binds, Path(evidence): evidence}

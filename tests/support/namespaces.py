@@ -34,6 +34,8 @@ _OFFLOADS = (
 )  # checksums (STXCSUM), segments (STSO, SGSO): whoever reads raw frames must find them whole
 OPERATOR = "operator"
 """The host on which the doctor runs, which is no node."""
+JUMP_HOST = "jump"
+"""A further host that is not a node. A firewall can treat it apart from the one on which the tests run."""
 
 
 @dataclass
@@ -58,7 +60,7 @@ class Hosts:
         return tuple(
             NodeAddress(name, 4222, 9222, 6222, 8080, host=self.address(name), namespace=self.namespace(name))
             for name in self.names
-            if name != OPERATOR
+            if name not in (OPERATOR, JUMP_HOST)
         )
 
     def way(self, source: str, target: str, **rules: Any) -> None:
@@ -110,7 +112,7 @@ class Hosts:
 
 
 @contextlib.contextmanager
-def hosts(nodes: int, *, bridged: bool = False) -> Iterator[Hosts]:
+def hosts(nodes: int, *, bridged: bool = False, jump_host: bool = False) -> Iterator[Hosts]:
     """Make hosts, and stand on the operator's until the block ends. Skips the test where that is not allowed.
 
     With ``bridged``, the kernel forwards the frames. That is faster than the switch, but cannot make faults.
@@ -120,7 +122,7 @@ def hosts(nodes: int, *, bridged: bool = False) -> Iterator[Hosts]:
     if not shutil.which(_PROGRAM):
         pytest.skip("there is no ip program (Debian's iproute2)")
     prefix = f"sd{os.getpid()}x{next(_NUMBERS)}-"
-    names = (*(f"node{number}" for number in range(1, nodes + 1)), OPERATOR)
+    names = (*(f"node{number}" for number in range(1, nodes + 1)), OPERATOR, *[JUMP_HOST] * jump_host)
     hub = f"{prefix}hub"
     with contextlib.ExitStack() as stack:
         for namespace in (hub, *(f"{prefix}{name}" for name in names)):

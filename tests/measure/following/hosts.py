@@ -82,11 +82,11 @@ class Site(HostLab):
         (self.root / host).mkdir(exist_ok=True)
         self.machines[node] = self.power_on(host)
         directories = f"{self.configuration} {self.data}"
-        self[node].sh(f"mkdir -p {directories}; chown symphony: {directories}; systemctl start symphony")
+        self[node].sh(f"mkdir -p {directories}; chown symphony: {directories}; systemctl start {self.unit}")
 
     def systemctl(self, node: str, arguments: str) -> None:
         """Control the service of a node as an operator does, whether or not it then runs."""
-        self[node].sh(f"systemctl reset-failed; systemctl {arguments} symphony", check=False)
+        self[node].sh(f"systemctl reset-failed; systemctl {arguments} {self.unit}", check=False)
 
     @contextlib.contextmanager
     def full_disk(self, node: str) -> Iterator[None]:
@@ -111,7 +111,7 @@ class Site(HostLab):
             program.write_text(f"#!{python} -IS\n{Path(instance.__file__).read_text()}")
             program.chmod(0o755)
         files[instance.LOG_FORMAT[1:]] = self.log_format
-        files["etc/systemd/system/symphony.service"] = UNIT.format(data=self.data, configuration=self.configuration)
+        files[self.unit_file[1:]] = UNIT.format(data=self.data, configuration=self.configuration)
         binds = {source: instance.SERVER if target == PROGRAM else target for source, target in binds.items()}
         return files, binds | {self.root / name: self.data, program: PROGRAM}
 
