@@ -125,7 +125,7 @@ def holder() -> dict[str, object]:
 def _describe(content: bytes) -> str:
     try:
         found = json.loads(content)
-        since = time.strftime("%H:%M:%S", time.localtime(int(found["since"])))
+        since = time.strftime("%H:%M:%S UTC", time.gmtime(int(found["since"])))
         return f"process {int(found['pid'])} of {found['user']} on {found['host']} since {since}"
     except (ValueError, KeyError, TypeError):
         return "unknown process"

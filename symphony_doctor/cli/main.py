@@ -14,6 +14,7 @@ import click
 
 from symphony_doctor import __commit__, __version__
 from symphony_doctor.cli.exit_status import INTERRUPTED, TERMINATIONS, redact_message, report_crash, report_failure
+from symphony_doctor.cli.time_options import join_pasted_times
 from symphony_doctor.console.invocation import Invocation
 from symphony_doctor.errors import DEFERRED, Deferred, DoctorError, NotDoneError
 
@@ -209,7 +210,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 def run(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return the exit status."""
     DEFERRED.set(deferred := Deferred())
-    status = _run(list(arguments) if arguments is not None else sys.argv[1:])
+    status = _run(join_pasted_times(arguments if arguments is not None else sys.argv[1:]))
     for warning in dict.fromkeys(deferred.warnings):
         report_failure(f"warning: {warning}", status, ())
     for error in dict.fromkeys(deferred.errors):

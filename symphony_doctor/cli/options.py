@@ -8,33 +8,13 @@ from typing import Any, Final
 
 import click
 
+from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
 
-_DURATION = lazy_pattern(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h|d)?")
 _SIZE = lazy_pattern(r"(\d{1,12})\s*([kmg]?)(?:i?b)?")
 _BYTES = {"": 1, "k": 1024, "m": 1024**2, "g": 1024**3}
-_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0, None: 1.0}
-
-
-class _Duration(click.ParamType[float]):
-    name = "duration"
-
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if isinstance(value, float | int):
-            return float(value)
-        match = _DURATION.fullmatch(str(value))
-        if match is None or float(match[1]) <= 0:
-            self.fail(
-                f"{value!r} is not a valid duration. Expected a number of seconds or, for example, 500ms, 30s or 5m",
-                param,
-                ctx,
-            )
-        return float(match[1]) * _SECONDS[match[2]]
-
-
-DURATION = _Duration()
 
 
 def codes(options: tuple[str, ...]) -> list[str]:

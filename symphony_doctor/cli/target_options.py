@@ -8,8 +8,9 @@ import click
 
 from symphony_doctor.cli.completion import complete_directory, complete_file
 from symphony_doctor.cli.login import LoginOptions
-from symphony_doctor.cli.options import DURATION, Option, OptionSet
+from symphony_doctor.cli.options import Option, OptionSet
 from symphony_doctor.cli.request import Target
+from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
 
 SUDO: Final = Option("--sudo", is_flag=True, help="Read nodes through SSH with passwordless sudo.")

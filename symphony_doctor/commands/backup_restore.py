@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-import re
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -14,7 +13,7 @@ import click
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.backup_secrets import KEY_FILE, PASSPHRASE_FILE, secret_for
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import DURATION, JSON, Option
+from symphony_doctor.cli.options import JSON, Option
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
     DRY_RUN,
@@ -26,6 +25,7 @@ from symphony_doctor.cli.repair_options import (
 )
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import RUNNING_CLUSTER, SUDO
+from symphony_doctor.cli.time_options import TIME, last_second
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
@@ -35,21 +35,9 @@ if TYPE_CHECKING:
     from symphony_doctor.sources.backups import Backup
 
 
-def _last_second(text: str) -> datetime:
-    """Read a time or an age. A day or a minute means its end, so that it includes the backups that began in it."""
-    try:
-        if text.endswith(("s", "m", "h", "d")):
-            return datetime.now(UTC) - timedelta(seconds=DURATION.convert(text, None, None))
-        # the name of a folder can have a suffix
-        at = datetime.fromisoformat(re.sub(r"Z[-.].*", "Z", text))
-        clock = re.search(r"[T ](\d*)", text.replace(":", ""))
-        seconds = {2: 3600, 4: 60}.get(len(clock[1]), 1) if clock else 86400
-        return at.replace(tzinfo=at.tzinfo or UTC) + timedelta(seconds=seconds - 1)
-    except (ValueError, OverflowError, click.BadParameter):
-        raise click.BadParameter(f"{text!r} is not a valid time, such as 2026-12-24T02:00 or 3d") from None
-
-
-AT: Final = Option("--at", metavar="TIME", type=_last_second, help="Use the last backup up to this time (UTC) or age.")
+AT: Final = Option(
+    "--at", metavar="TIME", type=TIME, callback=last_second, help="Use the last backup up to this time (UTC) or age."
+)
 ACCOUNTS: Final = Option(
     "--account", "accounts", multiple=True, metavar="NAME", help="Only this account, by name or key (repeatable)."
 )

@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from symphony_doctor.cli.options import DURATION, OUTPUT, size
+from symphony_doctor.cli.options import OUTPUT, size
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
+from symphony_doctor.cli.time_options import TIME
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.formats.times import read_time
 from symphony_doctor.model.command import shell_line
 
 if TYPE_CHECKING:
@@ -90,7 +92,9 @@ def command() -> None:
     type=click.Choice(["logs", "answers"]),
     help="Exclude logs (checks skip them too), or the raw responses of the servers (repeatable).",
 )
-@click.option("--since", type=DURATION, metavar="D", help="Include only log lines since this time, such as 24h.")
+@click.option(
+    "--since", type=TIME, metavar="T", help="Include only log lines since this time (UTC) or age, such as 24h."
+)
 @click.option("--anonymize", is_flag=True, help="Replace people, companies, hosts and addresses with pseudonyms.")
 @click.option(
     "--profiles", is_flag=True, help="Add the goroutine, heap and CPU profiles of each server. Takes 5 s longer."
@@ -100,7 +104,7 @@ def collect(
     output: Path | None,
     max_size: str,
     excluded: tuple[str, ...],
-    since: float | None,
+    since: str | None,
     anonymize: bool,
     profiles: bool,
 ) -> int:
@@ -125,7 +129,9 @@ def collect(
     if profiles and (anonymize or not request.network):
         why = "--anonymize: profiles name accounts and streams" if anonymize else "--offline"
         raise UsageError(f"--profiles cannot be used with {why}")
-    start = time.time() - since if since is not None else None
+    start = read_time(since, time.time()).start if since is not None else None
+    if start is not None and start > time.time():
+        raise UsageError(f"--since: {since!r} is in the future. A time without a zone is in UTC")
     options = BundleOptions(size("--max-size", max_size), frozenset(excluded), start, anonymize, profiles)
     if output is not None:
         check_writable(output)

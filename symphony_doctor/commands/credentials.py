@@ -10,10 +10,11 @@ import click
 
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import DURATION, FORCE, OUTPUT
+from symphony_doctor.cli.options import FORCE, OUTPUT
 from symphony_doctor.cli.repair_options import DRY_RUN, SERVICE, YES, change_options
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import INVENTORY, NODES
+from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, os_error_message, replace_file
 from symphony_doctor.errors import InputError, UsageError

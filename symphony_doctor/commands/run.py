@@ -23,7 +23,7 @@ from symphony_doctor.cli.baseline import BASELINE, narrow
 from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import DURATION, NO_COLOR, OUTPUT, WAIT, Option, OptionSet, codes
+from symphony_doctor.cli.options import NO_COLOR, OUTPUT, WAIT, Option, OptionSet, codes
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
     ALLOW_PAUSE,
@@ -37,6 +37,7 @@ from symphony_doctor.cli.repair_options import (
 )
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
+from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.checks import CHECKS_DIR
 from symphony_doctor.console.interrupts import run_interruptible

@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import shutil
 import sys
-from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -14,10 +12,11 @@ import click
 from symphony_doctor.changes.journal import default_directory
 from symphony_doctor.cli.exit_status import UNPROVEN
 from symphony_doctor.cli.option_groups import GroupedCommand, hide_options
-from symphony_doctor.cli.options import DURATION, JSON, NO_COLOR
+from symphony_doctor.cli.options import JSON, NO_COLOR
 from symphony_doctor.cli.repair_options import JOURNAL
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
+from symphony_doctor.cli.time_options import TIME
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.formats.printable import one_line
@@ -27,37 +26,28 @@ from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.reports.text.timeline import timeline_screen
 from symphony_doctor.reports.timeline_json import timeline_document
 from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.timeline import When, past_of
-
-
-def _when(text: str) -> When:
-    with suppress(click.BadParameter):
-        return When(DURATION.convert(text, None, None), is_relative=True)
-    with suppress(ValueError, OverflowError):
-        at = datetime.fromisoformat(text)
-        return When(at.replace(tzinfo=at.tzinfo or UTC).timestamp(), is_relative=False)
-    raise click.BadParameter(f"{text!r} is not a valid time. Expected, for example, 24h, 7d or 2026-12-24T02:00")
+from symphony_doctor.workflows.timeline import past_of
 
 
 @click.command("timeline", cls=GroupedCommand)
 @evidence_options(samples=1)
 @click.option(
     "--since",
-    type=_when,
+    type=TIME,
     default="24h",
     show_default=True,
     metavar="T",
     help="Begin: a time, or how long before --until.",
 )
-@click.option("--until", type=_when, metavar="T", help="End: a time, or how long ago.  [default: now]")
+@click.option("--until", type=TIME, default="now", show_default=True, metavar="T", help="End: a time, or how long ago.")
 @JOURNAL
 @JSON
 @click.option("-v", "--verbose", is_flag=True, help="Show every event of each episode.")
 @NO_COLOR
 def command(
     target: Target,
-    since: When,
-    until: When | None,
+    since: str,
+    until: str,
     journal: Path | None,
     is_json: bool,
     verbose: bool,
@@ -70,13 +60,15 @@ def command(
     \b
     Examples:
       symphony-doctor timeline --ssh
+      symphony-doctor timeline --since yesterday
+      symphony-doctor timeline --since 14:08 --until 14:30
       symphony-doctor timeline --since 2h --until 2026-12-24T03:00+01:00
       symphony-doctor timeline --bundle node1.tar.gz --bundle node2.tar.gz
     """  # noqa: D301 - \b keeps click from joining lines
     request, known = request_of(target), new_secrets()
     # the repairs of this machine are not those of somebody else's bundle
     repairs = journal or (None if request.bundles else default_directory(request.environment))
-    timeline, cluster = run_interruptible(past_of(request, since, until or When(0.0, is_relative=True), repairs, known))
+    timeline, cluster = run_interruptible(past_of(request, since, until, repairs, known))
     (timeline, name), masked = known.clean_value((timeline, cluster.name))
     if is_json:
         document = json.dumps(timeline_document(timeline, name), indent=2) + "\n"

@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import DURATION, JSON, NO_COLOR, Option, OptionSet
+from symphony_doctor.cli.options import JSON, NO_COLOR, Option, OptionSet
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
+from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.run import FAIL_ON, VERBOSE
 from symphony_doctor.console.interrupts import run_interruptible

@@ -8,11 +8,11 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.times import DAY, TimeForm, read_time
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.timeline import Event, EventKind, Timeline
 from symphony_doctor.secrets.redaction import Secrets
@@ -23,23 +23,12 @@ from symphony_doctor.workflows.gather import observe
 _NO_CHANGE = frozenset({journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED})
 
 
-class When(Struct, frozen=True):
-    """A moment in Unix seconds; with ``is_relative``, so many seconds before another one."""
-
-    seconds: float
-    is_relative: bool
-
-    def before(self, other: float) -> float:
-        """Return the moment."""
-        return other - self.seconds if self.is_relative else self.seconds
-
-
 async def past_of(
-    request: Request, since: When, until: When, journal: Path | None, known: Secrets
+    request: Request, since: str, until: str, journal: Path | None, known: Secrets
 ) -> tuple[Timeline, Cluster]:
     """Read the logs and return the timeline. Raises ``UsageError`` for an empty period.
 
-    ``until`` counts from now, or from the time of a bundle, and ``since`` from ``until``.
+    ``since`` and ``until`` are valid times. They count from now, or from the time of a bundle.
     """
     begin, _ = _period(since, until, time.time())
     cluster = await observe(replace(request, history_since=begin, read_data=False), known)
@@ -47,9 +36,15 @@ async def past_of(
     return timeline_of(cluster, *_period(since, until, cluster.observed_at), _repairs(entries, cluster)), cluster
 
 
-def _period(since: When, until: When, now: float) -> tuple[float, float]:
-    end = min(now, until.before(now))
-    begin = max(0.0, since.before(end))
+def _period(since: str, until: str, now: float) -> tuple[float, float]:
+    """Return the begin and the end. A duration or a time of day counts from the other end of the period."""
+    first, last = read_time(since, now), read_time(until, now)
+    is_duration = first.form in {TimeForm.DURATION, TimeForm.NUMBER}
+    if last.form is TimeForm.TIME_OF_DAY and not is_duration:
+        last = read_time(until, max(0.0, first.start) + DAY - 1)
+    elif is_duration or first.form is TimeForm.TIME_OF_DAY:
+        first = read_time(since, max(0.0, min(now, last.start)))
+    begin, end = max(0.0, first.start), min(now, last.start)
     if begin >= end:
         raise UsageError("--since must be before --until, and before the time of the evidence")
     return begin, end

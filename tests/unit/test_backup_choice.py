@@ -58,7 +58,12 @@ def test_the_table_fits_the_screen_and_tells_absent_from_empty(directory: Path) 
         ("20200303T020007Z", 3),
         ("2020-03-04", 3),
         ("20200304T020007Z.incomplete", 4),
+        ("2020-03-04T02:00:07.250000+00:00", 4),
+        ("2020-03-03 02:00:07 UTC", 3),
+        ("20200302", 2),
         ("2d", 3),
+        ("1h30m", 3),
+        ("yesterday", 3),
     ],
 )
 def test_at_chooses_the_last_backup_up_to_a_time(directory: Path, at: str, day: int) -> None:
@@ -72,7 +77,7 @@ def test_at_chooses_the_last_backup_up_to_a_time(directory: Path, at: str, day: 
         ("2020-03-01", "is damaged"),
         ("2020-02-01", "no complete backup up to 2020-02-01 23:59:59 UTC"),
         ("20200305T020007Z", "unfinished"),
-        *((each, "not a valid time") for each in ("yesterday", "", "2020", "0d", "99999999999d")),
+        *((each, "not a valid time") for each in ("soon", "", "2020", "0d", "99999999999d")),
     ],
 )
 def test_at_takes_no_other_backup_in_place_of_the_chosen_one(directory: Path, at: str, message: str) -> None:

@@ -15,7 +15,7 @@ _MEANINGS = {
     "--exclude": 2,  # streams of a backup, parts of a bundle
     "--json": 2,  # short for --format json, where that exists
     "--keep": 2,  # backups, bundles
-    "--since": 2,  # also a time in `timeline`
+    "--since": 2,  # counts from --until in `timeline`
     "--stream": 2,  # a pattern in `streams`
     "--verbose": 3,  # evidence, events, origins of checks
 }

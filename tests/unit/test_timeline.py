@@ -227,7 +227,7 @@ def test_without_any_log_the_result_is_unknown(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("period", "words"),
-    [(("--since", "yesterday"), "is not a valid time"), (("--since", "2026-01-03", "--until", "2026-01-02"), "before")],
+    [(("--since", "soon"), "is not a valid time"), (("--since", "2026-01-03", "--until", "2026-01-02"), "before")],
 )
 def test_a_wrong_period_is_refused(tmp_path: Path, period: tuple[str, ...], words: str) -> None:
     done = call("timeline", *nodes(tmp_path), *period)
