@@ -24,6 +24,7 @@ from benchmarks import (
     files,
     first_run,
     joining,
+    jump_host,
     large,
     limits,
     live,
@@ -66,6 +67,7 @@ def whole() -> None:
     asyncio.run(backups.main(backups.ROUNDS, backups.ACCOUNTS, backups.STREAMS, backups.MEGABYTES))
     timeline.main(timeline.ROUNDS, timeline.MEGABYTES)
     first_run.main(first_run.ROUNDS)
+    jump_host.main(jump_host.ROUNDS)
     replacing.main(replacing.ROUNDS)
     users.main(users.ROUNDS, users.USERS)
     transports.main()

@@ -39,7 +39,7 @@ from tests.support.namespaces import JUMP_HOST
 from tests.support.program import PROGRAM, Done, assert_clean
 
 from .lab import HostLab
-from .machine import DOCTOR_DIRECTORIES, FILES, Machine
+from .machine import DOCTOR_DIRECTORIES, FILES, HOME, Machine
 
 USER = "op"
 
@@ -121,14 +121,15 @@ class Operator:
         if answers is not None:
             at_terminal = f"stty rows 24 cols 80; {shlex.join(shell)}"
             shell = ("env", "TERM=xterm", "script", "--quiet", "--return", "--command", at_terminal, "/dev/null")
-        command = self._command("timeout", f"--kill-after={_KILLS_AFTER}", str(within), *shell)
+        command = self.command("timeout", f"--kill-after={_KILLS_AFTER}", str(within), *shell)
         keyboard = subprocess.DEVNULL if answers is None else subprocess.PIPE
         with subprocess.Popen(command, stdin=keyboard, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
             screen = _converse(process, answers or {}, time.monotonic() + within + _KILLS_AFTER + 5)
         assert_clean(screen)
         return Done(process.returncode, screen, "")
 
-    def _command(self, *words: str) -> list[str]:
+    def command(self, *words: str) -> list[str]:
+        """Return the command that runs a program as this operator, without a shell."""
         if self.login is None:
             return self.machine.command(*words)
         home = f"/home/{USER}"
@@ -181,6 +182,16 @@ def user_on_jump_host(lab: HostLab, firewall: Firewall = "drop", login: Login | 
     _set_up(lab, login)
     _build_firewall(lab, firewall, login.ssh_port)
     return _log_in(lab, machine, login)
+
+
+def let_root_log_in(lab: HostLab) -> None:
+    """Give root its SSH between the nodes back, beside an ordinary user, so that the two can be compared."""
+    for machine in lab.machines.values():
+        machine.write(f"{HOME}/.ssh/config", FILES["etc/ssh/ssh_config"])
+        machine.sh(
+            'cp /etc/ssh/key.pub .ssh/authorized_keys; echo "* $(cat /etc/ssh/key.pub)" >.ssh/known_hosts; '
+            "sed -i /^PermitRootLogin/d /etc/ssh/sshd_config; systemctl restart remote"
+        )
 
 
 def _build_firewall(lab: HostLab, firewall: Firewall, ssh_port: int) -> None:
@@ -241,7 +252,7 @@ def _admit(machine: Machine, login: Login, public_key: str) -> None:
         f"Port {login.ssh_port}\nPermitRootLogin no\nAuthorizedKeysFile .ssh/authorized_keys\n"
         f"AllowTcpForwarding {'yes' if login.allows_forwarding else 'no'}\n{FILES['etc/ssh/sshd_config']}",
     )
-    script = []
+    script = [f"rm -rf {HOME}/.ssh"]
     for uid, user in enumerate(users, _FIRST_UID):
         script += [
             f"sed -i '/^{user}:/d; /:{uid}:/d' /etc/passwd /etc/group; sed -i '/^{user}:/d' /etc/shadow",
@@ -257,7 +268,7 @@ def _admit(machine: Machine, login: Login, public_key: str) -> None:
         f"rm -f {INSTALLED_AT['system']}; mkdir -p $(dirname {doctor}); ln -s {PROGRAM} {doctor}",
         *(f"chown -R {user}: /home/{user}" for user in users),
         *_opening_of_doctor(),
-        "systemctl restart remote",
+        "systemctl reset-failed remote; systemctl restart remote",
         # an ordinary user reaches systemd through the bus only; without polkit, it refuses each change
         "systemctl --quiet mask polkit; systemctl start dbus || true",
     ]
