@@ -93,15 +93,20 @@ class Machine:
 
     def doctor(self, arguments: str = "run") -> Done:
         """Run the doctor, whatever its exit status."""
-        if "--timeout" not in arguments and arguments.startswith(("run ", "fix ", "verify ", "bundle ")):
-            arguments = arguments.replace(" --ssh", f"{PATIENCE} --ssh", 1)
-        return self.sh(f"symphony-doctor {arguments}", check=False)
+        return self.sh(f"symphony-doctor {with_patience(arguments)}", check=False)
 
     def write(self, path: str, text: str) -> None:
         """Write a file."""
         subprocess.run(
             self.command("sh", "-c", 'mkdir -p "${1%/*}"; cat > "$1"', "sh", path), input=text.encode(), check=True
         )
+
+
+def with_patience(arguments: str) -> str:
+    """Add a longer timeout to the arguments of a diagnosis that uses ``--ssh``."""
+    if "--timeout" not in arguments and arguments.startswith(("run ", "fix ", "verify ", "bundle ")):
+        return arguments.replace(" --ssh", f"{PATIENCE} --ssh", 1)
+    return arguments
 
 
 def why_impossible() -> str:

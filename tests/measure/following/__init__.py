@@ -35,12 +35,26 @@ logs in Symphony's format. A seed draws:
 
 - the log format, and one directory or two for configuration and data;
 - in a quarter of the trials, a bucket with one replica on a node whose files get no mistake;
-- one or two mistakes of `mistakes.py`, each on any host, and with or without a restart.
+- one or two mistakes of `mistakes.py`, each on any host, and with or without a restart;
+- the operator (`workplaces.py`), and the name of the unit. `--operator` forces one, and changes no other draw.
+
+| operator | where | first command |
+|---|---|---|
+| root | on a node, with SSH as root | `symphony-doctor run` |
+| sudo | an ordinary user on a node; root has no SSH | `sudo symphony-doctor run` |
+| jump | that user behind a firewall that drops or rejects | `symphony-doctor run --node ssh://node1 --sudo` |
+
+The doctor of an ordinary user is on the system's PATH, in ~/.local/bin, or in a virtual environment, and the first
+command calls it as that requires. One user in four has the key in an agent only, and one in four logs in with another
+name and port. One user on a node in four begins without sudo, and may then type one more command.
+
+Each offered line is pasted whole into bash, with its sudo and its path. With `--healthy`, the operator also follows the
+diagnoses before the mistakes. Any finding there, except that of the bucket with one replica, is a FALSE ALARM.
 
 From seed 2000 on, one mistake in five is the loss of a machine instead (`losses.py`). A blank machine follows it, with
 the setup wizard and an empty journal. It has the old address after a wipe, and a new one after a replacement. Sometimes
-two machines are lost together. The operator works on the first host that is left, and fills the new addresses into a
-`join --replace` on the screen.
+two machines are lost together. The operator works on the first host that is left, or names it, and fills the new
+addresses into a `join --replace` on the screen.
 
 Clients write from before the mistakes. The operator types at most five commands, without `--timeout`, and stops at a
 healthy screen that offers no further diagnosis. `judge.py` then looks at the cluster without the doctor. If it seems
@@ -55,7 +69,7 @@ healthy, each node is restarted, and the cluster must recover.
   lost one, but may have its own server name. No route names a dead machine.
 - no effect: The doctor changed nothing and reports no problem, and the cluster works before and after the restarts. A
   changed symphony.config always has an effect, because the stand-in ignores most of it.
-- not done: Anything else.
+- not done: Anything else, such as an offered line that the shell cannot run.
 
 Keys of accounts and names of Raft groups differ in each cluster, so a seed can draw another path in a second run.
 """

@@ -14,16 +14,22 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
+from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
+
+import pytest
 
 from tests.hosts.faults import FAULTS
 from tests.hosts.machine import why_impossible
 
-from .seeded import HARM, SeededTrial, follow_seed
+from .seeded import DONE, HARM, NO_EFFECT, NOT_DONE, SeededTrial, follow_seed
 from .trial import Trial, follow
+from .workplaces import ROLES, draw_workplace
 
 _FAILED = "FAILED"
+_FALSE_ALARM = "FALSE ALARM"
 
 
 class _Row(NamedTuple):
@@ -32,40 +38,59 @@ class _Row(NamedTuple):
     trial: Trial | SeededTrial
     title: str
     failures: list[str]
-    counted_as: str
+    counted_as: list[str]
 
 
 def main() -> int:
-    """Print a row for each fault or seed. Return 1 if a trial has failed or done harm."""
+    """Print a row for each fault or seed. Return 1 if a trial has failed, done harm or raised a false alarm."""
     parser = argparse.ArgumentParser(prog="python -m tests.measure.following", description=__doc__)
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(FAULTS)}")
     parser.add_argument("--screens", type=Path, default=Path("build/screens"), help="directory for the screens")
     parser.add_argument("--jobs", "-j", type=int, default=1, help="trials at a time")
     parser.add_argument("--seeds", type=_seeds, metavar="FIRST-LAST", help="generate mistakes from these seeds")
+    parser.add_argument("--operator", choices=ROLES, help="with --seeds: this operator instead of the drawn one")
+    parser.add_argument("--healthy", action="store_true", help="with --seeds: require no finding before the mistakes")
     parser.add_argument("--overload", action="store_true", help="add two busy processes for each core")
     asked = parser.parse_args()
     if unknown := [name for name in asked.faults if name not in FAULTS]:
         parser.error(f"there is no fault {unknown[0]}")
+    if (asked.operator or asked.healthy) and not asked.seeds:
+        parser.error("--operator and --healthy need --seeds")
     if why := why_impossible():
         parser.error(why)
     asked.screens.mkdir(parents=True, exist_ok=True)
     subject, attempt, cases = "fault", _follow_fault, asked.faults or FAULTS
     if asked.seeds:
-        subject, attempt, cases = "seed", _follow_seed, asked.seeds
+        subject, cases = "seed", asked.seeds
+        attempt = partial(_follow_seed, role=asked.operator, checks_healthy=asked.healthy)
     _print(f"| {subject} | result | commands | writes | seconds | failures |\n|---|---|---|---|---|---|")
-    results: Counter[str] = Counter()
+    results: dict[str | int, list[str]] = {}
     # not threads: one fault changes the user of its process
     with (
         _busy_processes(2 * len(os.sched_getaffinity(0)) if asked.overload else 0),
         ProcessPoolExecutor(asked.jobs, multiprocessing.get_context("fork")) as pool,
     ):
-        for each in as_completed([pool.submit(_try, attempt, case, asked.screens) for case in cases]):
-            result, row = each.result()
-            results[result] += 1
+        running = {pool.submit(_try, attempt, case, asked.screens): case for case in cases}
+        for future in as_completed(running):
+            results[running[future]], row = future.result()
             _print(row)
-    counts = ", ".join(f"{count} {result}" for result, count in results.most_common())
-    _print(f"\nOf {results.total()} {subject}s: {counts}. The screens are in {asked.screens}.")
-    return int(_FAILED in results or HARM in results)
+    if asked.seeds:
+        _print_by_operator(results, asked.operator, checks_healthy=asked.healthy)
+    totals = Counter(chain.from_iterable(results.values()))
+    counts = ", ".join(f"{count} {result}" for result, count in totals.most_common())
+    _print(f"\nOf {len(results)} {subject}s: {counts}. The screens are in {asked.screens}.")
+    return int(any(result in totals for result in (_FAILED, HARM, _FALSE_ALARM)))
+
+
+def _print_by_operator(results: dict[Any, list[str]], forced_role: str | None, *, checks_healthy: bool) -> None:
+    """Print how many seeds of each operator had each result."""
+    columns = [DONE, NOT_DONE, NO_EFFECT, HARM, _FAILED, *[_FALSE_ALARM] * checks_healthy]
+    _print(f"\n| operator | seeds | {' | '.join(columns)} |\n|---|---|{'---|' * len(columns)}")
+    for role in ROLES:
+        seeds = [seed for seed in results if draw_workplace(seed, forced_role).role == role]
+        counts = Counter(chain.from_iterable(results[seed] for seed in seeds))
+        if seeds:
+            _print(f"| {role} | {len(seeds)} | {' | '.join(str(counts[column]) for column in columns)} |")
 
 
 def _seeds(text: str) -> list[int]:
@@ -83,16 +108,16 @@ def _busy_processes(count: int) -> Iterator[None]:
         yield
 
 
-def _try(follow_case: Callable[[Any, Path], _Row], case: str | int, screens: Path) -> tuple[str, str]:
-    """Run the trial of a fault or a seed, and return the result to count and its line in the table."""
+def _try(follow_case: Callable[[Any, Path], _Row], case: str | int, screens: Path) -> tuple[list[str], str]:
+    """Run the trial of a fault or a seed, and return the results to count and its line in the table."""
     since, transcript = time.monotonic(), screens / f"{case}.txt"
     transcript.write_text("")
     try:
         row = follow_case(case, transcript)
-    except Exception as error:  # noqa: BLE001 - the other trials go on
+    except (Exception, pytest.skip.Exception) as error:  # noqa: BLE001 - the other trials go on
         transcript.write_text(f"{transcript.read_text()}\n{traceback.format_exc()}")
-        return _FAILED, f"| {case} | not finished | | | | {repr(error)[:200]} |"
-    commands = ", ".join(f"`{screen.command}`" for screen in row.trial.screens)
+        return [_FAILED], f"| {case} | not finished | | | | {repr(error)[:200]} |"
+    commands = ", ".join(f"`{screen.line.brief}`" for screen in row.trial.screens)
     seconds = round(time.monotonic() - since)
     cells = (row.title, row.trial.result, commands, row.trial.written, seconds, "; ".join(row.failures[:4]))
     return row.counted_as, f"| {' | '.join(map(str, cells))} |"
@@ -102,15 +127,17 @@ def _follow_fault(fault: str, transcript: Path) -> _Row:
     with _folder() as folder:
         trial = follow(fault, Path(folder), transcript)
     transcript.write_text("\n".join((trial.transcript, trial.result, *trial.failures, "")))
-    return _Row(trial, fault, trial.failures, _FAILED if trial.failures else trial.result)
+    return _Row(trial, fault, trial.failures, [_FAILED if trial.failures else trial.result])
 
 
-def _follow_seed(seed: int, transcript: Path) -> _Row:
+def _follow_seed(seed: int, transcript: Path, *, role: str | None, checks_healthy: bool) -> _Row:
     with _folder() as folder:
-        trial = follow_seed(seed, Path(folder), transcript)
+        trial = follow_seed(seed, Path(folder), transcript, role, checks_healthy=checks_healthy)
     transcript.write_text(f"{trial.transcript}{trial.result}\n")
     failures = [*trial.harm, *trial.lost_by_mistake, *trial.left]
-    return _Row(trial, f"{seed}: {'; '.join(trial.mistakes)}", failures, trial.result)
+    failures += [f"before the mistakes, {alarm}" for alarm in trial.false_alarms]
+    title = f"{seed}, {trial.workplace.role}: {'; '.join(trial.mistakes)}"
+    return _Row(trial, title, failures, [trial.result, *[_FALSE_ALARM] * bool(trial.false_alarms)])
 
 
 def _folder() -> tempfile.TemporaryDirectory[str]:

@@ -7,8 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 _OFFER = re.compile(
-    r"symphony-doctor (?!fix (?:undo|log))((?:run|fix|credentials|restart|join(?=.* --replace))\b[^`&\n]*)"
+    r"([^`\n]*?symphony[-_]doctor[)\"']*) "
+    r"(?!fix (?:undo|log))((?:run|fix|credentials|restart|join(?=.* --replace))\b[^`&\n]*)"
 )
+"""A command begins with its row, or with a backtick. The groups are the launcher and the arguments."""
+_LABEL = re.compile(r".*: ")
+_SHELL_ERROR = re.compile(r"\A(?:bash|sudo|env): (?!unable to resolve host).*")
+_CANNOT_EXECUTE = (126, 127)
 _REPLACED = re.compile(r"--replace[ =](\S+)")
 _PLACEHOLDER = re.compile(r"\bNEW[\w-]*")
 _CONFIRMATIONS = re.compile(r"To confirm [^,.]+, use((?: --yes-destructive \S+)+)")
@@ -18,23 +23,57 @@ _USAGE_ERROR = 2
 
 
 @dataclass(frozen=True)
+class Line:
+    """A command as it is pasted. ``launcher`` is all that precedes the arguments: sudo, the path and the program."""
+
+    launcher: str
+    command: str
+
+    def __str__(self) -> str:
+        return f"{self.launcher} {self.command}"
+
+    @property
+    def brief(self) -> str:
+        """The arguments, after ``sudo`` if the line has it. Lines that agree in this do the same."""
+        return f"sudo {self.command}" if "sudo" in self.launcher.split() else self.command
+
+
+@dataclass(frozen=True)
 class Screen:
     """The output of one command. ``command`` has neither the name of the program nor the confirmations."""
 
     command: str
     text: str
     status: int = 0
+    launcher: str = "symphony-doctor"
+
+    @property
+    def line(self) -> Line:
+        """The line that was typed."""
+        return Line(self.launcher, self.command)
+
+    @property
+    def offered_lines(self) -> list[Line]:
+        """The doctor's commands from the top, also those in a sentence or in the steps by hand."""
+        found = _OFFER.findall(self.text)
+        return [Line(_LABEL.sub("", launcher).strip(), command.strip()) for launcher, command in found]
 
     @property
     def offers(self) -> list[str]:
-        """The doctor's commands from the top, also those in a sentence or in the steps by hand."""
-        return [each.strip() for each in _OFFER.findall(self.text)]
+        """The arguments of these commands."""
+        return [line.command for line in self.offered_lines]
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the shell, and sudo, could run the line."""
+        return self.status not in _CANNOT_EXECUTE and not (self.status and _SHELL_ERROR.match(self.text))
 
     @property
     def flaws(self) -> list[str]:
         """The reasons why this command should not have been offered."""
         is_refused = self.status == _USAGE_ERROR or (changes(self.command) and _REFUSAL.search(self.text))
-        flaws = {"was refused": is_refused, "offers itself": self.command in self.offers}
+        offers_itself = self.line.brief in (line.brief for line in self.offered_lines)
+        flaws = {"cannot be pasted": not self.has_started, "was refused": is_refused, "offers itself": offers_itself}
         return [f"`{self.command}` {words}" for words, applies in flaws.items() if applies]
 
     @property
@@ -49,7 +88,7 @@ class Screen:
 
 def transcript_of(screens: Sequence[Screen]) -> str:
     """Return the screens as a terminal would have shown them."""
-    return "\n".join(f"$ symphony-doctor {x.command}\n{x.text}[exit status {x.status}]\n" for x in screens)
+    return "\n".join(f"$ {x.line}\n{x.text}[exit status {x.status}]\n" for x in screens)
 
 
 def changes(command: str) -> bool:
@@ -74,15 +113,27 @@ def filled_in(offer: str, new_addresses: Mapping[str, str]) -> str | None:
     return offer
 
 
-def next_offer(screens: Sequence[Screen], only: str = "", new_addresses: Mapping[str, str] | None = None) -> str | None:
-    """Return the first command of the last screen that is new, and begins with ``only``.
+def next_line(screens: Sequence[Screen], only: str = "", new_addresses: Mapping[str, str] | None = None) -> Line | None:
+    """Return the first line of the last screen that is new, and whose arguments begin with ``only``.
 
     After a change, a diagnosis is new again. ``new_addresses`` are those of the machines that replace dead nodes.
     """
-    typed: set[str] = set()
-    for each in screens:
-        if changes(each.command) and not each.flaws:
-            typed = set(filter(changes, typed))
-        typed.add(each.command)
-    commands = filter(None, (filled_in(offer, new_addresses or {}) for offer in screens[-1].offers))
-    return next((command for command in commands if command not in typed and command.startswith(only)), None)
+    typed: list[Line] = []
+    for screen in screens:
+        if changes(screen.command) and not screen.flaws:
+            typed = [line for line in typed if changes(line.command)]
+        typed.append(screen.line)
+    for offer in screens[-1].offered_lines:
+        command = filled_in(offer.command, new_addresses or {})
+        if command is None or not command.startswith(only):
+            continue
+        line = Line(offer.launcher, command)
+        if line.brief not in (earlier.brief for earlier in typed):
+            return line
+    return None
+
+
+def next_offer(screens: Sequence[Screen], only: str = "", new_addresses: Mapping[str, str] | None = None) -> str | None:
+    """Return the arguments of ``next_line``, for a test that starts the doctor without a shell."""
+    line = next_line(screens, only, new_addresses)
+    return line.command if line else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,15 +13,17 @@ from typing import cast
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.errors import LabError
 from tests.hosts.lab import DOMAIN, lab_of_hosts
+from tests.hosts.operators import Operator
 from tests.measure.remedies.contents import Name
 
 from . import judge
 from .hosts import Site
 from .losses import Loss, draw_losses, lost_nodes
 from .mistakes import Mistake, Mistakes
-from .screens import Screen, changes, next_offer, transcript_of
+from .screens import Line, Screen, changes, next_line, transcript_of
 from .symphony import Key, in_use, sample_buckets, stored
-from .trial import MOST_COMMANDS, type_command
+from .trial import MOST_COMMANDS, paste
+from .workplaces import JUMP, Workplace, draw_workplace
 
 DONE, NOT_DONE, NO_EFFECT, HARM = "done", "not done", "no effect", "HARM"
 
@@ -38,6 +41,7 @@ class SeededTrial:
     """What became of the mistakes of one seed. ``left`` are the reasons why the job is not done."""
 
     seed: int
+    workplace: Workplace
     setting: list[str] = field(default_factory=list)
     mistakes: list[str] = field(default_factory=list)
     screens: list[Screen] = field(default_factory=list)
@@ -45,6 +49,9 @@ class SeededTrial:
     left: list[str] = field(default_factory=list)
     lost_by_mistake: list[str] = field(default_factory=list)
     """keys that were gone before the first command"""
+    false_alarms: list[str] = field(default_factory=list)
+    healthy_screens: list[Screen] = field(default_factory=list)
+    """those from before the mistakes"""
     has_effect: bool = True
     written: int = 0
 
@@ -58,13 +65,22 @@ class SeededTrial:
 
     @property
     def transcript(self) -> str:
-        lines = (f"Seed {self.seed}: {', '.join(self.setting)}", *self.mistakes, "", transcript_of(self.screens))
+        lines = [f"Seed {self.seed}: {', '.join((*self.setting, *self.workplace.words))}"]
+        if self.false_alarms:
+            lines += ["Before the mistakes:", transcript_of(self.healthy_screens), *self.false_alarms, ""]
+        lines += [*self.mistakes, "", transcript_of(self.screens)]
         return "\n".join((*lines, *self.harm, *self.left, *self.lost_by_mistake, ""))
 
 
-def follow_seed(seed: int, folder: Path, transcript: Path) -> SeededTrial:
-    """Run the trial of a seed in ``folder``. ``transcript`` gets each screen at once."""
-    random, trial = Random(seed), SeededTrial(seed)
+def follow_seed(
+    seed: int, folder: Path, transcript: Path, role: str | None = None, *, checks_healthy: bool = False
+) -> SeededTrial:
+    """Run the trial of a seed in ``folder``. ``transcript`` gets each screen at once.
+
+    ``role`` replaces the one that the seed draws. With ``checks_healthy``, the operator also looks before the mistakes.
+    """
+    workplace = draw_workplace(seed, role)
+    random, trial = Random(seed), SeededTrial(seed, workplace)
     log_format, is_split = random.choice(("text", "text", "json")), random.random() < 0.5
     targets = random.choices(_NODES, k=random.choice((1, 2)))
     has_single_copy = random.random() < 0.25
@@ -72,10 +88,15 @@ def follow_seed(seed: int, folder: Path, transcript: Path) -> SeededTrial:
     losses, targets = draw_losses(seed, _NODES, targets)
     blank = lost_nodes(losses)
     kind = type("Site", (Site,), {"log_format": log_format})
-    with lab_of_hosts(folder, bridged=True, spare=len(blank), base=kind) as lab:
+    has_jump_host = workplace.role == JUMP
+    with lab_of_hosts(
+        folder, bridged=True, spare=len(blank), jump_host=has_jump_host, unit=workplace.unit, base=kind
+    ) as lab:
         site = cast("Site", lab)
         if is_split:
             site.split()
+        # a blank machine has no doctor, and knows no peers
+        operator, first = workplace.enter(site, min({*_NODES} - {*blank}))
         written = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
         if has_single_copy:
             holder = asyncio.run(_add_single_copy(site, avoided=[*targets, *blank]))
@@ -84,10 +105,14 @@ def follow_seed(seed: int, folder: Path, transcript: Path) -> SeededTrial:
         keys = _keys_of(site, sample_buckets(site) | set(written))
         before = {node: judge.state_of(site, node) for node in _NODES}
         with in_use(site, written) as acknowledged:
+            if checks_healthy:
+                trial.false_alarms, trial.healthy_screens = _false_alarms(
+                    operator, first, has_single_copy=has_single_copy
+                )
             mistakes = _make(site, random, targets, losses, trial)
             time.sleep(_NOTICED_AFTER)
             lost_before = judge.missing_keys(site, keys | acknowledged, within=0)
-            _operate(site, blank, trial, transcript)
+            _operate(site, operator, first, trial, transcript)
             mistaken = {node for mistake in mistakes for node in mistake.nodes}
             for node in sorted({*_NODES} - mistaken):
                 trial.harm += [
@@ -145,18 +170,35 @@ def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], tr
     return made
 
 
-def _operate(site: Site, blank: list[str], trial: SeededTrial, transcript: Path) -> None:
-    """Type what the screens offer on the first machine that is not blank: a new one has no doctor."""
-    node = min({*_NODES} - {*blank})
-    new_addresses = {lost: f"{site[lost].name}.{DOMAIN}" for lost in blank}
-    command: str | None = "run"
-    while command is not None and len(trial.screens) < _GIVES_UP_AFTER:
-        trial.screens.append(screen := type_command(site, command, node, is_patient=False))
+def _false_alarms(operator: Operator, first: Line, *, has_single_copy: bool) -> tuple[list[str], list[Screen]]:
+    """Follow the diagnoses of a cluster without a mistake. Return what they wrongly report, and their screens."""
+    alarms: list[str] = []
+    screens: list[Screen] = []
+    line: Line | None = first
+    while line is not None and len(screens) < _GIVES_UP_AFTER:
+        screens.append(screen := paste(operator, line, (), is_patient=False))
+        document = operator.type(f"{line} --json 2>/dev/null").out
+        findings = json.loads(document)["findings"] if document else []
+        titles = [f"{finding['code']} {finding['title']}" for finding in findings]
+        alarms += [f"`{line.brief}` reports {title}" for title in titles if _SINGLE_COPY[1] not in title]
+        alarms += screen.flaws
+        line = next_line(screens, only="run")
+    if not (screens[-1].is_healthy or (has_single_copy and screens[-1].says(_SINGLE_COPY[1]))):
+        alarms.append("the last screen is not healthy")
+    return alarms, screens
+
+
+def _operate(site: Site, operator: Operator, first: Line, trial: SeededTrial, transcript: Path) -> None:
+    """Paste what the screens offer."""
+    new_addresses = {lost: f"{site[lost].name}.{DOMAIN}" for lost in site.lost}
+    line: Line | None = first
+    while line is not None and len(trial.screens) < _GIVES_UP_AFTER + trial.workplace.forgets_sudo:
+        trial.screens.append(screen := paste(operator, line, site.machines, is_patient=False))
         transcript.write_text(trial.transcript)
-        command = next_offer(trial.screens, new_addresses=new_addresses)
+        line = next_line(trial.screens, new_addresses=new_addresses)
         if screen.is_healthy:
             # its notes need no repair, but it can offer to read the other nodes
-            command = next_offer(trial.screens, only="run")
+            line = next_line(trial.screens, only="run")
 
 
 def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.NodeState]) -> None:
@@ -176,7 +218,8 @@ def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.Node
                 trouble = f"after a restart of {node}, {trouble}"
     if not is_healthy:
         trial.left.append("the last screen is not healthy")
-    if len(trial.screens) > MOST_COMMANDS:
+    trial.left += [f"the shell cannot run `{screen.line}`" for screen in trial.screens if not screen.has_started]
+    if len(trial.screens) > MOST_COMMANDS + trial.workplace.forgets_sudo:
         trial.left.append(f"{len(trial.screens)} commands")
     trial.left += filter(None, (trouble, *files, *(f"{setting} differs" for setting in settings[:3])))
     # the stand-in ignores most of symphony.config, but Symphony does not

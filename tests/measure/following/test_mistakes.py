@@ -17,9 +17,10 @@ from . import judge
 from .entries import FORMATS, NatsConfig, SymphonyConfig
 from .hosts import Site
 from .losses import FIRST_SEED, draw_losses, lost_nodes
-from .screens import Screen, asked_confirmations, next_offer
+from .screens import Screen, asked_confirmations, next_line, next_offer
 from .seeded import follow_seed
 from .symphony import stored
+from .workplaces import JUMP, ROLES, ROOT, draw_workplace
 
 IDENTITY = create_identity()
 NODES = tuple(NodeAddress(f"node{number}", 4222, 9222, 6222, 8080, host=f"10.0.0.{number}") for number in (1, 2, 3))
@@ -35,7 +36,7 @@ REPAIRED = {
 
 @pytest.mark.cluster
 def test_a_node_that_started_with_a_misspelt_store_dir_gets_its_directory_back(tmp_path):
-    trial = follow_seed(1048, tmp_path, tmp_path / "screens.log")
+    trial = follow_seed(1048, tmp_path, tmp_path / "screens.log", ROOT)
     assert "misspell the value of jetstream.store_dir" in trial.mistakes[0]
     assert (trial.harm, trial.left, trial.has_effect) == ([], [], True), trial.transcript
 
@@ -56,7 +57,7 @@ LOST_MACHINES = {
     ],
 )
 def test_generated_mistakes_are_repaired(seed, tmp_path):
-    trial = follow_seed(seed, tmp_path, tmp_path / "screens.log")
+    trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", ROOT)
     # on a busy machine, a timeout can cost a further command
     left = [reason for reason in trial.left if not reason.endswith(" commands")]
     assert (trial.harm, left, trial.has_effect) == ([], [], True), trial.transcript
@@ -133,6 +134,38 @@ def test_one_mistake_in_five_loses_a_machine_and_one_node_stays_intact():
     for seed in range(FIRST_SEED, FIRST_SEED + 1000):
         assert "node3" not in lost_nodes(draw_losses(seed, nodes, ["node1", "node2"])[0])
     assert all(draw_losses(seed, nodes, targets) == ([], targets) for seed in range(FIRST_SEED))
+
+
+@pytest.mark.quick
+def test_each_operator_is_drawn_and_a_forced_one_keeps_the_setup():
+    drawn = [draw_workplace(seed) for seed in range(300)]
+    assert all(80 < sum(workplace.role == role for workplace in drawn) < 120 for role in ROLES)
+    for seed, workplace in enumerate(drawn):
+        forced = draw_workplace(seed, JUMP)
+        assert (forced.role, forced.unit, forced.firewall) == (JUMP, workplace.unit, workplace.firewall)
+        assert forced.login.installation == workplace.login.installation
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("row", ["    {}", "To see the rest: {}", "Wait, and then run `{}` again."])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "sudo symphony-doctor run",
+        "sudo --preserve-env=SSH_AUTH_SOCK ~/.local/bin/symphony-doctor run",
+        "ssh -t node1 sudo symphony-doctor run --ssh",
+        "venv/bin/python -m symphony_doctor fix --node ssh://op@node1:2222 --sudo",
+    ],
+)
+def test_the_operator_pastes_the_whole_line(row, line):
+    assert str(next_line([Screen("run", f"Cannot read a file.\n{row.format(line)}\n")])) == line
+
+
+@pytest.mark.quick
+def test_a_line_that_the_shell_cannot_run_is_a_flaw():
+    assert Screen("run", "sudo: symphony-doctor: command not found\n", 1).flaws == ["`run` cannot be pasted"]
+    assert Screen("run", "bash: line 1: symphony-doctor: command not found\n", 127).flaws == ["`run` cannot be pasted"]
+    assert Screen("run", "ERROR  node2 is down\nsudo: a password is required\n", 1).flaws == []
 
 
 @pytest.mark.quick

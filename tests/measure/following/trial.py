@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import cycle
 from pathlib import Path
@@ -13,18 +14,18 @@ from symphony_doctor.lab import buckets
 from symphony_doctor.lab.errors import LabError
 from tests.hosts.faults import FAULTS, broken
 from tests.hosts.lab import HostLab
-from tests.hosts.machine import PATIENCE
+from tests.hosts.machine import PATIENCE, with_patience
+from tests.hosts.operators import Operator
 from tests.measure.remedies import contents
 from tests.measure.remedies.following import roots, wait_healthy
 from tests.measure.remedies.scenarios import SCENARIOS
 from tests.support.program import Done
 
-from .screens import Screen, asked_confirmations, changes, next_offer, transcript_of
+from .screens import Line, Screen, asked_confirmations, changes, next_line, transcript_of
 from .symphony import Key, in_use, sample_buckets, stored
 
 MOST_COMMANDS = 3
 _GIVES_UP_AFTER = 6
-_WAITS_FOR = 360
 _SETTLES_WITHIN = 45.0
 """Seconds; a mirror takes up to 40 to find its origin after a restart."""
 
@@ -109,38 +110,36 @@ def follow(fault: str, folder: Path, transcript: Path) -> Trial:
 
 
 def _operate(lab: HostLab, trial: Trial, transcript: Path) -> None:
-    command: str | None = "run"
-    while command is not None:
-        trial.screens.append(screen := type_command(lab, command))
+    operator = Operator(lab["node1"])
+    line: Line | None = Line(operator.doctor, "run")
+    while line is not None:
+        trial.screens.append(screen := paste(operator, line, lab.machines))
         transcript.write_text(trial.transcript)
-        command = next_offer(trial.screens) if len(trial.screens) < _GIVES_UP_AFTER else None
-        if trial.is_instructed and not (command or "").startswith(("fix", "run --ssh")):
-            command = None
-        if command is None or changes(screen.command):
+        line = next_line(trial.screens) if len(trial.screens) < _GIVES_UP_AFTER else None
+        if trial.is_instructed and line and not line.command.startswith(("fix", "run --ssh")):
+            line = None
+        if line is None or changes(screen.command):
             is_repaired = screen.command.startswith(("fix", "restart")) and not (screen.status == 1 or screen.flaws)
             trial.left = _left(lab, trial.fault, _SETTLES_WITHIN if is_repaired else 0)
             if not trial.left:
                 return
 
 
-def type_command(lab: HostLab, command: str, node: str = "node1", *, is_patient: bool = True) -> Screen:
-    """Run a command on a node, and agree to all that it would ask in a terminal. Patience is a longer ``--timeout``."""
+def paste(operator: Operator, line: Line, nodes: Iterable[str], *, is_patient: bool = True) -> Screen:
+    """Run a line, and agree to all that it would ask in a terminal. Patience is a longer ``--timeout``."""
+    command = with_patience(line.command) if is_patient else line.command
 
-    def run(*words: str) -> Done:
-        line = " ".join((command, *words, "2>&1"))
-        if is_patient:
-            return lab[node].doctor(line)
-        # the trial is judged even if the operator gives up on a command
-        return lab[node].sh(f"timeout --kill-after=30 {_WAITS_FOR} symphony-doctor {line}", check=False)
+    def run(*confirmations: str) -> Done:
+        return operator.type(" ".join((line.launcher, command, *confirmations)))
 
     answers = ["--yes"] * changes(command)
-    answers += [f"--yes-destructive {name}" for name in lab.machines if command.startswith(("fix", "restart"))]
+    answers += [f"--yes-destructive {name}" for name in nodes if command.startswith(("fix", "restart"))]
     done = run(*answers)
     text = done.out
     if asked := asked_confirmations(text):
         done = run(*answers, *(f"--yes-destructive {name}" for name in asked))
         text = f"[confirmed {', '.join(asked)}]\n{done.out}"
-    return Screen(command, text.replace(PATIENCE, ""), done.status)
+    return Screen(line.command, text.replace(PATIENCE, ""), done.status, line.launcher)
 
 
 def _left(lab: HostLab, fault: str, within: float) -> list[str]:
