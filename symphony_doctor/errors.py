@@ -86,3 +86,7 @@ class LockedError(DoctorError):
 
 class LeakError(DoctorError):
     """A line of the journal held a secret that this run has read, so it was not written, and the step not made."""
+
+
+class NotForwardedError(OSError):
+    """This machine cannot reach an address, and SSH did not try it from a node. The argument is the reason."""

@@ -88,6 +88,8 @@ def server_state_of(
     hung = any(missing.reason is Reason.NO_RESPONSE for missing in silent)
     if server_name in (answering if silent else routed) and not hung:
         return Seen(Running(up=True, how="another server has a route to it"), "ROUTEZ")
+    if not silent and isinstance(node.greeting, Missing) and node.greeting.reason is Reason.NOT_FORWARDED:
+        return _without_process(node) or _by_log(node) or node.greeting
     interrupted = [
         each for each in (node.server, *silent) if isinstance(each, Missing) and each.state is State.INTERRUPTED
     ]

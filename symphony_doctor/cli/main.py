@@ -184,6 +184,9 @@ def cli(context: click.Context, *, debug: bool) -> None:
     if context.invoked_subcommand is None:
         click.echo(_SHORT_HELP, nl=False)
         return
+    from symphony_doctor.sources.connecting import forwarding
+
+    context.with_resource(forwarding())
     if debug:
         from symphony_doctor.cli.crash import show_tracebacks
 

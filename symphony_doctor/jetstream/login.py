@@ -13,6 +13,7 @@ import nats.errors
 from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
+from nats.aio.transport import Transport
 from nats.protocol.parser import PERMISSIONS_ERR
 
 from symphony_doctor.jetstream.client import JetStream
@@ -26,6 +27,7 @@ from symphony_doctor.sources.kubernetes.port_forward import forward_ports
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.key_owners import connection_name, process_id
 from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
+from symphony_doctor.sources.nats.transport import DoctorTransport
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
 logging.getLogger("nats").addHandler(logging.NullHandler())
@@ -56,8 +58,17 @@ class _Client(Client):
     """the server's last ``-ERR``, which nats-py replaces when the socket closes"""
 
     def __init__(self) -> None:
+        self._own_transport: Transport | None = None
         super().__init__()
         self.denied: set[str] = set()
+
+    @property
+    def _transport(self) -> Transport | None:
+        return self._own_transport
+
+    @_transport.setter
+    def _transport(self, new: Transport | None) -> None:
+        self._own_transport = None if new is None else DoctorTransport()
 
     @property
     def last_error(self) -> Exception | None:

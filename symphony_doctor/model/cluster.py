@@ -125,8 +125,9 @@ class ConfiguredRoute(Struct, frozen=True):
     """A route that a node is configured with.
 
     ``targets`` are the names of the nodes that can be at the address: none if it is not a node's address, several if it
-    is ambiguous. ``probe`` is the response to a connection from the doctor's machine. ``certificate`` is the one that
-    the port presented; it is absent without TLS. ``is_foreign`` is true for a server of another cluster.
+    is ambiguous. ``probe`` is the response to a connection from the doctor's machine; from a jump host, it starts on
+    the nodes. ``certificate`` is the one that the port presented; it is absent without TLS. ``is_foreign`` is true for
+    a server of another cluster.
     """
 
     address: str

@@ -17,6 +17,7 @@ from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.client_path import Endpoint, Protocol, Stage
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.names import is_address
+from symphony_doctor.sources.connecting import may_use_ssh, open_connection
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.http_client import Response
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
@@ -169,6 +170,14 @@ class Channel:
         return connection_failure(error, where)
 
     async def _connect(self) -> None:
+        if may_use_ssh(self._address):
+            self.stage = Stage.TCP
+            try:
+                self._reader, self._writer = await open_connection(self._address, self.endpoint.port, limit=MOST)
+            except socket.gaierror:
+                self.stage = Stage.NAME
+                raise
+            return
         self.stage = Stage.NAME
         hosts = [self._address]
         if not is_address(self._address):

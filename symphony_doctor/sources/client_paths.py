@@ -22,6 +22,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.channel import Channel, PathError, wants_certificate
+from symphony_doctor.sources.connecting import as_client, current_tunnels
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.http_client import MOST_REDIRECTS, REDIRECTS
 from symphony_doctor.sources.nats import tls as presented
@@ -59,13 +60,15 @@ class Walker:
 
     async def walk_all(self, targets: Sequence[Target]) -> tuple[ClientPath, ...]:
         """Test all paths concurrently."""
-        return tuple(await asyncio.gather(*map(self._walk, targets)))
+        with as_client():
+            return tuple(await asyncio.gather(*map(self._walk, targets)))
 
     async def _walk(self, target: Target) -> ClientPath:
         path = _begin(target)
         if target.obstacle is not None:
             return replace(path, failure=target.obstacle)
-        if target.source is PathSource.ADVERTISED and (known := self._greetings.get(target.endpoint.authority)):
+        known = self._greetings.get(target.endpoint.authority)
+        if target.source is PathSource.ADVERTISED and known and not _is_blocked(target):
             return replace(path, stage=Stage.GREETING, greeting=known)
         deadline = Deadline.after(self._seconds)
         if not path.is_public:
@@ -205,6 +208,9 @@ def public_context(tls: Tls) -> ssl.SSLContext:
     for file in filter(None, (tls.authority, *tls.of_nodes)):
         with contextlib.suppress(OSError, ValueError):
             context.load_verify_locations(file)
+    for certificates in tls.of_remote_nodes:
+        with contextlib.suppress(OSError, ValueError):
+            context.load_verify_locations(cadata=certificates.decode("ascii", "ignore"))
     if tls.certificate is not None:
         with contextlib.suppress(OSError, ValueError):
             context.load_cert_chain(tls.certificate, tls.key, password="")
@@ -229,6 +235,12 @@ def _begin(target: Target) -> ClientPath:
         file=target.file,
         origin=target.page.origin if target.page else "",
     )
+
+
+def _is_blocked(target: Target) -> bool:
+    """Tell whether the doctor has the greeting of an address only through SSH, which clients cannot use."""
+    tunnels = current_tunnels()
+    return tunnels is not None and tunnels.is_blocked(target.endpoint.host, target.endpoint.port)
 
 
 def _has_failed(path: ClientPath) -> bool:

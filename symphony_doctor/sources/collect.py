@@ -49,6 +49,7 @@ from symphony_doctor.sources.observation import (
 from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.reading import Reading
 from symphony_doctor.sources.remote.container_host import ContainerHost
+from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.request import Request
 
 _NO_POD = Missing.of(Reason.NO_CONTAINER)
@@ -106,6 +107,11 @@ async def collect(
     extended = replace(request, seconds=deadline.total)
     if learn is not None:
         learn(files)
+    if request.network and any(isinstance(node.host, SshHost) for node in nodes):
+        from symphony_doctor.sources.reached_nodes import prepare_tunnels  # noqa: PLC0415 - only where there are hosts
+
+        preparing = partial(prepare_tunnels, nodes, files, hosts, seconds)
+        await do("hosts", "connecting for the ports", seconds, preparing, lambda _: None)
     balancers = await asyncio.gather(
         *(
             do(

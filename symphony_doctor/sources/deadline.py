@@ -15,6 +15,7 @@ from typing import Final, ParamSpec, TypeVar
 
 from msgspec import Struct
 
+from symphony_doctor.errors import NotForwardedError
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.reason import Reason, sentence
@@ -22,6 +23,8 @@ from symphony_doctor.model.reason import Reason, sentence
 
 def connection_failure(error: BaseException, where: str) -> Missing:
     """Return why a connection to an address failed."""
+    if isinstance(error, NotForwardedError):
+        return Missing.of(Reason.NOT_FORWARDED, where, str(error))
     reason = _reason(error)
     return Missing.of(reason, where, _detail(error) if reason is Reason.UNREACHABLE else "")
 

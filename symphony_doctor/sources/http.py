@@ -13,6 +13,7 @@ from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.services import Ui, UiAnswer
 from symphony_doctor.sources.advertised import KnownGreeting, greet_advertised
+from symphony_doctor.sources.connecting import open_connection
 from symphony_doctor.sources.deadline import Deadline, connection_failure, describe_connection_error
 from symphony_doctor.sources.http_client import NotHttpError, get
 from symphony_doctor.sources.nats.finder import brief
@@ -38,7 +39,7 @@ async def ask(
     """Query one UI port. A refused connection is ``Seen`` evidence; an unreachable host is ``Missing``."""
     try:
         async with asyncio.timeout(min(deadline.remaining, connect_seconds)):
-            _, writer = await asyncio.open_connection(address.host, address.port)
+            _, writer = await open_connection(address.host, address.port)
         writer.transport.abort()
     except TimeoutError:
         # a firewall may drop the packets, so a timeout is not evidence about the instance

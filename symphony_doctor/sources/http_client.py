@@ -1,11 +1,13 @@
 """HTTP requests. The standard library's client runs in a thread: it follows no redirect and knows no proxy."""
 
+import asyncio
 import contextlib
 import ssl
 from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.sources.connecting import connect_socket
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 
 REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
@@ -38,12 +40,21 @@ async def get(
             else http.client.HTTPSConnection(host, port, timeout=seconds, context=tls)
         )
         with contextlib.closing(connection):
+            if connected is not None:
+                # TLS takes over its socket, and a tunnel ends the channel of a socket that looks closed
+                connection.sock = connected.dup()
+                connection.sock.settimeout(seconds)
+                if tls is not None:
+                    connection.sock = tls.wrap_socket(connection.sock, server_hostname=host)
             connection.request("GET", path, headers={"Accept": "application/json", "User-Agent": "symphony-doctor"})
             with connection.getresponse() as response:
                 headers = {name.lower(): value for name, value in response.getheaders()}
                 return Response(response.status, headers, response.read(most))
 
+    async with asyncio.timeout(deadline.remaining):
+        connected = await connect_socket(host, port)
     try:
-        return await run_in_thread(request, deadline)
+        with connected or contextlib.nullcontext():
+            return await run_in_thread(request, deadline)
     except http.client.HTTPException as error:
         raise NotHttpError(type(error).__name__) from error

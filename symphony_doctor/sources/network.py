@@ -21,6 +21,7 @@ from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources import http, ports
+from symphony_doctor.sources.connecting import as_route_of, current_tunnels
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats import info
@@ -178,14 +179,28 @@ class _Network:
         )
         seconds = brief(self._request.seconds) if is_silent else self._request.seconds
         is_plain = is_plain or self._has_plain_routes
+        address = format_address(host, port)
         greeting = partial(info.greet_route, *place, Deadline.after(seconds), is_plain=is_plain)
-        answer = await self._do(
-            "routes", f"connecting to {format_address(host, port)}", seconds, greeting, lambda _: None
-        )
-        if answer is None:
-            return None
-        self.found.append(RouteProbe(format_address(host, port), answer.greeting, answer.certificate))
-        return answer.greeting.value if isinstance(answer.greeting, Seen) else None
+
+        async def greet_from(origin: str) -> RouteGreeting | None:
+            with as_route_of(origin):
+                answer = await self._do("routes", f"connecting to {address}", seconds, greeting, lambda _: None)
+            if answer is None:
+                return None
+            self.found.append(RouteProbe(address, answer.greeting, answer.certificate))
+            return answer.greeting.value if isinstance(answer.greeting, Seen) else None
+
+        greetings = await asyncio.gather(*map(greet_from, self._origins_of_route(host, port)))
+        return next(filter(None, greetings), None)
+
+    def _origins_of_route(self, host: str, port: int) -> list[str]:
+        """Return the places of the nodes from which a route is tested. An empty one is any node, or this machine."""
+        tunnels = current_tunnels()
+        if tunnels is None:
+            return [""]
+        reached = [node for node in self._files if tunnels.reaches(node.directory)]
+        origins = [node.directory for node in reached if (host, port) in route_addresses([node], self._outside)]
+        return origins or [""]
 
     async def _peer(self, host: str, port: int) -> None:
         """Greet the client port of the server at a route address: the one that it advertises, else this node's."""

@@ -132,6 +132,10 @@ class NodeHosts:
         await asyncio.gather(*(each.close() for each in (*lost.values(), *self._ended)))
         self._ended.clear()
 
+    def is_connected(self, place: str) -> bool:
+        """Tell whether the connection to the host of a node still works."""
+        return place in self._remote and self._remote[place].lost is None
+
     @property
     def addresses(self) -> dict[str, str]:
         """Return the addresses of the hosts, as they see themselves, by the place of the node."""

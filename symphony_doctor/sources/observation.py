@@ -183,7 +183,7 @@ class ServerAnswers(Struct, frozen=True):
 
 
 class RouteProbe(Struct, frozen=True):
-    """The response of a route's ``host:port`` to a connection from the doctor's machine."""
+    """The response of a route's ``host:port`` to a connection from the doctor's machine, or from a node."""
 
     address: str
     answer: Evidence[RouteGreeting]

@@ -11,6 +11,7 @@ from msgspec import Struct, field
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.names import format_address
+from symphony_doctor.sources.connecting import current_tunnels
 
 
 class Mounted(Struct, frozen=True):
@@ -101,7 +102,9 @@ class AddressMap(Struct, frozen=True):
     def place(self, directory: str | None, host: str | None, port: int) -> tuple[str, int] | None:
         """Return the address that reaches a node's port from here; ``None`` if it is unknown or unreachable."""
         if self.is_for_itself(directory, host):
-            return None
+            tunnels = current_tunnels()
+            is_forwarded = tunnels is not None and tunnels.reaches_loopback(directory or "", port)
+            return (self.hosts[directory or ""], port) if is_forwarded else None
         container = self.containers.get(directory or "")
         if container is None or not container.own_network:
             return None if host is None else (host, port)

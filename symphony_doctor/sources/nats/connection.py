@@ -16,7 +16,7 @@ import nats
 import nats.errors
 from msgspec.structs import replace
 from nats.aio.client import Client
-from nats.aio.transport import TcpTransport, Transport
+from nats.aio.transport import Transport
 
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.formats.position import NOT_JSON
@@ -28,6 +28,7 @@ from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sig
 from symphony_doctor.sources.nats.info import Info, greeting_of
 from symphony_doctor.sources.nats.monitoring import Envelope, Identified, UserInfo
 from symphony_doctor.sources.nats.own_users import USER_INFO
+from symphony_doctor.sources.nats.transport import DoctorTransport
 from symphony_doctor.sources.observation import Record
 from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER
 
@@ -58,11 +59,11 @@ _BETWEEN_LOGINS = 0.05
 _next_login: dict[str | None, float] = {}
 
 
-class _Bounded(TcpTransport):
+class _Bounded(DoctorTransport):
     """A transport that aborts after ``MOST`` received bytes, because nats-py buffers without a limit."""
 
     def __init__(self) -> None:
-        super().__init__()  # type: ignore[no-untyped-call] # the library has no annotation there
+        super().__init__()
         self.left = MOST
 
     async def read(self, buffer_size: int) -> bytes:

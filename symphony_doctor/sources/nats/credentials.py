@@ -24,6 +24,7 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.sources.connecting import current_tunnels
 from symphony_doctor.sources.files.reading import read_file, read_raw, read_text
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.sources.tls_context import client_context
@@ -45,6 +46,8 @@ class Tls(Struct, frozen=True):
     """addresses of ``kubectl port-forward``: no certificate names them, and the API server identifies the pod"""
     of_nodes: tuple[Path, ...] = ()
     """certificates and CA certificates that the nodes of this machine are configured with: they are trusted, too"""
+    of_remote_nodes: tuple[bytes, ...] = ()
+    """the content of those files on nodes behind SSH, if this machine has no node"""
 
     def over(self, other: Tls) -> Tls:
         """Return a copy with the unset files taken from ``other``. A certificate and its key stay together."""
@@ -52,10 +55,12 @@ class Tls(Struct, frozen=True):
         return Tls(self.authority or other.authority, mine.certificate, mine.key)
 
     def with_nodes(self, configs: Iterable[NatsConfig]) -> Tls:
-        """Return a copy that uses the TLS files of the local nodes as defaults."""
+        """Return a copy that uses the TLS files of the local nodes as defaults, or the certificates of remote ones."""
         own = [each.client_tls for each in configs if each.client_tls is not None]
         paths = tuple(Path(path) for each in own for path in (each.certificate, each.authorities) if path)
-        found = replace(self, of_nodes=paths)
+        tunnels = current_tunnels()
+        remote = tuple(sorted(set(tunnels.certificates.values()))) if tunnels is not None else ()
+        found = replace(self, of_nodes=paths, of_remote_nodes=remote)
         pair = next((each for each in own if each.key), None)
         if self.certificate is not None or pair is None:
             return found
@@ -91,12 +96,12 @@ def _context(tls: Tls, _versions: tuple[int, ...], *, checks_name: bool) -> ssl.
     except (OSError, ValueError):
         raise InputError(f"{tls.authority} contains no CA certificate in PEM format") from None
     context.check_hostname = checks_name
-    for path in tls.of_nodes if tls.authority is None else ():
-        found = read_text(path, _LIMIT)
-        with suppress(OSError, ValueError):  # checks report a file that cannot be used
-            context.load_verify_locations(
-                cadata=found.value.decode("ascii", "ignore") if isinstance(found, Seen) else ""
-            )
+    if tls.authority is None:
+        files = (read_text(path, _LIMIT) for path in tls.of_nodes)
+        of_local_nodes = (found.value for found in files if isinstance(found, Seen))
+        for certificates in (*of_local_nodes, *tls.of_remote_nodes):
+            with suppress(OSError, ValueError):  # checks report a file that cannot be used
+                context.load_verify_locations(cadata=certificates.decode("ascii", "ignore"))
     if tls.certificate is not None:
         try:
             context.load_cert_chain(tls.certificate, tls.key, password="")

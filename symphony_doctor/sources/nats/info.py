@@ -23,6 +23,7 @@ from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.server import Greeting, RouteGreeting
+from symphony_doctor.sources.connecting import open_connection
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats import tls
 
@@ -149,7 +150,7 @@ async def _plain(host: str, port: int, deadline: Deadline, understand: Understan
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
-            reader, writer = await asyncio.open_connection(host, port, limit=MOST)
+            reader, writer = await open_connection(host, port, limit=MOST)
     except TimeoutError:
         return _silent(Missing.of(Reason.CONNECT_TIMED_OUT, where))
     except (OSError, UnicodeError, OverflowError) as error:
@@ -194,7 +195,7 @@ async def _tls_first(
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
-            reader, writer = await asyncio.open_connection(host, port, limit=MOST)
+            reader, writer = await open_connection(host, port, limit=MOST)
     except (OSError, ValueError):
         return None
     try:

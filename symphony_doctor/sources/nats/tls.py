@@ -20,6 +20,7 @@ from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.names import format_address
+from symphony_doctor.sources.connecting import open_connection
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.tls_context import client_context
 
@@ -123,7 +124,7 @@ async def certificate_at(host: str, port: int, deadline: Deadline) -> Evidence[C
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
-            reader, writer = await asyncio.open_connection(host, port)
+            reader, writer = await open_connection(host, port)
             try:
                 return parse_certificate(await TlsStream(reader, writer, host).handshake(), where)
             finally:

@@ -1,0 +1,78 @@
+"""What the tunnels need to know of the nodes behind SSH: their names, their loopback ports and their certificates."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.sources.connecting import open_tunnels
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.discovery.container import AddressMap
+from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.node_addresses import client_addresses
+from symphony_doctor.sources.node_hosts import NodeHosts
+from symphony_doctor.sources.observation import NodeFiles
+from symphony_doctor.sources.remote.host import SshHost
+from symphony_doctor.sources.remote.tunnels import ReachedNode
+
+_CERTIFICATE_LIMIT: Final = 1024 * 1024
+
+
+async def prepare_tunnels(
+    nodes: Sequence[NodeDirectory], files: Sequence[NodeFiles], hosts: NodeHosts, seconds: float
+) -> None:
+    """Tell the tunnels of this command which nodes SSH has reached. From outside the cluster, also start them."""
+    addresses = hosts.addresses
+    ssh_hosts = {node.place: node.host for node in nodes if isinstance(node.host, SshHost)}
+    elsewhere = {
+        place: host for place, host in ssh_hosts.items() if addresses.get(place, host.host) not in LOOPBACK_HOSTS
+    }
+    if not elsewhere:
+        return
+    tunnels = open_tunnels(hosts.environment, is_outside=len(elsewhere) == len(nodes))
+    if tunnels is None:
+        return
+    client_hosts = {found.directory: found.host for found in client_addresses(files, AddressMap(hosts=addresses))}
+    files_by_place = {node_files.directory: node_files for node_files in files}
+    reached = []
+    for place, host in elsewhere.items():
+        if place in addresses and hosts.is_connected(place):
+            names = {host.host, addresses[place], client_hosts.get(place, host.host)}
+            loopback_ports = _loopback_ports(files_by_place[place])
+            reached.append(ReachedNode(place, host, frozenset(map(str.lower, names)), loopback_ports))
+    tunnels.update(reached, elsewhere.keys() - {node.place for node in reached}, seconds)
+    if not tunnels.is_outside:
+        return
+
+    async def read_certificates(node: NodeDirectory) -> None:
+        if content := await _certificates(files_by_place[node.place], hosts.files(node), Deadline.after(seconds)):
+            tunnels.certificates[node.place] = content
+
+    await asyncio.gather(tunnels.start(), *(read_certificates(node) for node in nodes if tunnels.reaches(node.place)))
+
+
+def _loopback_ports(node: NodeFiles) -> Mapping[int, str]:
+    """Return the hosts of a node's client and monitoring ports, if only its own machine can reach them."""
+    if not isinstance(node.nats_config, Seen):
+        return {}
+    config = node.nats_config.value
+    listeners = filter(None, (config.client, config.monitoring))
+    return {listener.port: listener.host for listener in listeners if listener.host in LOOPBACK_HOSTS and listener.host}
+
+
+async def _certificates(node: NodeFiles, files: FileSystem, deadline: Deadline) -> bytes:
+    """Return the certificate and the ``ca_file`` of a node's client port. The doctor trusts them, as on the node."""
+    tls = node.nats_config.value.client_tls if isinstance(node.nats_config, Seen) else None
+    if tls is None:
+        return b""
+    paths = [Path(path) for path in (tls.certificate, tls.authorities) if path]
+    try:
+        found = await files.settle(lambda: [files.read_file(path, _CERTIFICATE_LIMIT) for path in paths], deadline)
+    except (UnreachedError, TimeoutError):
+        return b""
+    return b"\n".join(content.value for content in found if isinstance(content, Seen))

@@ -1,0 +1,68 @@
+"""Why a forwarded connection failed. A control master tells that only in its log."""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import socket
+from typing import Final
+
+from symphony_doctor.errors import NotForwardedError
+from symphony_doctor.sources.remote.container_host import harmless_line
+
+# the messages of channels.c, from OpenSSH 7.4 on
+_REQUESTED: Final = re.compile(r"channel_connect_stdio_fwd:? (.+):(\d+)$")
+_CREATED: Final = re.compile(r"channel (\d+): new .*stdio-forward")
+_FAILED: Final = re.compile(r"channel (\d+): open failed: (.*)")
+
+# the words of glibc, musl and BSD
+_ERROR_NUMBERS: Final = {
+    "connection refused": errno.ECONNREFUSED,
+    "timed out": errno.ETIMEDOUT,
+    "no route to host": errno.EHOSTUNREACH,
+    "host is unreachable": errno.EHOSTUNREACH,
+    "network is unreachable": errno.ENETUNREACH,
+    "network unreachable": errno.ENETUNREACH,
+}
+_UNRESOLVED: Final = ("not known", "name resolution", "no address associated", "does not resolve")
+
+
+class ForwardingLog:
+    """A reader of the log of one control master, at ``LogLevel=DEBUG1``. ``name`` is that of the SSH host."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._unfinished_line = b""
+        self._requested = ("", 0)
+        self._address_of_channel: dict[str, tuple[str, int]] = {}
+        self._failures: dict[tuple[str, int], str] = {}
+
+    def feed(self, output: bytes) -> None:
+        """Read more of the log."""
+        *lines, self._unfinished_line = (self._unfinished_line + output).split(b"\n")
+        for line in lines:
+            self._read_line(line.decode("utf-8", "replace").strip())
+
+    def error_for(self, host: str, port: int) -> OSError:
+        """Return the error of the last failure at an address, as a direct connection would raise it.
+
+        Only a known error of the network is evidence about the address. Any other is a ``NotForwardedError``.
+        """
+        message = self._failures.get((host, port), "no reason given").lower()
+        if message.startswith("administratively prohibited"):
+            return NotForwardedError(f"sshd on {self._name} forbids forwarding")
+        for words, number in _ERROR_NUMBERS.items():
+            if words in message:
+                return OSError(number, os.strerror(number))
+        if any(words in message for words in _UNRESOLVED):
+            return socket.gaierror(socket.EAI_NONAME, "the name does not resolve")
+        return NotForwardedError(f"sshd on {self._name} cannot forward: {harmless_line(message)}")
+
+    def _read_line(self, line: str) -> None:
+        if requested := _REQUESTED.search(line):
+            self._requested = (requested[1], int(requested[2]))
+        elif created := _CREATED.search(line):
+            self._address_of_channel[created[1]] = self._requested
+        elif (failed := _FAILED.search(line)) and failed[1] in self._address_of_channel:
+            self._failures[self._address_of_channel[failed[1]]] = failed[2]
