@@ -76,8 +76,9 @@ def server_state_of(
     """
     if (responding := _responding(node)) is not None:
         return responding
-    if not scope.network:
-        return _without_process(node) or _by_log(node) or scope.no_greeting
+    is_unasked = not scope.network or (_is_out_of_reach(node, route_probes) and server_name not in answering)
+    if is_unasked:
+        return _without_process(node) or _by_log(node) or _why_unasked(node, scope)
     if any(isinstance(probe, Seen) for probe in route_probes):
         return Seen(Running(up=True, how="its route port responds"), "INFO")
     silent = [
@@ -88,8 +89,6 @@ def server_state_of(
     hung = any(missing.reason is Reason.NO_RESPONSE for missing in silent)
     if server_name in (answering if silent else routed) and not hung:
         return Seen(Running(up=True, how="another server has a route to it"), "ROUTEZ")
-    if not silent and isinstance(node.greeting, Missing) and node.greeting.reason is Reason.NOT_FORWARDED:
-        return _without_process(node) or _by_log(node) or node.greeting
     interrupted = [
         each for each in (node.server, *silent) if isinstance(each, Missing) and each.state is State.INTERRUPTED
     ]
@@ -106,6 +105,17 @@ def server_state_of(
     if nobody_asked:
         return scope.no_greeting
     return Seen(Running(up=False, how="no server has a route to it"), "ROUTEZ")
+
+
+def _is_out_of_reach(node: Node, route_probes: list[Evidence[RouteGreeting]]) -> bool:
+    """Tell whether nothing has tested a node's ports, because this machine cannot reach them and SSH does not help."""
+    attempts = (node.greeting, *route_probes)
+    untested = [attempt for attempt in attempts if isinstance(attempt, Missing) and attempt.state is State.NOT_ASKED]
+    return len(untested) == len(attempts) and any(attempt.reason is Reason.NOT_FORWARDED for attempt in untested)
+
+
+def _why_unasked(node: Node, scope: Scope) -> Missing:
+    return node.greeting if scope.network and isinstance(node.greeting, Missing) else scope.no_greeting
 
 
 def _responding(node: Node) -> Seen[Running] | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 
 import click
@@ -99,17 +100,54 @@ def with_peers(
         began = time.monotonic()
         peers = run_interruptible(find_peers(known, servers, login, dict(os.environ), timeout))
         # the directory of a host that timed out is only a guess
-        late = {node.place: node.failure for node in peers.nodes if node.failure}
+        searched = chain(peers.nodes, *peers.located.values())
+        late = {node.place: node.failure for node in searched if node.failure}
         if not peers.nodes and not peers.empty and time.monotonic() - began >= timeout:
             # the routes are in the files of the known nodes
-            late = {node.place: Missing.of(Reason.READ_TIMED_OUT, node.place) for node in known}
+            with_directory = (node for node in known if not node.is_only_host)
+            late |= {node.place: Missing.of(Reason.READ_TIMED_OUT, node.place) for node in with_directory}
         if slow_reads is None or not (timeout := _longer_timeout(late, slow_reads, seconds)):
             break
+    known = _with_located(known, peers.located)
     for host in peers.empty:
         click.echo(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"), err=True)
-    if not peers.nodes and not peers.empty and len(known) <= 1:
+    if not peers.nodes and not peers.empty and len(known) <= 1 and not any(node.failure for node in known):
         click.echo("--ssh: no route names another host. Use --node ssh://HOST/DIR", err=True)
     return (*known, *peers.nodes)
+
+
+def located(named: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDirectory, ...]:
+    """Return the one node on each host that is named without a directory, and the others. Raises ``UsageError``."""
+    if not any(node.is_only_host for node in named):
+        return named
+    from symphony_doctor.sources.discovery.peers import locate_nodes
+
+    found = run_interruptible(locate_nodes(named, dict(os.environ), seconds))
+    for place, nodes in found.items():
+        if len(nodes) > 1:
+            raise UsageError(
+                printable(f"{place} has several nodes. Name one: {', '.join(node.place for node in nodes)}")
+            )
+        if nodes and nodes[0].failure is not None:
+            raise UsageError(printable(replace(nodes[0].failure, where=place).why))
+    return _with_located(named, found)
+
+
+def _with_located(
+    named: tuple[NodeDirectory, ...], found: Mapping[str, tuple[NodeDirectory, ...]]
+) -> tuple[NodeDirectory, ...]:
+    """Replace each host that was named without a directory by its nodes. Raises ``UsageError`` if it has none."""
+    nodes: dict[str, NodeDirectory] = {}
+    for given in named:
+        on_host = found.get(given.place, (given,))
+        if not on_host:
+            raise UsageError(
+                f"{given.place} has no node: no unit, process or common directory leads to a symphony.config or "
+                f"nats.config. Name the directory: {given.place}DIR"
+            )
+        for node in on_host:
+            nodes.setdefault(node.identity, node)
+    return tuple(nodes.values())
 
 
 def _longer_timeout(failures: Mapping[str, Missing], slow_reads: SlowReads, usual: float) -> float:

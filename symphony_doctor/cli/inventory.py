@@ -36,7 +36,7 @@ def no_cluster_error(loaded_inventory: LoadedInventory | None) -> str:
     """Return the error message for a command that has neither nodes nor servers."""
     text = (
         "No cluster specified and no node found here. Use --node DIR for the Symphony directory of each node, "
-        "or --server URL for live NATS"
+        "--node ssh://HOST for a cluster on other machines, or --server URL for live NATS"
     )
     if loaded_inventory is None:
         return text

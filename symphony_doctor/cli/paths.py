@@ -19,7 +19,7 @@ from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node.paths import has_data
 from symphony_doctor.sources.remote.container_host import ContainerUrlError, is_container, parse_container
-from symphony_doctor.sources.remote.host import SshHost, SshUrlError, is_remote, parse
+from symphony_doctor.sources.remote.host import SshHost, SshUrlError, is_host_name, is_remote, parse
 
 _MOST_NAMED: Final = 5
 
@@ -88,7 +88,9 @@ def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--no
         )
     found = directory_at(path)
     if isinstance(found, Missing) and found.state is not State.DENIED:
-        raise UsageError(f"{option}: {found.why}. Expected a node's Symphony directory with symphony.config")
+        is_like_host = is_host_name(directory.rpartition("@")[2])
+        otherwise = f". For a host, use ssh://{directory}" if is_like_host and ":" not in directory else ""
+        raise UsageError(f"{option}: {found.why}. Expected a node's Symphony directory with symphony.config{otherwise}")
     if not _is_node(path) and (inside := _nodes_in(path)):
         raise UsageError(
             f"{option}: {directory} is not the directory of a node, but contains some. Use {option} for each: "

@@ -26,6 +26,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.judging import DEFAULT_JUDGING
 from symphony_doctor.sources.collect import public_address
+from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import KUBERNETES, ContainerHost
 from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.slow_reads import SlowReads
@@ -85,6 +86,7 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
     else:
         taken = read_targets(loaded_inventory, sudo=sudo, has_peers=ssh is not None)
         directories, wanted = taken.directories, wanted if offline else login_options_from(loaded_inventory, wanted)
+    ssh = _ssh_user(target, directories)
     if any(isinstance(each.host, ContainerHost) for each in directories):
         from symphony_doctor.sources.kubernetes.discovery import with_containers
 
@@ -143,6 +145,13 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
         repeated=None if given.servers or bundles else _words(options | _in_full(options, target.logs)),
         is_named=is_named or target.inventory is not None or target.profile is not None,
     )
+
+
+def _ssh_user(target: Target, named: tuple[NodeDirectory, ...]) -> str | None:
+    """Return the value of ``--ssh``. A host without a directory implies the option: it stands for its cluster."""
+    if target.ssh is None and any(node.is_only_host for node in named):
+        return ""
+    return target.ssh
 
 
 def _in_full(options: Mapping[str, Any], logs: tuple[str, ...]) -> dict[str, object]:

@@ -100,7 +100,7 @@ NODES: Final = _HOSTS.plus(
         metavar="[NAME=]DIR",
         shell_complete=complete_directory,
         help="Symphony directory of a node: local, ssh://[USER@]HOST[:PORT]/DIR, docker://CONTAINER/DIR or "
-        "k8s://NAMESPACE/POD[:CONTAINER]/DIR (repeatable).",
+        "k8s://NAMESPACE/POD[:CONTAINER]/DIR (repeatable). ssh://HOST alone finds the whole cluster.",
     ),
     Option("--local", is_flag=True, help="Find nodes on this machine: systemd units, processes, common directories."),
     Option(

@@ -173,7 +173,10 @@ def restore_node(
         host, path = parse(target, sudo=sudo) if is_remote(target) else (None, Path(target).absolute())
     except ValueError as error:
         raise UsageError(f"TARGET: {error}") from None
-    shell = shell_of(node, NodeDirectory(path, node, host=host), os.environ, "")
+    place = NodeDirectory(path, node, host=host)
+    if place.is_only_host:
+        raise UsageError(f"TARGET: {target!r} has no directory. Expected ssh://[USER@]HOST[:PORT]/DIR")
+    shell = shell_of(node, place, os.environ, "")
     frame = open_frame(Request(environment=os.environ), options, is_json=is_json)
     secret = partial(secret_for, backup.manifest.identity, key, passphrase_file)
     return run_interruptible(workflow.restore_node(backup, secret, shell, frame))

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import DEFAULT_SERVICE, RepairOptions
 from symphony_doctor.cli.completion import complete_directory
-from symphony_doctor.cli.discovery import with_peers
+from symphony_doctor.cli.discovery import located, with_peers
 from symphony_doctor.cli.inventory import LoadedInventory, load_inventory, login_options_from, named_node, print_notices
 from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.option_groups import GroupedCommand
@@ -164,9 +164,11 @@ def _shells(
         service = options.services.get(name) or own or options.services.get("", DEFAULT_SERVICE)
         return NodeShell(name, place, dict(os.environ), service)
 
-    shells = [shell(*named_node(inventory, each, sudo=target.sudo)) for each in texts]
-    if len({each.place.identity for each in shells}) < len(shells):
+    named = [named_node(inventory, text, sudo=target.sudo) for text in texts]
+    places = located(tuple(place for place, _ in named), seconds=target.seconds)
+    if len({place.identity for place in places}) < len(named):
         raise UsageError("two nodes have the same directory")
+    shells = [shell(place, service) for place, (_, service) in zip(places, named, strict=True)]
     if target.ssh is not None:
         # only the primary's routes count: those of a new node lead to another cluster
         _, *peers = with_peers((shells[0].place,), (), target.ssh, sudo=target.sudo, seconds=target.seconds)

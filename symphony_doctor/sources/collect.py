@@ -107,11 +107,7 @@ async def collect(
     extended = replace(request, seconds=deadline.total)
     if learn is not None:
         learn(files)
-    if request.network and any(isinstance(node.host, SshHost) for node in nodes):
-        from symphony_doctor.sources.reached_nodes import prepare_tunnels  # noqa: PLC0415 - only where there are hosts
-
-        preparing = partial(prepare_tunnels, nodes, files, hosts, seconds)
-        await do("hosts", "connecting for the ports", seconds, preparing, lambda _: None)
+    await _prepare_tunnels(request, nodes, files, hosts)
     balancers = await asyncio.gather(
         *(
             do(
@@ -198,6 +194,16 @@ async def _start_debug_pods(request: Request, nodes: tuple[NodeDirectory, ...], 
         start = Deadline.after(max(request.seconds, _POD_START_SECONDS))
         starting = partial(hosts.update_debug_pods, nodes, request.debug_image, start)
         await request.control.do("pods", "starting debug pods", start.seconds, starting, lambda _: None)
+
+
+async def _prepare_tunnels(
+    request: Request, nodes: Sequence[NodeDirectory], files: Sequence[NodeFiles], hosts: NodeHosts
+) -> None:
+    if request.network and any(isinstance(node.host, SshHost) for node in nodes):
+        from symphony_doctor.sources.reached_nodes import prepare_tunnels  # noqa: PLC0415 - only where there are hosts
+
+        preparing = partial(prepare_tunnels, nodes, files, hosts, request.seconds)
+        await request.control.do("hosts", "connecting for the ports", request.seconds, preparing, lambda _: None)
 
 
 async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str, Evidence[Pod]]:

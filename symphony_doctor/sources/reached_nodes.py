@@ -61,8 +61,11 @@ def _loopback_ports(node: NodeFiles) -> Mapping[int, str]:
     if not isinstance(node.nats_config, Seen):
         return {}
     config = node.nats_config.value
-    listeners = filter(None, (config.client, config.monitoring))
-    return {listener.port: listener.host for listener in listeners if listener.host in LOOPBACK_HOSTS and listener.host}
+    hosts_by_port = {}
+    for listener in (config.client, config.monitoring):
+        if listener is not None and listener.host is not None and listener.host in LOOPBACK_HOSTS:
+            hosts_by_port[listener.port] = listener.host
+    return hosts_by_port
 
 
 async def _certificates(node: NodeFiles, files: FileSystem, deadline: Deadline) -> bytes:

@@ -19,8 +19,10 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.names import is_address
 from symphony_doctor.model.raft import name_of_peer
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
+from symphony_doctor.sources.discovery.peer_login import inherited_login, with_configured_login
 from symphony_doctor.sources.discovery.search import FILES, Search
 from symphony_doctor.sources.discovery.systemd import units
 from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
@@ -31,7 +33,7 @@ from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORI
 from symphony_doctor.sources.node.store_state import read_meta_head
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Address
-from symphony_doctor.sources.remote.host import SshHost, is_host_name
+from symphony_doctor.sources.remote.host import NO_DIRECTORY, SshHost, is_host_name
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.remote.files import RemoteFiles
@@ -44,10 +46,14 @@ _FAILURE_LASTS: Final = 2.0
 
 
 class Peers(Struct, frozen=True):
-    """The nodes that were found, and the hosts that have none."""
+    """The peers that were found, and the hosts that have none.
+
+    ``located`` has the nodes on each host that was named without a directory, by the place of that host.
+    """
 
     nodes: tuple[NodeDirectory, ...]
     empty: tuple[str, ...]
+    located: Mapping[str, tuple[NodeDirectory, ...]] = {}
 
 
 async def find_peers(
@@ -60,17 +66,35 @@ async def find_peers(
     """Follow the routes of the ``known`` nodes, else the greetings of ``servers``. ``login`` has the user and sudo."""
     use_daemon_threads()
     async with node_hosts((), environment) as hosts:
-        configs = await asyncio.gather(*(_config(each, hosts.files(each), hosts, seconds) for each in known))
+        search = _PeerSearch(hosts, login, known, seconds)
+        located = await search.locate(known)
+        nodes = [found for node in known for found in located.get(node.place, (node,))]
+        configs = await asyncio.gather(*(search.config_of(node) for node in nodes))
         routes = [route for config in configs for route in _routes(config)] or await _advertised(servers, seconds)
-        for node in known if not routes else ():
+        for node in nodes if not routes else ():
             routes += await _former_routes(node, hosts, seconds)
-        search = _PeerSearch(hosts, login, [each.directory for each in known if each.container is None], seconds)
-        for node in known:
-            await search.is_new(node.host.host if isinstance(node.host, SshHost) else "localhost")
+        if not routes and not known:
+            # a firewall may block the client ports, and not SSH
+            routes = [(server.host, DEFAULT_ROUTE_PORT) for server in servers]
+        for node in nodes:
+            await search.note_known(node)
         await search.follow(routes)
-    until = time.monotonic() + _FAILURE_LASTS
-    nodes = (replace(each, failed_until=until) if each.failure else each for each in search.nodes)
-    return Peers(tuple(sorted(nodes, key=lambda each: each.place)), tuple(sorted(search.empty)))
+    peers = sorted(map(_with_lasting_failure, search.nodes), key=lambda node: node.place)
+    located = {place: tuple(map(_with_lasting_failure, found)) for place, found in located.items()}
+    return Peers(tuple(peers), tuple(sorted(search.empty)), located)
+
+
+async def locate_nodes(
+    named: Sequence[NodeDirectory], environment: Mapping[str, str], seconds: float
+) -> dict[str, tuple[NodeDirectory, ...]]:
+    """Return the nodes on each host that was named without a directory, by the place of that host."""
+    use_daemon_threads()
+    async with node_hosts((), environment) as hosts:
+        return await _PeerSearch(hosts, SshHost(""), named, seconds).locate(named)
+
+
+def _with_lasting_failure(node: NodeDirectory) -> NodeDirectory:
+    return replace(node, failed_until=time.monotonic() + _FAILURE_LASTS) if node.failure else node
 
 
 async def is_any_of(servers: Iterable[Address], nodes: Iterable[NodeDirectory], seconds: float) -> bool:
@@ -87,14 +111,48 @@ async def is_any_of(servers: Iterable[Address], nodes: Iterable[NodeDirectory], 
 
 
 class _PeerSearch:
-    def __init__(self, hosts: NodeHosts, login: SshHost, likely: Sequence[Path], seconds: float) -> None:
+    def __init__(self, hosts: NodeHosts, login: SshHost, known: Sequence[NodeDirectory], seconds: float) -> None:
         self._hosts = hosts
-        self._login = login
-        self._likely = [*(each.absolute() for each in likely), *map(Path, USUAL_DIRECTORIES)]
+        with_directory = [node for node in known if node.container is None and not node.is_only_host]
+        self._likely = [*(node.directory.absolute() for node in with_directory), *map(Path, USUAL_DIRECTORIES)]
+        named = [node.host for node in known if isinstance(node.host, SshHost)]
+        self._login = inherited_login(login, named[0]) if named else login
+        self._entry: SshHost | None = None
+        """the first host that was named without a directory, and has responded"""
         self._seconds = seconds
         self._visited: set[str] = set()
+        self._machines: set[str] = set()
+        """the addresses at which the hosts have accepted SSH"""
+        self._configs: dict[str, NatsConfig | None] = {}
+        self._addresses: dict[str, str | None] = {}
         self.nodes: list[NodeDirectory] = []
         self.empty: list[str] = []
+
+    async def locate(self, known: Sequence[NodeDirectory]) -> dict[str, tuple[NodeDirectory, ...]]:
+        """Search the hosts that were named without a directory. Return their nodes, by the place of the host."""
+        named = [node for node in known if node.is_only_host]
+        searched = await asyncio.gather(*map(self._search_host, named))
+        located = {}
+        for host, found in zip(named, searched, strict=True):
+            # one name cannot stand for several instances
+            located[host.place] = tuple(found if len(found) == 1 else (replace(node, name=None) for node in found))
+            if self._entry is None and found and found[0].failure is None and isinstance(host.host, SshHost):
+                self._entry = host.host
+                self._likely.insert(0, found[0].directory)
+        return located
+
+    async def config_of(self, node: NodeDirectory) -> NatsConfig | None:
+        """Return the nats.config of a node, if it can be read."""
+        if node.failure is None and node.place not in self._configs:
+            self._configs[node.place] = await _config(node, self._hosts.files(node), self._hosts, self._seconds)
+        return self._configs.get(node.place)
+
+    async def note_known(self, node: NodeDirectory) -> None:
+        """Keep the host of a known node from being visited as a peer."""
+        await self.is_new(node.host.host if isinstance(node.host, SshHost) else "localhost")
+        if (address := self._address_of(node)) is not None:
+            self._visited.add(address)
+            self._machines.add(address)
 
     async def is_new(self, host: str) -> bool:
         """Tell whether a host is seen for the first time, under any of its names."""
@@ -112,23 +170,54 @@ class _PeerSearch:
         if not await self.is_new(name):
             return
         host = replace(self._login, host=name)
-        node = NodeDirectory(Path("/"), host=host, is_presumed=True)
-        files = self._hosts.remote(node, host)
+        if self._entry is not None:
+            host = await with_configured_login(host, self._entry, self._hosts.environment, self._seconds)
+        peer = NodeDirectory(NO_DIRECTORY, host=host, is_presumed=True)
+        found = await self._search_host(peer)
+        if found and found[0].failure is not None and self._entry is not None and not await self._resolves(name):
+            # the cluster's own network may know the name
+            peer = replace(peer, host=replace(host, jump=self._entry.address))
+            await self._hosts.reconnect((peer.place,))
+            through_entry = await self._search_host(peer)
+            found = found if through_entry and through_entry[0].failure is not None else through_entry
+        if (address := self._address_of(peer)) is not None:
+            if address in self._machines:
+                # a name in ssh_config has led to the same machine
+                return
+            self._machines.add(address)
+        on_port = [node for node in found if _route_port(await self.config_of(node)) in ports]
+        # a host can have instances of other clusters, too
+        nodes = on_port or found[:1]
+        self.nodes += nodes
+        self.empty += () if nodes else (name,)
+        await self.follow([route for node in nodes for route in _routes(await self.config_of(node))])
+
+    async def _search_host(self, host: NodeDirectory) -> list[NodeDirectory]:
+        """Return the nodes on a host. If it cannot be read, return one in the likeliest directory, with the reason."""
+        if host.host is None:
+            return []
+        files = self._hosts.remote(host, host.host)
         try:
             paths = await files.settle(partial(self._directories, files), Deadline.after(self._seconds))
         except (UnreachedError, TimeoutError) as error:
-            node = replace(node, directory=self._likely[0])
+            node = replace(host, directory=self._likely[0])
             late = Missing.of(Reason.TIMED_OUT, detail="while searching for the node")
             why = error.missing if isinstance(error, UnreachedError) else late
-            self.nodes.append(replace(node, failure=replace(why, where=node.place)))
-            return
-        nodes = [replace(node, directory=each) for each in paths]
-        found = [(each, await _config(each, files, self._hosts, self._seconds)) for each in nodes]
-        # a host can have instances of other clusters, too
-        found = [(each, config) for each, config in found if _route_port(config) in ports] or found[:1]
-        self.nodes += (each for each, _ in found)
-        self.empty += () if found else (name,)
-        await self.follow(route for _, config in found for route in _routes(config))
+            return [replace(node, failure=replace(why, where=node.place))]
+        nodes = [replace(host, directory=path) for path in paths]
+        for node in nodes:
+            # the open connection saves a login
+            self._configs[node.place] = await _config(node, files, self._hosts, self._seconds)
+            self._addresses[node.place] = self._hosts.addresses.get(host.place)
+        return nodes
+
+    def _address_of(self, node: NodeDirectory) -> str | None:
+        """Return the address at which the host of a node has accepted SSH, if it tells machines apart."""
+        address = self._addresses.get(node.place) or self._hosts.addresses.get(node.place)
+        return None if address is None or address.startswith("127.") or address in LOOPBACK_HOSTS else address
+
+    async def _resolves(self, name: str) -> bool:
+        return is_address(name) or await _identities(name, self._seconds) != {name.lower()}
 
     def _directories(self, files: RemoteFiles) -> list[Path]:
         """Return the directories of the nodes on a host. One that this user cannot read counts, too.

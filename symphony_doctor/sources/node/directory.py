@@ -38,7 +38,7 @@ from symphony_doctor.sources.node.store_layout import layout_of
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader, token_of
 from symphony_doctor.sources.observation import NodeFiles
-from symphony_doctor.sources.remote.host import RemoteHost, SshHost
+from symphony_doctor.sources.remote.host import NO_DIRECTORY, RemoteHost, SshHost
 
 if TYPE_CHECKING:
     from symphony_doctor.formats.nats.config import Map, Problem
@@ -85,6 +85,11 @@ class NodeDirectory(Struct, frozen=True):
     """monotonic time until which ``failure`` is reused, so that a host that is down costs only one timeout"""
     working_directory: Path | None = None
     """the server's working directory, if a command that changes the node has determined it"""
+
+    @property
+    def is_only_host(self) -> bool:
+        """Tell whether only the SSH host is known, so that the directory must be searched for."""
+        return isinstance(self.host, SshHost) and self.directory == NO_DIRECTORY
 
     @property
     def nats_config(self) -> Path:

@@ -1,4 +1,4 @@
-"""A directory on another host, as ``ssh://[USER@]HOST[:PORT]/DIR`` or the URL of a container names it."""
+"""A directory on another host, as ``ssh://[USER@]HOST[:PORT][/DIR]`` or the URL of a container names it."""
 
 from __future__ import annotations
 
@@ -14,6 +14,9 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.sources.remote.container_host import ContainerHost, is_container
 
 SCHEME: Final = "ssh://"
+
+NO_DIRECTORY: Final = Path("/")
+"""The directory of a URL that names only a host. The doctor then searches that host for its nodes."""
 
 # a host or user must not start with a dash (an option of ssh), or contain syntax of a shell or of ssh_config
 _HOST: Final = lazy_pattern(r"[A-Za-z0-9_][A-Za-z0-9._-]*|\[[0-9A-Fa-f:.]+(?:%[A-Za-z0-9._-]+)?\]")
@@ -32,6 +35,8 @@ class SshHost(Struct, frozen=True):
     user: str | None = None
     port: int | None = None
     sudo: bool = False
+    jump: str | None = None
+    """the ``address`` of the host through which it is reached"""
 
     program: ClassVar[str] = "ssh"
 
@@ -41,16 +46,27 @@ class SshHost(Struct, frozen=True):
         return f"{self.user}@{self.host}" if self.user else self.host
 
     @property
+    def address(self) -> str:
+        """Return ``[USER@]HOST[:PORT]``."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{f'{self.user}@' if self.user else ''}{host}{f':{self.port}' if self.port else ''}"
+
+    @property
     def url(self) -> str:
         """Return the ``ssh://`` URL, without a directory."""
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{SCHEME}{f'{self.user}@' if self.user else ''}{host}{f':{self.port}' if self.port else ''}"
+        return f"{SCHEME}{self.address}"
+
+    @property
+    def options(self) -> tuple[str, ...]:
+        """Return the options of ssh for its port and its jump host."""
+        port = ("-p", str(self.port)) if self.port else ()
+        jump = ("-J", self.jump) if self.jump else ()
+        return (*port, *jump)
 
     @property
     def command(self) -> str:
         """Return the command by which people connect to it."""
-        port = ("-p", str(self.port)) if self.port else ()
-        return shell_line("ssh", *port, self.destination)
+        return shell_line("ssh", *self.options, self.destination)
 
 
 RemoteHost: TypeAlias = SshHost | ContainerHost
@@ -83,10 +99,10 @@ def split_location(location: str) -> tuple[str, str]:
 
 
 def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
-    """Return the host and the directory on it. Raises ``SshUrlError``."""
+    """Return the host and the directory on it, or ``NO_DIRECTORY``. Raises ``SshUrlError``."""
     from urllib.parse import unquote  # noqa: PLC0415 - only where there is a URL
 
-    place, slash, directory = text.removeprefix(SCHEME).partition("/")
+    place, _, directory = text.removeprefix(SCHEME).partition("/")
     login, _, address = place.rpartition("@")
     user, colon, _ = login.partition(":")
     if colon:
@@ -94,12 +110,12 @@ def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
     found = re.fullmatch(r"(\[[^\]]*\]|[^:]*)(?::(.*))?", address)
     host, port = (found[1], found[2]) if found else (address, None)
     if not _HOST.fullmatch(host):
-        raise SshUrlError(f"{host!r} is not a valid host name. Expected ssh://[USER@]HOST[:PORT]/DIR")
+        raise SshUrlError(f"{host!r} is not a valid host name. Expected ssh://[USER@]HOST[:PORT][/DIR]")
     if login and not _USER.fullmatch(user):
-        raise SshUrlError(f"{user!r} is not a valid user name. Expected ssh://[USER@]HOST[:PORT]/DIR")
+        raise SshUrlError(f"{user!r} is not a valid user name. Expected ssh://[USER@]HOST[:PORT][/DIR]")
     if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port[:6]) <= _MOST_PORT):
         raise SshUrlError(f"{port!r} is not a valid port. Expected 1 to {_MOST_PORT}")
     path = posixpath.normpath(f"/{unquote(directory).lstrip('/')}")
-    if not slash or path == "/" or any(ord(character) < ord(" ") for character in path):
-        raise SshUrlError(f"{text!r} has no directory. Expected ssh://[USER@]HOST[:PORT]/DIR")
+    if any(ord(character) < ord(" ") for character in path):
+        raise SshUrlError(f"{text!r} has no directory. Expected ssh://[USER@]HOST[:PORT][/DIR]")
     return SshHost(host.strip("[]"), user or None, int(port) if port else None, sudo), Path(path)

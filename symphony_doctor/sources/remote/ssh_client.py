@@ -44,9 +44,8 @@ def ssh_command(
     """
     program = shutil.which("ssh", path=environment.get("PATH")) or "ssh"
     timeout = ("-o", f"ConnectTimeout={max(1, math.ceil(connect_seconds))}")
-    port = ("-p", str(host.port)) if host.port else ()
     there = () if remote_command is None else (remote_command,)
-    return (program, *options, *_DEFAULT_OPTIONS, *timeout, *port, "--", host.destination, *there)
+    return (program, *options, *_DEFAULT_OPTIONS, *timeout, *host.options, "--", host.destination, *there)
 
 
 def ssh_environment(host: SshHost, environment: Mapping[str, str]) -> dict[str, str]:

@@ -202,7 +202,7 @@ def _private_directory(owner: tuple[int, int] | None) -> Path:
     """Create a directory that only the user of ssh can enter. Raises ``OSError``."""
     is_usable = owner is None and len(os.fsencode(tempfile.gettempdir())) <= _LONGEST_DIRECTORY
     # another user may have no access to this one's temporary directory
-    directory = tempfile.mkdtemp(prefix="symphony-doctor-", dir=None if is_usable else "/tmp")
+    directory = tempfile.mkdtemp(prefix="symphony-doctor-", dir=None if is_usable else "/tmp")  # noqa: S108 - mkdtemp is safe there
     if owner is not None:
         os.chown(directory, *owner)
     return Path(directory)

@@ -1,0 +1,60 @@
+"""How the doctor logs in on a host that only a route names: as on the host that the operator named."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import pwd
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from symphony_doctor.sources.child_start import child_process
+from symphony_doctor.sources.remote.host import SshHost, is_user_name
+from symphony_doctor.sources.remote.ssh_client import ssh_command, ssh_environment, ssh_user_ids
+
+_DEFAULT_PORT: Final = 22
+
+
+def inherited_login(login: SshHost, named: SshHost) -> SshHost:
+    """Return the login for peers. What ``--ssh`` and ``--sudo`` leave open comes from the URL of a named host."""
+    return replace(login, user=login.user or named.user, port=login.port or named.port, sudo=login.sudo or named.sudo)
+
+
+async def with_configured_login(
+    peer: SshHost, named: SshHost, environment: Mapping[str, str], seconds: float
+) -> SshHost:
+    """Give a peer the user and the port that ssh_config has for the named host, unless it has others for the peer."""
+    if peer.user is not None and peer.port is not None:
+        return peer
+    of_named, of_peer = await asyncio.gather(*(_settings(host, environment, seconds) for host in (named, peer)))
+    user, port = of_named.get("user", ""), of_named.get("port", "")
+    has_default_user = peer.user is None and of_peer.get("user") == _local_user(named, environment)
+    if has_default_user and user != of_peer["user"] and is_user_name(user):
+        peer = replace(peer, user=user)
+    has_default_port = peer.port is None and of_peer.get("port") == str(_DEFAULT_PORT)
+    if has_default_port and port.isdecimal() and int(port) != _DEFAULT_PORT:
+        peer = replace(peer, port=int(port))
+    return peer
+
+
+async def _settings(host: SshHost, environment: Mapping[str, str], seconds: float) -> dict[str, str]:
+    """Return the configuration of ssh for a host, without connecting; empty if ssh does not print it."""
+    command = ssh_command(host, environment, options=("-G",))
+    with contextlib.suppress(OSError):
+        async with asyncio.timeout(seconds), child_process(command, ssh_environment(host, environment)) as process:
+            output, _ = await process.communicate()
+            lines = (line.partition(" ") for line in output.decode("utf-8", "replace").splitlines())
+            return {keyword: value for keyword, _, value in lines}
+    return {}
+
+
+def _local_user(host: SshHost, environment: Mapping[str, str]) -> str:
+    """Return the name of the user that ssh runs as, which is its default for the remote user."""
+    user_id, _ = ssh_user_ids(host, environment) or (os.getuid(), os.getgid())
+    try:
+        return pwd.getpwuid(user_id).pw_name
+    except KeyError:
+        return ""
