@@ -50,6 +50,10 @@ class UsageError(DoctorError):
     exit_code = 2
 
 
+class NoClusterError(UsageError):
+    """No option selects a cluster, and this machine has none."""
+
+
 class UnknownCode(UsageError):  # noqa: N818 - named by what it is
     """A code or prefix that no loaded check has."""
 

@@ -22,7 +22,7 @@ from symphony_doctor.cli.inventory import (
 from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.paths import balancer_file, in_full, log_file, node_directories
 from symphony_doctor.cli.user_path import expanded
-from symphony_doctor.errors import UsageError
+from symphony_doctor.errors import NoClusterError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.judging import DEFAULT_JUDGING
 from symphony_doctor.sources.collect import public_address
@@ -100,7 +100,7 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
     login = log_in(wanted, {} if offline else os.environ, named=bool(directories or bundles or taken.servers))
     reached = () if offline else (*taken.servers, *login.servers)
     if not (directories or reached or bundles or public or taken.urls):
-        raise UsageError(no_cluster_error(loaded_inventory))
+        raise NoClusterError(no_cluster_error(loaded_inventory))
     if ssh is not None:
         directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=target.seconds, slow_reads=slow_reads)
     if target.debug_pods is not None and not any(each.place.startswith(KUBERNETES) for each in directories):

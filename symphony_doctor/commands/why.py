@@ -4,30 +4,40 @@ from __future__ import annotations
 
 import re
 import shutil
+import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import click
+from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import JSON, NO_COLOR, Option, OptionSet
+from symphony_doctor.cli.options import NO_COLOR, Option, OptionSet
+from symphony_doctor.cli.report_format import format_options, warn_of_plain_text
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.run import FAIL_ON, VERBOSE
 from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.output import is_ascii, is_colored, write_clean
-from symphony_doctor.errors import UsageError
+from symphony_doctor.console.output import check_writable, is_ascii, is_colored, write_clean
+from symphony_doctor.errors import NoClusterError, UsageError
+from symphony_doctor.formats.encodings import as_utf8
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.reports import FORMS, WIDTH
 from symphony_doctor.reports._words import to_ascii
+from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import creds_file
-from symphony_doctor.why.complaint import LONGEST, Complaint
+from symphony_doctor.why.complaint import LONGEST, Complaint, KnownError, known_error
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.diagnose import new_secrets
 
+_FORMATS = ("terminal", "json", "html", "markdown", "paste")
+_LARGEST_INPUT = 64 * 1024**2
 _NAMES = {
     "account": "Name or public key of the account.",
     "bucket": "Key-value bucket or object store.",
@@ -52,6 +62,56 @@ def _complaint(**options: str | None) -> Complaint:
     return Complaint(**names)
 
 
+class _Presentation(Struct, frozen=True):
+    """The options that shape the answer."""
+
+    format_: str
+    output: Path | None
+    verbose: bool
+    no_color: bool
+
+    def write(self, to_screen: Callable[..., str], to_json: Callable[[], str], known: Secrets, masked: int) -> None:
+        """Write the answer to its file or to standard output. ``to_screen`` takes the width and ``color``."""
+        from symphony_doctor.why.report import embedded
+
+        if self.format_ == "json":
+            document = to_json()
+        elif self.format_ == "terminal" and self.output is None:
+            document = to_screen(shutil.get_terminal_size().columns, color=is_colored(color=not self.no_color))
+            document = to_ascii(document) if is_ascii() else document
+        else:
+            document = embedded(to_screen(WIDTH, color=False), self.format_)
+        write_clean(document, known, self.output, form=FORMS.get(self.format_, Form.PLAIN), masked=masked)
+
+
+def _error_text(words: tuple[str, ...], *, has_names: bool) -> str:
+    """Return the arguments, or standard input for ``-``. A pipe is also read if nothing else is given."""
+    is_piped = sys.stdin is not None and not sys.stdin.isatty()
+    if words != ("-",) and (words or has_names or not is_piped):
+        return " ".join(words)
+    if sys.stdin is not None and not is_piped:
+        click.echo("Paste the error, and end it with Ctrl-D.", err=True)
+    try:
+        content = sys.stdin.buffer.read(_LARGEST_INPUT + 1) if sys.stdin is not None else b""
+    except OSError:
+        content = b""
+    if len(content) > _LARGEST_INPUT:
+        raise UsageError("Standard input has more than 64 MiB. Give only the part with the error")
+    if words and not content.strip():
+        raise UsageError("Standard input is empty. If a program prints its error, add 2>&1 before the pipe")
+    return as_utf8(content).decode("utf-8", "replace")
+
+
+def _explain(complaint: Complaint, presentation: _Presentation, known: Secrets) -> None:
+    """Write the meaning of an error, for a machine without a cluster."""
+    from symphony_doctor.why.without_cluster import to_document, to_screen
+
+    error = known_error(complaint.error) or KnownError()
+    shown, masked = known.clean_value(replace(complaint, error=known.redact(complaint.error)))
+    presentation.write(partial(to_screen, shown, error), partial(to_document, shown, error), known, masked)
+    sys.stdout.flush()
+
+
 class _Command(GroupedCommand):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Take an error of the NATS protocol for a text, not for options."""
@@ -64,9 +124,13 @@ class _Command(GroupedCommand):
 @Option("--as", "as_user", metavar="CREDS", type=UserPath(), help="Credentials file of the user who has the problem.")
 @Option("--listen", type=DURATION, metavar="D", help="First watch for D while the user tries again.")
 @evidence_options(samples=1)
-@JSON
-@VERBOSE.but(count=False, is_flag=True, help="Show all evidence, causes and remedies.")
-@NO_COLOR
+@OptionSet(
+    "presentation",
+    _Presentation,
+    *format_options(_FORMATS),
+    VERBOSE.but(count=False, is_flag=True, help="Show all evidence, causes and remedies."),
+    NO_COLOR,
+)
 @FAIL_ON
 def command(
     words: tuple[str, ...],
@@ -74,30 +138,40 @@ def command(
     as_user: Path | None,
     listen: float | None,
     target: Target,
-    is_json: bool,
-    verbose: bool,
-    no_color: bool,
+    presentation: _Presentation,
     fail_on: str,
 ) -> int:
     """Follow one request through the cluster, and name the first link that fails.
 
-    ERROR is a line or a code from a server or a client. No message is stored or delivered.
+    ERROR is a line, a code or a whole traceback from a server or a client; - reads it from standard input. No message
+    is stored or delivered. Without a cluster, the doctor only explains the error.
 
     \b
     Examples:
       symphony-doctor why 10039
       symphony-doctor why "no responders" --account alice --subject orders.new
+      symphony-doctor why - --ssh --sudo < traceback.txt
       symphony-doctor why --account alice --bucket ext_jobs
       symphony-doctor why --as api-key.creds --listen 30s
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.why.pasted_error import complaint_of
     from symphony_doctor.why.report import to_document, to_screen
     from symphony_doctor.workflows.why import find_cause
 
     known = new_secrets()
-    complaint = replace(names, error=" ".join(" ".join(words).split())[:LONGEST])
+    complaint = complaint_of(_error_text(words, has_names=names != Complaint() or as_user is not None), names)
     if complaint == Complaint() and as_user is None:
         raise UsageError("Give an error text, or a name with --account, --bucket, --stream, --subject or --consumer")
-    user, request = creds_file(as_user, "--as") if as_user else None, request_of(target)
+    warn_of_plain_text(presentation.output, presentation.format_, _FORMATS)
+    if presentation.output is not None:
+        check_writable(presentation.output)
+    user = creds_file(as_user, "--as") if as_user else None
+    try:
+        request = request_of(target)
+    except NoClusterError:
+        if complaint.error:
+            _explain(complaint, presentation, known)
+        raise
     if not request.network and (listen or user):
         raise UsageError("--listen and --as need the running cluster, and cannot be used with --bundle or --offline")
     loaded = load_checks(None, request.judging)
@@ -105,13 +179,8 @@ def command(
     result, masked = known.clean_value(
         replace(result, complaint=replace(result.complaint, error=known.redact(result.complaint.error)))
     )
-    if is_json:
-        write_clean(to_document(result), known, form=Form.QUOTED, masked=masked)
-    else:
-        text = to_screen(
-            result, shutil.get_terminal_size().columns, color=is_colored(color=not no_color), verbose=verbose
-        )
-        write_clean(to_ascii(text) if is_ascii() else text, known, masked=masked)
+    screen = partial(to_screen, result, verbose=presentation.verbose)
+    presentation.write(screen, partial(to_document, result), known, masked)
     threshold = Severity[fail_on.upper()]
     has_failed = result.answer.failed is not None and threshold <= Severity.ERROR
     return exit_status(result.report, threshold, has_failed_repair=has_failed) or 3 * result.answer.is_unproven

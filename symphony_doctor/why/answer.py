@@ -146,7 +146,7 @@ def answer_to(way: Way) -> Answer:
     """Judge the links that can cause the error; all of them if it is unknown."""
     chosen, links = way.error.links.split(), []
     for name, judge in LINKS.items():
-        if chosen and name not in {*chosen, "account", "servers", "logs", "advisories"}:
+        if not way.error.concerns(name):
             continue
         notes = [*judge(way)]
         if [name] == chosen[:1]:

@@ -18,7 +18,7 @@ from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.subjects import overlap, own_subjects
 
 LONGEST: Final = 4000
-"""Characters of an error that are read."""
+"""The most characters of one error."""
 
 _NAME: Final = r"""[^\s"'`\\.,:;()\[\]{}*>]+"""
 _QUOTED: Final = r"""(?:[ _]?name)?(?:\\?"?[ :=] ?\\?["'`]|=)"""
@@ -54,6 +54,15 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     shows: str = ""
     is_routine: bool = False
     is_transient: bool = False
+
+    @property
+    def meaning(self) -> str:
+        """Return the usual cause with its remedy; empty for an unknown error."""
+        return f"This error means: {self.cause}. {self.fix}." if self.cause else ""
+
+    def concerns(self, link: str) -> bool:
+        """Tell whether a link can cause the error. Every link can cause an unknown one."""
+        return not self.links or link in {*self.links.split(), "account", "servers", "logs", "advisories"}
 
 
 @cache

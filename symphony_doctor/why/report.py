@@ -1,8 +1,10 @@
-"""The answer of `why`, on one screen or as JSON."""
+"""The answer of `why`, on one screen, as JSON, or in a document."""
 
 from __future__ import annotations
 
+import html
 import json
+import re
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -21,6 +23,7 @@ from symphony_doctor.why.answer import Answer, Link
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.way import LinkState
 
+SCHEMA = "symphony-doctor/why/v1"
 _MARKS = {
     LinkState.PASSED: ("✓", "green"),
     LinkState.FAILED: ("✗", "bold red"),
@@ -36,9 +39,16 @@ class Result(Struct, frozen=True):
     answer: Answer
     report: Report
     meaning: str
-    """the usual cause of the error with its remedy, and the settings in effect"""
+    """the usual cause of the error with its remedy"""
+    settings: str
+    """the settings in effect that concern the error"""
     other_problems: int
     next_step: tuple[str, tuple[str, ...]]
+
+    @property
+    def explanation(self) -> str:
+        """Return the meaning and the settings."""
+        return f"{self.meaning} {self.settings}".strip()
 
 
 def to_document(result: Result) -> str:
@@ -55,10 +65,10 @@ def to_document(result: Result) -> str:
         for each in result.answer.links
     ]
     document = {
-        "schema": "symphony-doctor/why/v1",
+        "schema": SCHEMA,
         **{key: report[key] for key in ("doctor", "generated_at", "cluster", "access", "problems")},
         "request": asdict(result.complaint),
-        "meaning": result.meaning,
+        "meaning": result.explanation,
         "links": links,
         "failed_link": result.answer.failed,
         "findings": report["findings"],
@@ -86,10 +96,23 @@ def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
             page.wrap([_MARKS[state], (f" {state}: {', '.join(some)}", "")], indent=2, hanging=2)
         for link in (each for each in links if each.name == "advisories"):
             _add_link(page, link, result.report, verbose=False)
-    if not verbose and page.rows() + end.rows() > ROWS:
-        end = _conclusion(replace(result, meaning="", next_step=("", ())), width, verbose=False, is_short=True)
+    # the meaning of the error always stays
+    for shorter in (replace(result, settings=""), replace(result, settings="", next_step=("", ()))):
+        if not verbose and page.rows() + end.rows() > ROWS:
+            end = _conclusion(shorter, width, verbose=False, is_short=True)
     page.extend(end)
     return page.text(color=color)
+
+
+def embedded(screen: str, format_: str) -> str:
+    """Return a screen without colours as a document for a ticket (``markdown``, ``paste``) or a browser (``html``)."""
+    if format_ == "html":
+        head = '<!DOCTYPE html>\n<html lang="en">\n<meta charset="utf-8">\n<title>symphony-doctor why</title>'
+        return f"{head}\n<pre>\n{html.escape(screen)}</pre>\n</html>\n"
+    if format_ == "markdown":
+        fence = "`" * max(3, 1 + max(map(len, re.findall("`+", screen)), default=0))
+        return f"{fence}text\n{screen}{fence}\n"
+    return screen
 
 
 def _judged(links: tuple[Link, ...]) -> list[Link]:
@@ -134,8 +157,8 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
     if answer.failed:
         page.wrap([(f"The first link that fails: {answer.failed}.", "bold red")])
         return page
-    if result.meaning:
-        page.wrap([(one_line(result.meaning), "")], hanging=2)
+    if result.explanation:
+        page.wrap([(one_line(result.explanation), "")], hanging=2)
     if result.next_step[1]:
         page.add((f"{result.next_step[0]}:", ""))
         page.add(("  ", ""), (shell_line(*result.next_step[1]), "cyan"))

@@ -146,13 +146,13 @@ def _result(way: Way, request: Request, given: Complaint, user: Credentials | No
     lowered = {each.code for each in _ONE_ATTEMPT}
     usual = (it for it in report.roots if it.code not in lowered and not has_mute(it, request.judging.mutes))
     others = sum(each.severity > Severity.INFO and each.id not in roots for each in usual)
-    error, meaning = way.error, ""
+    error, meaning, settings = way.error, "", ""
     if not any(each.finding.title == error.cause for each in causes):
         shown = error.shows or ("" if causes else _OF_CONSUMER if way.complaint.consumer else _OF_STREAM)
-        meaning = f"This error means: {error.cause}. {error.fix}. " * bool(error.cause) + in_effect(way, shown)
+        meaning, settings = error.meaning, in_effect(way, shown)
     step = _next_step(replace(way, report=report), request, given, user)
     report = replace(report, findings=(*(by_id[each] for each in roots), *related))
-    return Result(replace(way.complaint, account=way.name()), answer, report, meaning, others, step)
+    return Result(replace(way.complaint, account=way.name()), answer, report, meaning, settings, others, step)
 
 
 def _next_step(way: Way, request: Request, given: Complaint, user: Credentials | None) -> tuple[str, tuple[str, ...]]:

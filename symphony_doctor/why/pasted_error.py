@@ -1,0 +1,113 @@
+"""Finds the error in a pasted traceback or log: of Python, Java, JavaScript, .NET, Go, Rust or Ruby."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import asdict, replace
+
+from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.why.complaint import LONGEST, Complaint, known_error, known_errors
+
+_MOST_LINES: Final = 2000
+"""Distinct messages of each kind that are compared with the known errors, from the end. Frames do not count."""
+
+_OVERLAP: Final = 500
+"""Characters that two parts of a very long line share, so that one of them has the whole error."""
+
+_COLOR: Final = lazy_pattern(r"\x1b\[[0-9;]*m")
+_ESCAPED_FRAME: Final = lazy_pattern(r"(?:\\n|#012)(?:\\t|#011| )+(?:at |File |/)")
+_ESCAPES: Final = {"\\r": "", "\\n": "\n", "\\t": "\t", '\\"': '"', "#012": "\n", "#011": "\t"}
+_EXCEPTION_NAME: Final = r"(?<![\w.$])[\w.$]{0,200}(?:Error|Exception)(?: \[\w+\])?(?::|$)"
+_EXCEPTION: Final = lazy_pattern(rf"{_EXCEPTION_NAME}|\bCaused by:|\bpanic:")
+_PYTHON_FRAME: Final = lazy_pattern(r'File "[^"]{1,500}", line [0-9]+')
+_CALL: Final = lazy_pattern(
+    r"\bat (?:async |new )?[\w.$<>/@`-]{1,500}(?:\(| \((?=[^()]{0,500}:[0-9]+\)))[^()]{0,500}\)"
+)
+_FRAME: Final = lazy_pattern(
+    r"(?:^\s*|\t|\s\s)(?:at \S|\.\.\. [0-9]+ (?:more|common frames))"  # Java, JavaScript, .NET, Rust
+    r"|^\s*from \S+:[0-9]+:in "  # Ruby
+    r"|^\s+[0-9]+: +(?:0x[0-9a-f]+ - )?[\w<]\S*::"  # Rust
+    r"|\bgoroutine [0-9]+ \[|Traceback \(most recent call last\)|The above exception was|During handling of the above"
+    r"|^(?:file://)?/\S+:[0-9]+$"  # the head of an error of Node.js
+)
+_BELOW_SOURCE: Final = lazy_pattern(r"(?:^|\s)[~^]*\^[~^]*$|(?:^|\s)\S+\.go:[0-9]+(?: \+0x[0-9a-f]+)?$")
+"""The marker under a line of source, and the place under a function of Go."""
+
+
+def complaint_of(pasted: str, given: Complaint) -> Complaint:
+    """Add the error of a text to the given names. Of a traceback or a log, that is the most specific line."""
+    lines = _lines_of(pasted)
+    messages = list(_without_frames(lines))
+    whole = " ".join(" ".join(messages or lines).split())
+    is_plain = len(messages) in {0, len(lines)} and len(whole) <= LONGEST
+    # a terminal may have wrapped one message
+    if is_plain and (len(messages) <= 1 or known_error(whole)):
+        return replace(given, error=whole)
+    parts = _distinct_parts(messages or lines)
+    exceptions = [part for part in parts if _EXCEPTION.search(part)][-_MOST_LINES:]
+    error = _most_specific(exceptions) or _most_specific(parts[-_MOST_LINES:])
+    error = error or (whole if is_plain else (exceptions or parts)[-1])
+    return replace(_with_names_of_wrappers(given, error, exceptions), error=error)
+
+
+def _lines_of(pasted: str) -> list[str]:
+    """Split a text into lines, also if a log has escaped their ends, or a shell has joined them."""
+    text = _COLOR.sub("", pasted)
+    if _ESCAPED_FRAME.search(text):
+        for escape, character in _ESCAPES.items():
+            text = text.replace(escape, character)
+    if "\n" not in text.strip() and (_PYTHON_FRAME.search(text) or _CALL.search(text)):
+        text = _CALL.sub("\n\tat frame\n", text)
+        text = re.sub(rf" (?={_PYTHON_FRAME.pattern}|{_EXCEPTION_NAME})(?<!: )", "\n", text)
+    return [line.rstrip() for line in text.splitlines() if line.strip()]
+
+
+def _without_frames(lines: Sequence[str]) -> Iterator[str]:
+    """Yield the lines that are neither a frame of a stack nor source code, whose names are those of variables."""
+    frame_column, frame_number = None, 0
+    for number, line in enumerate(lines):
+        if frame := _PYTHON_FRAME.search(line):
+            frame_column, frame_number = frame.start(), number
+            continue
+        if frame_column is not None:
+            # the column also works behind the prefix of a log; a chat removes the indentation
+            is_indented = not line[frame_column : frame_column + 2].strip()
+            if is_indented or (number == frame_number + 1 and not _EXCEPTION.search(line)):
+                continue
+            frame_column = None
+        is_source = number + 1 < len(lines) and _BELOW_SOURCE.search(lines[number + 1][-LONGEST:])
+        if not (is_source or _FRAME.search(line) or _BELOW_SOURCE.search(line[-LONGEST:])):
+            yield line
+
+
+def _distinct_parts(lines: Sequence[str]) -> list[str]:
+    """Return each line once, at its last place, and a very long line in parts."""
+    parts = []
+    for line in lines:
+        text = " ".join(line.split())
+        starts = range(0, max(1, len(text) - _OVERLAP), LONGEST - _OVERLAP)
+        parts += [text[start : start + LONGEST] for start in starts]
+    return list(dict.fromkeys(reversed(parts)))[::-1]
+
+
+def _most_specific(lines: Sequence[str]) -> str:
+    """Return the line with the most specific known error, or the last of such lines. Routine errors come last."""
+    ranked = []
+    for number, line in enumerate(lines):
+        if known := known_error(line):
+            ranked.append((known.is_routine, known_errors().index(known), -number, line))
+    return min(ranked)[-1] if ranked else ""
+
+
+def _with_names_of_wrappers(given: Complaint, error: str, exceptions: Sequence[str]) -> Complaint:
+    """Add the names that only the other exceptions of a chain contain, such as the bucket that a program opened."""
+    own = found = given.with_names_in(error)
+    for line in exceptions:
+        found = found.with_names_in(line)
+    added = {kind: name for kind, name in asdict(found).items() if not getattr(own, kind)}
+    if found.stream:
+        added.pop("bucket", None)
+    return replace(given, **added)

@@ -1,0 +1,58 @@
+"""The answer of `why` on a machine without a cluster: the meaning of the error, and the links to examine."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from msgspec.structs import asdict
+
+from symphony_doctor.formats.printable import one_line
+from symphony_doctor.reports.text.page import Page, cut
+from symphony_doctor.why.complaint import Complaint, KnownError
+from symphony_doctor.why.report import SCHEMA
+from symphony_doctor.why.way import LinkState
+
+QUESTIONS: Final = {
+    "account": "Does each node have a valid JWT?",
+    "login": "Can the user log in, within the limits?",
+    "permission": "May the user send the request and get the reply?",
+    "import": "Is the import in effect on each server?",
+    "subscriber": "Does a client receive the subject, after mappings and imports?",
+    "stream": "Does it exist, have a leader, and accept a message?",
+    "mirror": "Does a mirror or source reach its origin?",
+    "consumer": "Does it exist and deliver?",
+    "client": "Is it connected, or did a server disconnect it?",
+    "servers": "Do nodes and routes work?",
+}
+
+
+def _links_of(error: KnownError) -> list[str]:
+    return [name for name in QUESTIONS if error.concerns(name)]
+
+
+def to_screen(complaint: Complaint, error: KnownError, width: int, *, color: bool) -> str:
+    """Return the usual cause of an error, and the questions that a cluster would answer."""
+    page = Page(width)
+    page.add((cut(one_line(f'Why: "{complaint.error}"'), width), "bold"))
+    page.wrap([(error.meaning or "The doctor does not know this error. It would search the logs for it.", "")])
+    page.blank()
+    page.add(("Nothing was examined. With a cluster, the doctor examines these links:", "bold yellow"))
+    for name in _links_of(error):
+        page.wrap([(f"{name:<11}", ""), (QUESTIONS[name], "")], indent=2, hanging=11)
+    return page.text(color=color)
+
+
+def to_document(complaint: Complaint, error: KnownError) -> str:
+    """Return the same as JSON, without the keys that describe a cluster."""
+    document = {
+        "schema": SCHEMA,
+        "request": asdict(complaint),
+        "meaning": error.meaning,
+        "links": [{"name": name, "state": LinkState.NOT_SEEN, "evidence": []} for name in _links_of(error)],
+        "failed_link": None,
+        "findings": [],
+        "other_problems": 0,
+        "next_command": None,
+    }
+    return json.dumps(document, indent=2) + "\n"
