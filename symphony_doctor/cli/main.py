@@ -14,6 +14,8 @@ import click
 
 from symphony_doctor import __commit__, __version__
 from symphony_doctor.cli.exit_status import INTERRUPTED, TERMINATIONS, redact_message, report_crash, report_failure
+from symphony_doctor.cli.short_help import add_short_help
+from symphony_doctor.cli.suggestions import SuggestingGroup, with_suggestion
 from symphony_doctor.cli.time_options import join_pasted_times
 from symphony_doctor.console.invocation import Invocation
 from symphony_doctor.errors import DEFERRED, Deferred, DoctorError, NotDoneError
@@ -58,29 +60,31 @@ GROUPS = {
 
 COMMANDS = {name: text for group in GROUPS.values() for name, text in group.items()}
 
-_SUBCOMMANDS = {
-    "explain": "checks explain",
-    "list": "checks list",
-    "collect": "bundle collect",
-    "undo": "fix undo",
-    "break": "lab break",
-}
-"""The full command to suggest if a user types a subcommand without its group."""
-
 FAILED = 4
 
 
-_SHORT_HELP = """\
+_EXAMPLES = """\
 Diagnose and repair a Symphony cluster.
 
-  symphony-doctor run       diagnose the nodes found here
-  symphony-doctor run --node node1 --node node2 --creds system.creds
-                            diagnose nodes from their directories and live NATS
-  symphony-doctor why ERROR find the cause of an error that a user has seen
-  symphony-doctor demo      start a cluster on this machine, break and repair it
-
-symphony-doctor --help lists all commands.
+  sudo symphony-doctor run          diagnose the node on this host
+  symphony-doctor run --ssh --sudo  diagnose it and the other nodes
+  symphony-doctor run --node ssh://node1 --sudo
+                                    diagnose all nodes from a jump host
+  symphony-doctor why ERROR         find the cause of an error that a user saw
+  symphony-doctor demo              start a cluster here, break and repair it
 """
+
+
+def _short_help() -> str:
+    commands = (f"{title + ':':<10}{', '.join(group)}" for title, group in GROUPS.items())
+    more = "`symphony-doctor COMMAND -h` shows examples. --help describes all commands."
+    return "\n".join((_EXAMPLES, *commands, "", more))
+
+
+def _show_short_help(context: click.Context, _option: click.Parameter, is_wanted: bool) -> None:
+    if is_wanted and not context.resilient_parsing:
+        click.echo(_short_help())
+        context.exit()
 
 
 def build_details(commit: str) -> str:
@@ -112,7 +116,7 @@ def _show_version(context: click.Context, _option: click.Parameter, is_wanted: b
         context.exit()
 
 
-class _Commands(click.Group):
+class _Commands(SuggestingGroup):
     """The root group, which imports the module of a subcommand only when it is used."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
@@ -125,6 +129,7 @@ class _Commands(click.Group):
         command = module.command
         if not isinstance(command, click.Command):
             raise TypeError(f"{module.__name__}.command is not a click command")
+        add_short_help(command, cmd_name)
         return command
 
     def resolve_command(
@@ -135,17 +140,10 @@ class _Commands(click.Group):
             self.parse_args(ctx, args)
         if args[:1] == ["help"]:
             # "help run" is "run --help", as in other command lines
-            args = [*args[1:2], "--help"]
+            args = [*args[1:3], "--help"]
             if len(args) == 1:
                 click.echo(ctx.get_help())
                 ctx.exit()
-        if args and args[0] not in COMMANDS and not args[0].startswith("-"):
-            import difflib
-
-            known = _SUBCOMMANDS.get(args[0])
-            near = [known] if known else difflib.get_close_matches(args[0], COMMANDS, 1)
-            hint = f" Did you mean {near[0]}?" if near else f" Commands: {', '.join(COMMANDS)}."
-            raise click.UsageError(f"Unknown command {args[0]!r}.{hint}", ctx)
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
@@ -155,7 +153,15 @@ class _Commands(click.Group):
                 formatter.write_dl([(name.ljust(width), text) for name, text in group.items()])
 
 
-@click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]}, invoke_without_command=True)
+@click.group("symphony-doctor", cls=_Commands, invoke_without_command=True)
+@click.option(
+    "-h",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_short_help,
+    help="Show the commands and examples, and exit.",
+)
 @click.option(
     "-V",
     "--version",
@@ -182,7 +188,7 @@ def cli(context: click.Context, *, debug: bool) -> None:
     itself failed, 130 interrupted.
     """  # noqa: D301 - \b keeps click from joining lines
     if context.invoked_subcommand is None:
-        click.echo(_SHORT_HELP, nl=False)
+        click.echo(_short_help())
         return
     from symphony_doctor.sources.connecting import forwarding
 
@@ -193,13 +199,6 @@ def cli(context: click.Context, *, debug: bool) -> None:
         invocation = context.ensure_object(Invocation)
         invocation.debug = True
         show_tracebacks(context, invocation)
-
-
-def _nearest(written: str, options: Sequence[str]) -> list[str]:
-    """Return a list with only the option that is most similar to the mistyped one."""
-    import difflib
-
-    return [max(options, key=lambda each: difflib.SequenceMatcher(None, written, each).ratio())]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -240,9 +239,8 @@ def _run(given: Sequence[str]) -> int:
         # apart from a signal, this is click's exit after a broken pipe, which needs no message
         return report_failure("terminated", int(ended.code), given) if ended.code in TERMINATIONS else 0
     except click.ClickException as error:
-        if isinstance(error, click.NoSuchOption) and error.possibilities:
-            nearest = _nearest(error.option_name, error.possibilities)
-            error = click.NoSuchOption(error.option_name, possibilities=nearest, ctx=error.ctx)
+        if isinstance(error, click.NoSuchOption):
+            error = with_suggestion(error)
         said = io.StringIO()
         error.show(said)
         sys.stderr.write(redact_message(said.getvalue()))

@@ -6,6 +6,8 @@ from typing import Final
 
 import click
 
+from symphony_doctor.cli.suggestions import SuggestingGroup
+
 GROUPS: Final = {
     "The request": ("of_account", "of_bucket", "of_stream", "of_subject", "of_consumer", "as_user", "listen"),
     "What to diagnose": (
@@ -52,7 +54,7 @@ class _GroupedHelp(click.Command):
                 formatter.write_dl(rest)
 
 
-class GroupedGroup(_GroupedHelp, click.Group):
+class GroupedGroup(_GroupedHelp, SuggestingGroup):
     """A command with subcommands whose help has its options in groups."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

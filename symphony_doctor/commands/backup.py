@@ -16,6 +16,7 @@ from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import JSON, Option, OptionSet
 from symphony_doctor.cli.repair_options import DRY_RUN, SAVE_ACCESS, SERVICE, YES, change_options
 from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.target_options import DEBUG_PODS, RUNNING_CLUSTER
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands import backup_restore
@@ -49,7 +50,7 @@ _KEEP: Final = OptionSet(
 )
 
 
-@click.group("backup")
+@click.group("backup", cls=SuggestingGroup)
 def command() -> None:
     """Back up a running cluster, check a backup, or restore it.
 
@@ -133,7 +134,13 @@ def _of_inventory() -> Path:
 @backup_restore.STREAMS
 @JSON
 def list_(directory: Path | None, accounts: tuple[str, ...], streams: tuple[str, ...], *, is_json: bool) -> int:
-    """List the backups in DIR with their state and message count. The exit status is 1 if none has the stream."""
+    """List the backups in DIR with their state and message count. The exit status is 1 if none has the stream.
+
+    \b
+    Examples:
+      symphony-doctor backup list /var/backups/symphony
+      symphony-doctor backup list /var/backups/symphony --account alice --stream ORDERS
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.backup.save_text import list_lines, row_of
     from symphony_doctor.sources.backups import list_backups
 
@@ -148,7 +155,13 @@ def list_(directory: Path | None, accounts: tuple[str, ...], streams: tuple[str,
 @click.option("--accounts", "is_brief", is_flag=True, help="List only the accounts, without their streams.")
 @JSON
 def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_json: bool) -> int:
-    """List the contents of a backup. DIR is its folder, or a directory whose newest complete backup is used."""
+    """List the contents of a backup. DIR is its folder, or a directory whose newest complete backup is used.
+
+    \b
+    Examples:
+      symphony-doctor backup inspect /var/backups/symphony
+      symphony-doctor backup inspect /var/backups/symphony --at yesterday
+    """  # noqa: D301 - \b keeps click from joining lines
     import msgspec
 
     from symphony_doctor.backup.save_text import contents_lines, summary
@@ -183,7 +196,12 @@ def verify(
     """Compare the files of a backup with their digests.
 
     The exit status is 1 if the backup is damaged or incomplete, or if a test fails.
-    """
+
+    \b
+    Examples:
+      symphony-doctor backup verify /var/backups/symphony
+      symphony-doctor backup verify /var/backups/symphony --ask-passphrase
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.backup.digests import damaged_files
     from symphony_doctor.backup.save_text import reasons_document, summary, verified_lines
     from symphony_doctor.backup.saved_gaps import find_gaps

@@ -110,7 +110,12 @@ def restore(
 @RUNNING_CLUSTER
 @JSON
 def diff(accounts: tuple[str, ...], streams: tuple[str, ...], keys: tuple[str, ...], **others: Any) -> int:  # noqa: ANN401
-    """List the keys and objects that were added, changed or deleted since a backup, without their values."""
+    """List the keys and objects that were added, changed or deleted since a backup, without their values.
+
+    \b
+    Example:
+      symphony-doctor backup diff /var/backups/symphony --at yesterday --stream KV_users
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.backup.restore_plan import Selection
     from symphony_doctor.workflows.backup_keys import KeyCommand
 

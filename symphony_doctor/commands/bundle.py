@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING
 import click
 
 from symphony_doctor.cli.options import OUTPUT, size
+from symphony_doctor.cli.report_format import warn_of_suffix
 from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.time_options import TIME
 from symphony_doctor.cli.user_path import UserPath
@@ -71,12 +73,13 @@ def _left_out(each: Omitted) -> str:
 _FILE = click.argument("file", type=UserPath())
 
 
-@click.group("bundle")
+@click.group("bundle", cls=SuggestingGroup)
 def command() -> None:
     """Collect the evidence of a cluster for support, without secrets; list or check a bundle.
 
     \b
-    Example:
+    Examples:
+      symphony-doctor bundle collect --ssh --sudo
       symphony-doctor bundle verify node1.tar.gz
     """  # noqa: D301 - \b keeps click from joining lines
 
@@ -135,6 +138,7 @@ def collect(
     options = BundleOptions(size("--max-size", max_size), frozenset(excluded), start, anonymize, profiles)
     if output is not None:
         check_writable(output)
+    warn_of_suffix(output, "a .tar.gz archive")
     made = run_interruptible(make_bundle(request, output, options))
     for line in made_lines(made):
         click.echo(line, err=True)
@@ -145,7 +149,12 @@ def collect(
 @command.command("inspect")
 @_FILE
 def inspect(file: Path) -> int:
-    """List the contents of FILE with sizes and origins, without unpacking it."""
+    """List the contents of FILE with sizes and origins, without unpacking it.
+
+    \b
+    Example:
+      symphony-doctor bundle inspect node1.tar.gz
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.sources.bundle import read_bundle
 
     click.echo("\n".join(content_lines(read_bundle(file).manifest)))
@@ -159,7 +168,11 @@ def verify(file: Path) -> int:
 
     The doctor compares every file with the manifest, and the evidence with its schema. The search for secrets is
     stricter than the one that masked them: it reports every value that may be secret.
-    """
+
+    \b
+    Example:
+      symphony-doctor bundle verify node1.tar.gz
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.formats import pprof
     from symphony_doctor.formats.secrets.detector import detect
     from symphony_doctor.sources.bundle import read_bundle

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import shlex
 from pathlib import Path
-from typing import Final
 
 import click
 
 from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.cli.options import Option
+from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.formats.patterns import lazy_pattern
-
-_CODE: Final = lazy_pattern(r"[A-Za-z]+[0-9]+")
 
 CHECKS_DIR = Option(
     "--checks-dir",
@@ -25,18 +22,7 @@ CHECKS_DIR = Option(
 )
 
 
-class _Checks(click.Group):
-    """Commands about checks; a code in place of a command is the code of a check to explain."""
-
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args and args[0] not in self.commands and _CODE.fullmatch(args[0]):
-            raise click.UsageError(f"Unknown command {args[0]!r}. Did you mean checks explain {args[0]}?", ctx)
-        return super().resolve_command(ctx, args)
-
-
-@click.group("checks", cls=_Checks)
+@click.group("checks", cls=SuggestingGroup)
 def command() -> None:
     """List or explain checks, or create a new one.
 
@@ -52,7 +38,12 @@ def command() -> None:
 @CHECKS_DIR
 @click.option("-v", "--verbose", is_flag=True, help="Also show the origin and required evidence of each check.")
 def list_(checks_directories: tuple[Path, ...], verbose: bool) -> None:
-    """List all checks with code, name and severity."""
+    """List all checks with code, name and severity.
+
+    \b
+    Example:
+      symphony-doctor checks list
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.reports.check_list import list_checks
     from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 
@@ -66,7 +57,12 @@ def list_(checks_directories: tuple[Path, ...], verbose: bool) -> None:
 @click.argument("code", shell_complete=complete_codes)
 @CHECKS_DIR
 def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
-    """Explain a check: meaning, detection, other causes, repair and verification."""
+    """Explain a check: meaning, detection, other causes, repair and verification.
+
+    \b
+    Example:
+      symphony-doctor checks explain JS001
+    """  # noqa: D301 - \b keeps click from joining lines
     import shutil
 
     from symphony_doctor.engine.load import Loaded

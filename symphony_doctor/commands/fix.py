@@ -66,6 +66,8 @@ def command(
 
     \b
     Examples:
+      symphony-doctor fix --ssh --sudo --dry-run
+      symphony-doctor fix --ssh --sudo --restart
       symphony-doctor fix --node /opt/symphony --creds system.creds --dry-run
       symphony-doctor fix log
       symphony-doctor fix undo 0f7656
@@ -85,7 +87,12 @@ hide_options(command, "bundles", "watch", "every", "capture", "keep")
 @command.command("log")
 @JOURNAL
 def log(journal: Path | None) -> None:
-    """List all planned, completed and interrupted steps, oldest first."""
+    """List all planned, completed and interrupted steps, oldest first.
+
+    \b
+    Example:
+      symphony-doctor fix log
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.changes.journal import default_directory, open_journal
     from symphony_doctor.formats.printable import one_line
     from symphony_doctor.remedies.history import history
@@ -107,7 +114,13 @@ def log(journal: Path | None) -> None:
 @RUNNING_CLUSTER.plus(DEBUG_PODS, OFFLINE)
 @change_options(YES, *ACCOUNT_ACCESS, SERVICE)
 def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None:
-    """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps."""
+    """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps.
+
+    \b
+    Examples:
+      symphony-doctor fix undo --ssh --sudo
+      symphony-doctor fix undo 0f7656
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.sources.request import Request
     from symphony_doctor.workflows.fix_undo import undo
     from symphony_doctor.workflows.frames import open_frame

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor import __version__
 from symphony_doctor.cli.options import FORCE, OUTPUT
+from symphony_doctor.cli.report_format import warn_of_suffix
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import LOAD_BALANCER, NO_SEEDS, NODES, OFFLINE
 from symphony_doctor.console.interrupts import run_interruptible
@@ -153,6 +154,7 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
     if os.path.lexists(output) and not force:
         raise UsageError(f"{output} already exists. Use --force to replace it, or --output FILE")
     check_writable(output)
+    warn_of_suffix(output, "TOML")
     request, known = _request(replace(target, no_inventory=True)), new_secrets()
     cluster = run_interruptible(observe(request, known))
     if request.network:

@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 from symphony_doctor.cli.completion import complete_faults, complete_lab_nodes
+from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import UsageError
 from symphony_doctor.lab.errors import LabError
@@ -30,7 +31,7 @@ DIRECTORY = click.option(
 )
 
 
-@click.group("lab")
+@click.group("lab", cls=SuggestingGroup)
 def command() -> None:
     """Start, break and stop a test cluster on this machine.
 
@@ -46,7 +47,12 @@ def command() -> None:
 @click.option("--users", type=click.IntRange(0, 8), default=3, show_default=True, help="Number of user accounts.")
 @click.option("--tls", is_flag=True, help="Use TLS on the client and route ports, with new certificates.")
 def up(directory: Path, nodes: int, users: int, tls: bool) -> None:
-    """Start a cluster with sample data and leave it running."""
+    """Start a cluster with sample data and leave it running.
+
+    \b
+    Example:
+      symphony-doctor lab up --dir /tmp/lab
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.lab.cluster import Lab
 
     is_ours = _is_new(directory)
@@ -80,7 +86,12 @@ def _is_new(directory: Path) -> bool:
 @DIRECTORY
 @click.option("--node", shell_complete=complete_lab_nodes, help="Node to break, if the fault affects one node.")
 def break_(fault: str | None, directory: Path, node: str | None) -> None:
-    """Cause FAULT on the running cluster. Without FAULT, list all faults."""
+    """Cause FAULT on the running cluster. Without FAULT, list all faults.
+
+    \b
+    Example:
+      symphony-doctor lab break absent-replica --dir /tmp/lab
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.lab.cluster import Lab
     from symphony_doctor.lab.faults import FAULTS
 
@@ -119,7 +130,12 @@ def _alone(directory: Path) -> Iterator[None]:
 @click.argument("node", shell_complete=complete_lab_nodes)
 @DIRECTORY
 def start(node: str, directory: Path) -> None:
-    """Start NODE, by name or directory. A new directory in the lab is added to it."""
+    """Start NODE, by name or directory. A new directory in the lab is added to it.
+
+    \b
+    Example:
+      symphony-doctor lab start node2 --dir /tmp/lab
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.lab.cluster import Lab
 
     with _alone(directory):
@@ -130,7 +146,12 @@ def start(node: str, directory: Path) -> None:
 @click.argument("node", shell_complete=complete_lab_nodes)
 @DIRECTORY
 def stop(node: str, directory: Path) -> None:
-    """Stop NODE. The others continue to run."""
+    """Stop NODE. The others continue to run.
+
+    \b
+    Example:
+      symphony-doctor lab stop node2 --dir /tmp/lab
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.lab.cluster import Lab
 
     with _alone(directory):
@@ -144,7 +165,12 @@ def stop(node: str, directory: Path) -> None:
 @DIRECTORY
 @click.option("--keep", is_flag=True, help="Do not remove the directory.")
 def down(directory: Path, keep: bool) -> None:
-    """Stop all processes of the lab, and remove its directory."""
+    """Stop all processes of the lab, and remove its directory.
+
+    \b
+    Example:
+      symphony-doctor lab down --dir /tmp/lab
+    """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.lab.cluster import Lab
 
     lab = Lab.open(directory)

@@ -23,7 +23,7 @@ from symphony_doctor.cli.baseline import BASELINE, narrow
 from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import NO_COLOR, OUTPUT, WAIT, Option, OptionSet, codes
+from symphony_doctor.cli.options import NO_COLOR, WAIT, Option, OptionSet, codes
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
     ALLOW_PAUSE,
@@ -35,6 +35,7 @@ from symphony_doctor.cli.repair_options import (
     YES_DESTRUCTIVE,
     change_options,
 )
+from symphony_doctor.cli.report_format import format_options, warn_of_plain_text
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.time_options import DURATION
@@ -112,6 +113,12 @@ class WatchOptions(Struct, frozen=True):
     keep: int | None = None
 
 
+def _report_options(**values: Any) -> ReportOptions:  # noqa: ANN401 - the values of the options
+    options = ReportOptions(**values)
+    warn_of_plain_text(options.output, options.format_, FORMATS)
+    return options
+
+
 FAIL_ON: Final = Option(
     "--fail-on",
     type=click.Choice([severity.word for severity in Severity]),
@@ -122,19 +129,9 @@ FAIL_ON: Final = Option(
 VERBOSE: Final = Option("-v", "--verbose", count=True, help="Show evidence and skipped checks.")
 REPORT: Final = OptionSet(
     "reporting",
-    ReportOptions,
+    _report_options,
     FAIL_ON,
-    Option(
-        "-o",
-        "--format",
-        "format_",
-        type=click.Choice(sorted(FORMATS)),
-        default="terminal",
-        show_default=True,
-        help="Format of the report.",
-    ),
-    Option("--json", "format_", flag_value="json", help="Same as --format json."),
-    OUTPUT.but(help="File to write the report to."),
+    *format_options(FORMATS),
     BASELINE,
     NO_COLOR,
     VERBOSE,
@@ -275,9 +272,12 @@ def command(target: Target, reporting: ReportOptions, watching: WatchOptions, op
 
     \b
     Examples:
-      symphony-doctor run --node /opt/symphony
-      symphony-doctor run --node n1=./node1 --node n2=./node2 --node n3=./node3 --offline
+      sudo symphony-doctor run                       # the node on this host
+      symphony-doctor run --ssh --sudo               # and the other nodes
+      symphony-doctor run --node ssh://node1 --sudo  # from a jump host
       symphony-doctor run --server nats://node1:4222 --creds system.creds
+      symphony-doctor run --ssh --sudo --format html --output report.html
+      symphony-doctor run --node n1=./node1 --node n2=./node2 --node n3=./node3 --offline
       symphony-doctor run --node /opt/symphony --creds system.creds --fix
       symphony-doctor run --node /opt/symphony --creds system.creds --watch
     """  # noqa: D301 - \b keeps click from joining lines

@@ -15,7 +15,7 @@ from tests.support.documented import PAGES, block_lines, inline_lines, invocatio
 
 
 def examples(command: click.Command) -> list[str]:
-    own = re.findall(r"^\s+(symphony-doctor .+)$", command.help or "", re.MULTILINE)
+    own = re.findall(r"^\s+(?:sudo )?(symphony-doctor .+)$", command.help or "", re.MULTILINE)
     if isinstance(command, click.Group):
         context = click.Context(command)
         for name in command.list_commands(context):
@@ -36,7 +36,7 @@ ALL = [(name, line) for name in COMMANDS for line in examples(command_of(name))]
 
 def parse(line: str) -> None:
     """Parse options and arguments as click does, but for whether files are there."""
-    _program, *arguments = shlex.split(line.partition(" | ")[0].partition(" > ")[0])
+    _program, *arguments = shlex.split(re.split(r" [|<>] ", line)[0], comments=True)
     if arguments == ["version"]:
         arguments = ["--version"]  # the root command does the same, and would print it
     command: click.Command = cli

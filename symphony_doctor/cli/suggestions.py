@@ -1,0 +1,111 @@
+"""Suggestions for a command or an option that does not exist."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+import click
+
+SYNONYMS: Final = {
+    "": {
+        "run": "status check health healthcheck diagnose diagnostics doctor scan analyze analyse audit inspect info "
+        "show report test lint validate",
+        "run --watch": "watch monitor top",
+        "run --format prometheus": "metrics prometheus",
+        "why": "error trace debug troubleshoot",
+        "timeline": "log logs history events outages",
+        "verify": "fsck scrub",
+        "probe": "ping",
+        "streams": "stream buckets kv replicas",
+        "diff": "config drift",
+        "fix": "repair heal resolve remediate recover apply",
+        "fix undo": "undo rollback revert",
+        "fix log": "journal",
+        "credentials": "creds login auth",
+        "ok-to-stop": "stop drain can-stop",
+        "restart": "upgrade update reboot reload rolling-restart",
+        "join": "add add-node cluster scale",
+        "join --replace": "replace replace-node",
+        "remove-node": "remove delete rm leave decommission",
+        "backup save": "save snapshot dump export",
+        "backup restore": "restore import",
+        "backup restore-node": "restore-node",
+        "bundle collect": "collect support support-bundle sosreport",
+        "init": "setup configure inventory discover",
+        "checks list": "list rules",
+        "checks explain": "explain",
+        "lab break": "break",
+    },
+    "fix": {"fix undo": "rollback revert", "fix log": "list history journal status", "fix --dry-run": "plan"},
+    "backup": {
+        "backup save": "create new make take run start",
+        "backup list": "ls status",
+        "backup inspect": "show info",
+        "backup verify": "check test validate",
+        "backup restore": "recover load",
+    },
+    "bundle": {
+        "bundle collect": "create new make save run",
+        "bundle inspect": "list ls show info",
+        "bundle verify": "check test validate",
+    },
+    "checks": {"checks list": "ls", "checks explain": "show describe info", "checks new": "create add", "run": "run"},
+    "lab": {"lab up": "create new", "lab down": "destroy delete remove rm"},
+}
+"""For each group of commands: a command line, and the words that people try for it."""
+
+_FOR_A_CHECK: Final = {"": "checks explain", "checks": "checks explain", "fix": "fix --select"}
+
+
+class SuggestingGroup(click.Group):
+    """A group whose error for an unknown command names the command that is probably meant."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command that the first argument names. Raises ``click.UsageError``."""
+        names = self.list_commands(ctx)
+        if args and args[0] not in names and not args[0].startswith("-") and not ctx.resilient_parsing:
+            meant = _command_for(args[0], "" if self.name == "symphony-doctor" else self.name or "", names)
+            hint = f"Did you mean {meant}?" if meant else f"Commands: {', '.join(names)}."
+            raise click.UsageError(f"Unknown command {args[0]!r}. {hint}", ctx)
+        return super().resolve_command(ctx, args)
+
+
+def _command_for(typed: str, group: str, names: Sequence[str]) -> str | None:
+    """Return the command line for a synonym, a misspelt word, or the code of a check or an error."""
+    import difflib
+
+    if group in _FOR_A_CHECK and re.fullmatch(r"[A-Za-z]{2,5}[0-9]{3}", typed):
+        return f"{_FOR_A_CHECK[group]} {typed}"
+    if not group and re.fullmatch(r"10[0-9]{3}", typed):
+        return f"why {typed}"
+    commands = {name: f"{group} {name}".strip() for name in names}
+    for command, words in SYNONYMS.get(group, {}).items():
+        commands |= dict.fromkeys(words.split(), command)
+    nearest = difflib.get_close_matches(typed.lower(), commands, 1, cutoff=0.65)
+    return commands[nearest[0]] if nearest else None
+
+
+def with_suggestion(error: click.NoSuchOption) -> click.UsageError:
+    """Return the error for an unknown option with one suggestion, if it has any."""
+    import difflib
+
+    typed, context = error.option_name, error.ctx
+    flags: set[str] = set()
+    for parameter in context.command.params if context is not None else ():
+        flags.update(parameter.opts)
+    if typed in {"--format", "-o"} and "--json" in flags:
+        hint = "This command prints text, or JSON with --json."
+    elif typed == "--output" and "--json" in flags:
+        hint = "This command prints its result. To write a file, add > FILE."
+    elif error.possibilities:
+        nearest = max(error.possibilities, key=lambda flag: difflib.SequenceMatcher(None, typed, flag).ratio())
+        return click.NoSuchOption(typed, possibilities=[nearest], ctx=context)
+    elif context is not None and context.parent is None:
+        hint = f"Options follow the command, as in `symphony-doctor run {typed}`."
+    else:
+        return error
+    return click.UsageError(f"No such option {typed!r}. {hint}", context)
