@@ -15,6 +15,7 @@ from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.model import retention, timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
+from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.edits import action_of_edits
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, with_condition
@@ -39,6 +40,7 @@ from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.steps import ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
+from symphony_doctor.model.units import unit_of
 from symphony_doctor.safety.file_damage import (
     is_empty,
     is_unusable,
@@ -181,11 +183,13 @@ __all__ = [
     "route_addresses",
     "routes_between",
     "selects_all",
+    "shell_line",
     "store_in_use",
     "stored_peers",
     "stored_subjects",
     "texts",
     "timing",
+    "unit_of",
     "unusable_listeners",
     "valid_key_paths",
     "voters",

@@ -19,13 +19,11 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import gaps_of, items_of, node_finding
+from symphony_doctor.internal_api import gaps_of, items_of, node_finding, shell_line, unit_of
 
 from ..common.ongoing_complaints import current_logs, ongoing_complaints
 from ..common.route_targets import are_connected, wrong_routes
 from ..common.wording import listing
-
-_STOP = "If it was replaced, run `systemctl disable --now symphony` there, and keep it out of the load balancer"
 
 
 @check("RT013", name="replaced-node-back", severity=Severity.ERROR, needs=(Kind.CONFIGURED_ROUTES,))
@@ -52,9 +50,14 @@ def replaced_node_back(cluster: Cluster) -> Iterator[Finding | Gap]:
                 title=f"The replaced node {node.name} is back",
                 detail=f"No node has a route to it, it holds no replica, and it has no route to {listing(successors)}.",
                 evidence=EvidenceEntry(node.name, node.configured_routes.where, "a stopped server", "it is connected"),
-                remedies=Remedy(f"Stop Symphony on {node.name}. {_STOP}", ()),
+                remedies=Remedy(f"Stop Symphony on {node.name}. {_how_to_stop(cluster, node)}", ()),
             )
     yield from _refused_machines(cluster)
+
+
+def _how_to_stop(cluster: Cluster, node: Node | None) -> str:
+    command = shell_line("systemctl", "disable", "--now", unit_of(node, cluster.nodes))
+    return f"If it was replaced, run `{command}` there, and keep it out of the load balancer"
 
 
 def _successors(cluster: Cluster, node: Node) -> list[str]:
@@ -85,5 +88,5 @@ def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
             detail="The password for routes keeps it out. Clients that still reach it write to another cluster.",
             subject=Subject("cluster", "refused routes"),
             evidence=(complaint.entry("routes from nodes only") for complaint in refused),
-            remedies=Remedy(f"Find the server at {machines}. {_STOP}", ()),
+            remedies=Remedy(f"Find the server at {machines}. {_how_to_stop(cluster, None)}", ()),
         )

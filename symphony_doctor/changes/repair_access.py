@@ -9,9 +9,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess, log_in
-from symphony_doctor.changes.node_services import services_in
+from symphony_doctor.changes.node_services import likely_service, services_in
 from symphony_doctor.changes.node_shell import NodeShell, shell_of
-from symphony_doctor.changes.repair_options import DEFAULT_SERVICE, RepairOptions
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
@@ -76,7 +76,7 @@ def shells_of(request: Request, repair_options: RepairOptions, cluster: Cluster)
             node.name,
             with_working_directory(replace(places[node.directory], name=node.name), node),
             request.environment,
-            services.get(node.name) or services.get("") or found[node.directory] or DEFAULT_SERVICE,
+            services.get(node.name) or services.get("") or found[node.directory] or likely_service(node, cluster.nodes),
             pod_of(node),
         )
         for node in cluster.nodes

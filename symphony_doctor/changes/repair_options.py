@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
 
 from msgspec import Struct, field
 
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.sources.nats.credentials import Credentials
 
-DEFAULT_SERVICE: Final = "systemctl {action} symphony"
 """The default command that starts and stops a node."""
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import click
 
-from symphony_doctor.changes.repair_options import DEFAULT_SERVICE, RepairOptions
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.login import exposure_warnings
 from symphony_doctor.cli.options import Option, OptionSet
@@ -58,7 +58,7 @@ SERVICE: Final = Option(
     multiple=True,
     metavar="[NAME=]COMMAND",
     help="Command to start and stop the nodes, or one node. {action} is start or stop, "
-    f"{{directory}} is the node's directory.  [default: {DEFAULT_SERVICE}]",
+    "{directory} is the node's directory.  [default: systemctl {action} with the node's unit]",
 )
 LOST: Final = Option(
     "--lost",

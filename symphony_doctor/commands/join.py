@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_options import DEFAULT_SERVICE, RepairOptions
+from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.completion import complete_directory
 from symphony_doctor.cli.discovery import located, with_peers
 from symphony_doctor.cli.inventory import LoadedInventory, load_inventory, login_options_from, named_node, print_notices
@@ -161,7 +161,7 @@ def _shells(
 
     def shell(place: NodeDirectory, own: str | None = None) -> NodeShell:
         name = place.name or (place.host.host if place.host else place.directory.name) or place.place
-        service = options.services.get(name) or own or options.services.get("", DEFAULT_SERVICE)
+        service = options.services.get(name) or own or options.services.get("", "")
         return NodeShell(name, place, dict(os.environ), service)
 
     named = [named_node(inventory, text, sudo=target.sudo) for text in texts]

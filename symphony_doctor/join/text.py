@@ -115,8 +115,16 @@ def machine_lines(nodes: Sequence[PlannedNode], record: JoinRecord) -> Iterator[
             yield f"  {node.after.route_host or node.client.rpartition(':')[0]}: {', '.join(_ports(node))}"
     yield from wrapped(
         f"Do not let the old {join_names(record.replaced)} return. If a lost machine may still exist, keep it off the "
-        "network until you have run `systemctl disable --now symphony` there."
+        f"network until you have {_stopped_for_good(nodes[0])} there."
     )
+
+
+def _stopped_for_good(node: PlannedNode) -> str:
+    """Return how to keep an old machine from starting Symphony, if it has the same service as a node."""
+    service = node.shell.service.removeprefix("sudo ")
+    if not service.startswith("systemctl ") or "{node}" in service or "@" in service:
+        return "stopped and disabled its service"
+    return f"run `{node.shell.service_command('disable --now')}`"
 
 
 def _ports(node: PlannedNode) -> Iterator[str]:

@@ -21,9 +21,9 @@ from symphony_doctor.sources.authorities import with_trust
 from symphony_doctor.sources.content.verification import with_stored_copies
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
 from symphony_doctor.sources.discovery.container import address_map_of
-from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
+from symphony_doctor.sources.files.file_system import FileSystem
 from symphony_doctor.sources.files.read_progress import with_read_progress
-from symphony_doctor.sources.host.environment import LocalServers, server_environment
+from symphony_doctor.sources.host.machine import LocalMachine
 from symphony_doctor.sources.host.process_pressure import (
     NO_PROCESS,
     ProcessPressure,
@@ -81,8 +81,8 @@ async def collect(
     pacer = Pacer(is_gentle=request.is_gentle, jwts=read_token.count if request.extends_timeout else None)
     deadlines = {node.place: pacer.deadline(request.seconds_to_read(node)) for node in nodes}
     deadline = max(deadlines.values(), key=lambda own: own.seconds, default=pacer.deadline(seconds))
-    servers = LocalServers()
-    waits = asyncio.create_task(_local_pressure(nodes, servers, deadline))
+    here = LocalMachine()
+    waits = asyncio.create_task(_local_pressure(nodes, here, deadline))
     describing = asyncio.create_task(_pods(nodes, request))
     readers = [
         NodeReader(
@@ -90,9 +90,9 @@ async def collect(
             read_token,
             read_config,
             fingerprint,
-            partial(server_environment, each, LOCAL if each.host is None else hosts.files(each), servers=servers),
+            partial(hosts.server_environment, each, here, hosts.files(each)),
             with_read_progress(hosts.files(each), each.place, request.control.progress),
-            partial(hosts.instance, each, servers),
+            partial(hosts.instance, each, here),
             read_data=request.read_data,
         )
         for each in nodes
@@ -220,12 +220,12 @@ async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str,
 
 
 async def _local_pressure(
-    nodes: tuple[NodeDirectory, ...], servers: LocalServers, deadline: Deadline
+    nodes: tuple[NodeDirectory, ...], here: LocalMachine, deadline: Deadline
 ) -> dict[str, ProcessPressure]:
     if not any(each.host is None for each in nodes):
         return {}
     try:
-        return await run_in_thread(partial(local_pressure, nodes, servers), deadline)
+        return await run_in_thread(partial(local_pressure, nodes, here), deadline)
     except TimeoutError:
         return {}
 

@@ -15,7 +15,9 @@ from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.files.file_system import FileSystem
 from symphony_doctor.sources.files.read_ahead import FilesAhead
 from symphony_doctor.sources.files.reader_queue import QueuedFiles, ReaderQueue
-from symphony_doctor.sources.host.environment import LocalServers, local_instance, remote_instance
+from symphony_doctor.sources.host.instance import environment_of, instance_of
+from symphony_doctor.sources.host.machine import LocalMachine, RemoteMachine
+from symphony_doctor.sources.host.reported_processes import container_instance
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
@@ -92,11 +94,23 @@ class NodeHosts:
                 self._remote[node.place].lost = node.failure
         return self._remote[node.place]
 
-    def instance(self, node: NodeDirectory, servers: LocalServers) -> Instance | None:
+    def instance(self, node: NodeDirectory, here: LocalMachine) -> Instance | None:
         """Return the unit and the process of a node. Call it in ``settle`` of the node's files."""
-        return (
-            local_instance(node, servers) if node.host is None else remote_instance(node, self.remote(node, node.host))
-        )
+        if node.host is None:
+            return instance_of(node, here) if node.container is None else None
+        files = self.remote(node, node.host)
+        if isinstance(node.host, ContainerHost):
+            return container_instance(node, files.processes())
+        return instance_of(node, RemoteMachine(files))
+
+    def server_environment(self, node: NodeDirectory, here: LocalMachine, files: FileSystem) -> Mapping[str, str]:
+        """Return the variables of a node's server. Call it in ``settle`` of ``files``, which are those of its host."""
+        if node.host is None:
+            return environment_of(node, here)
+        if isinstance(node.host, ContainerHost):
+            return node.container.environment if node.container is not None else {}
+        connection = next(remote for remote in self._remote.values() if remote is files)
+        return environment_of(node, RemoteMachine(connection))
 
     async def server_processes(self, node: NodeDirectory, deadline: Deadline) -> Evidence[bytes]:
         """Return what the host of a node reports of its server processes, also while its files cannot be read."""

@@ -34,7 +34,7 @@ from symphony_doctor.model.steps import (
     Verbatim,
     Wait,
 )
-from symphony_doctor.steps.managers import UNIT
+from symphony_doctor.model.units import DEFAULT_UNIT
 
 _READS_FILES: Final = frozenset({"ls", "df", "du", "find", "grep", "cat", "stat", "nc", "ping"})
 _READS_HOST: Final = frozenset({"journalctl", "findmnt", "dmesg"})
@@ -99,7 +99,7 @@ def _meaning(command: Command) -> Iterable[AnyStep]:
         return known
     kind = Inspect if words[0] in _READS_FILES | _READS_HOST and not command.then else Run
     is_service = words[0] in {"systemctl", "journalctl"}
-    arguments: tuple[Argument, ...] = tuple(Unit() if is_service and each == UNIT else each for each in words)
+    arguments: tuple[Argument, ...] = tuple(Unit() if is_service and each == DEFAULT_UNIT else each for each in words)
     is_inside = words[0] in _READS_FILES | _CHANGES_FILES
     return (kind(arguments, words != command.arguments, is_inside, command.input, command.pipe),)
 

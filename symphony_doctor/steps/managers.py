@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Final
 
@@ -11,10 +11,8 @@ from msgspec import Struct
 
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.command import Command, command_of, without_sudo
+from symphony_doctor.model.units import DEFAULT_UNIT, unit_of
 from symphony_doctor.steps.containers import pod_of
-
-UNIT: Final = "symphony"
-"""The name of the service in the specification."""
 
 _ACTION: Final = "{action}"
 
@@ -36,7 +34,7 @@ class Manager(Struct, frozen=True):
 
     program: Program = Program.SYSTEMD
     before: tuple[str, ...] = ("systemctl",)
-    after: tuple[str, ...] = (UNIT,)
+    after: tuple[str, ...] = (DEFAULT_UNIT,)
     template: str = ""
     is_here: bool = False
     """its commands run on the doctor's machine"""
@@ -44,7 +42,7 @@ class Manager(Struct, frozen=True):
     @property
     def unit(self) -> str:
         """Return the name of the systemd unit."""
-        return self.after[-1] if self.program is Program.SYSTEMD else UNIT
+        return self.after[-1] if self.program is Program.SYSTEMD else DEFAULT_UNIT
 
     def control(self, action: str) -> Command:
         """Return the command that starts, stops or restarts the node. See ``containers`` for a pod that is known."""
@@ -66,15 +64,19 @@ class Manager(Struct, frozen=True):
         return ("sudo", "journalctl", "-u", self.unit, *(("-n", str(lines)) if lines else ()), "--no-pager", "--all")
 
 
-def manager_of(node: Node | None, services: Mapping[str, str]) -> Manager:
-    """Return the manager of a node; systemd if unknown. A bundle has no services, but names containers."""
+def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[Node] = ()) -> Manager:
+    """Return the manager of a node; if that is unknown, systemd with the unit of the other ``nodes``.
+
+    A bundle has no services, but names containers and units.
+    """
     service, pod = services.get(node.directory or "", "") if node is not None else "", pod_of(node)
     if pod is not None and not service:
         if pod.namespace:
             return Manager(Program.KUBERNETES, ("kubectl", "-n", pod.namespace), (pod.name,), is_here=True)
         return Manager(Program.DOCKER, ("docker",), (pod.name,), is_here=True)
     if node is None or not service:
-        return Manager()
+        beside = [other for other in nodes if node is not None and node.shares_machine_with(other)]
+        return Manager(after=(unit_of(node, nodes, beside),))
     template = service.replace("{directory}", shlex.quote(node.host_directory or ""))
     template = template.replace("{node}", shlex.quote(node.name))
     is_here = pod is not None or node.directory == node.host_directory

@@ -83,7 +83,7 @@ class Renderer:
         self.cluster = cluster
         self.surroundings = surroundings = surroundings or Surroundings()
         self.access = (surroundings.access and completed(surroundings.access, cluster)) or Access(has_logins=False)
-        self.manager = cache(lambda name: manager_of(cluster.node(name or ""), surroundings.services))
+        self.manager = cache(lambda name: manager_of(cluster.node(name or ""), surroundings.services, cluster.nodes))
         self.pods = {node.name: (node, pod) for node in cluster.nodes if (pod := pod_of(node)) is not None}
         self.scalings = Scalings(cluster)
         # thousands of findings can have the same remedies

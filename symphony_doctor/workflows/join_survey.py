@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes import system_key
 from symphony_doctor.changes.frame import Frame
+from symphony_doctor.changes.node_services import likely_service
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user, with_working_directory
 from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
@@ -38,20 +39,27 @@ class Survey(Struct, frozen=True):
 
 
 async def survey(shells: Sequence[NodeShell], frame: Frame) -> Survey:
-    """Read the files of each node, the primary first. Each is read alone: they are not one cluster yet."""
-    found = []
+    """Read the files of each node, the primary first. Each is read alone: they are not one cluster yet.
+
+    A shell without a service gets that of its node's unit.
+    """
+    frames, nodes = [], []
     for shell in shells:
         alone = frame.at(replace(frame.request, directories=(shell.place,), network=False, read_logs=False))
-        node = next((each for each in (await alone.observe()).nodes if each.directory is not None), None)
+        frames.append(alone)
+        nodes.append(next((each for each in (await alone.observe()).nodes if each.directory is not None), None))
+    read = [node for node in nodes if node is not None]
+    completed = []
+    for shell, node in zip(shells, nodes, strict=True):
         place = shell.place if node is None else with_working_directory(shell.place, node)
-        found.append((replace(shell, place=place), alone, node is not None and node.has_process))
-    _, primary, is_up = found[0]
+        completed.append(replace(shell, place=place, service=shell.service or likely_service(node, read)))
+    primary, is_up = frames[0], nodes[0] is not None and nodes[0].has_process
     user: Credentials | str
     try:
         user = await system_user(replace(primary.access, given={}), primary.cluster)
     except RepairRefused as error:
         user = str(error)
-    return Survey(tuple(each for each, *_ in found), system_account(primary.cluster), user, primary.access.tls, is_up)
+    return Survey(tuple(completed), system_account(primary.cluster), user, primary.access.tls, is_up)
 
 
 def has_unfinished_key(frame: Frame) -> bool:

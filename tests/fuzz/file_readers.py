@@ -35,8 +35,8 @@ from symphony_doctor.sources.content.block_files import parse_listing
 from symphony_doctor.sources.content.names import names_of
 from symphony_doctor.sources.discovery.compose import find_docker
 from symphony_doctor.sources.discovery.docker import Docker
-from symphony_doctor.sources.discovery.search import Search
 from symphony_doctor.sources.discovery.systemd import units
+from symphony_doctor.sources.host.machine import LocalMachine
 from symphony_doctor.sources.nats.context import nats_context
 from symphony_doctor.sources.nats.credentials import creds_file, nkey_file
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
@@ -107,7 +107,7 @@ def _unit(data: bytes) -> None:
     written(b"symphony:x:1:1::/opt/symphony:/bin/sh\n", "etc/passwd")
     written(data, "etc/default/symphony")
     written(data, "etc/systemd/system/symphony@a.service")
-    list(units(Search(folder())))
+    units(LocalMachine(folder()))
 
 
 def _inventory(data: bytes) -> None:

@@ -22,6 +22,11 @@ _PREFIXES = "@-:+!|"
 """The special prefixes of the executable in ExecStart."""
 
 _SPECIFIER = lazy_pattern(r"%(.)")
+_SHELL = lazy_pattern(r"(?:\S*/)?(?:ba|da)?sh -[a-z]*c")
+_COMMAND_END = lazy_pattern(r"&&|;(?=\s*\S)")
+_LAUNCHER = lazy_pattern(r"exec|(?:.*/)?env")
+_ASSIGNMENT = lazy_pattern(r"\w+=")
+_SERVICE_IN_CGROUP = lazy_pattern(r"/(\w[\w:.@\\-]*)\.service(?=/|$)")
 
 
 class Unit(Struct, frozen=True):
@@ -76,9 +81,24 @@ def _lines(text: str) -> Iterable[str]:
         yield pending.strip()
 
 
-def program(words: list[str]) -> str:
-    """Return the program of a command line, without systemd's special prefixes."""
-    return words[0].lstrip(_PREFIXES) if words else ""
+def command_of(line: str) -> list[str]:
+    """Return the program and the arguments that a line of ExecStart runs, also behind ``env`` or ``sh -c``."""
+    words = split(line)
+    words[:1] = [word.lstrip(_PREFIXES) for word in words[:1]]
+    if _SHELL.fullmatch(" ".join(words[:2])) and words[2:]:
+        words = split(_COMMAND_END.split(words[2])[-1])
+    while words and (_LAUNCHER.fullmatch(words[0]) or _ASSIGNMENT.match(words[0])):
+        words = words[1:]
+    return words
+
+
+def unit_in_cgroup(lines: Iterable[str]) -> str:
+    """Return the system service that the lines of /proc/PID/cgroup name, without ``.service``; empty if none."""
+    for line in lines:
+        services = _SERVICE_IN_CGROUP.findall(line)
+        if services and "/user@" not in line:
+            return str(services[-1])
+    return ""
 
 
 def specified(text: str, specifiers: Mapping[str, str]) -> str:

@@ -16,17 +16,16 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT, route_address
 from symphony_doctor.model.configuration import NatsConfig
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.names import is_address
 from symphony_doctor.model.raft import name_of_peer
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
+from symphony_doctor.sources.discovery.on_machine import node_directories_on
 from symphony_doctor.sources.discovery.peer_login import inherited_login, with_configured_login
-from symphony_doctor.sources.discovery.search import FILES, Search
-from symphony_doctor.sources.discovery.systemd import units
 from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
-from symphony_doctor.sources.host.environment import LocalServers, server_directories, server_environment
+from symphony_doctor.sources.host.machine import LocalMachine, RemoteMachine
 from symphony_doctor.sources.nats.finder import brief
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory, NodeReader
@@ -220,20 +219,8 @@ class _PeerSearch:
         return is_address(name) or await _identities(name, self._seconds) != {name.lower()}
 
     def _directories(self, files: RemoteFiles) -> list[Path]:
-        """Return the directories of the nodes on a host. One that this user cannot read counts, too.
-
-        A host with a service of Symphony and no configuration is a blank machine. Its node is where the service looks.
-        """
-        named = [each for unit in units(Search(Path("/"), files=files), by_name=True) for each, _ in unit.directories]
-        paths = [*map(Path, (*named, *server_directories(files.processes()))), *self._likely]
-        read = [(path, files.read_file(path / name, CONFIG_LIMIT)) for path in paths for name in FILES]
-        found = [path for path, each in read if isinstance(each, Seen)]
-        denied = [path for path, each in read if isinstance(each, Missing) and each.state is State.DENIED]
-        denied = [path for path in denied if files.kind(path) == "directory"]
-        if not found and not denied:
-            usual_first = sorted(map(Path, named), key=lambda path: path != self._likely[0])
-            return [path for path in usual_first if files.kind(path) == "directory"][:1]
-        return list({files.resolve(each): each for each in reversed(found or denied)}.values())[::-1]
+        """Return the directories of the nodes on a host."""
+        return node_directories_on(RemoteMachine(files), self._likely)
 
 
 async def _config(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seconds: float) -> NatsConfig | None:
@@ -242,9 +229,10 @@ async def _config(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seco
 
 
 def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_data: bool) -> NodeReader:
-    environment = partial(server_environment, node, files)
+    here = LocalMachine()
+    environment = partial(hosts.server_environment, node, here, files)
     # the data can be in the working directory of the instance
-    instance = partial(hosts.instance, node, LocalServers()) if read_data else lambda: None
+    instance = partial(hosts.instance, node, here) if read_data else lambda: None
     readers = hosts.readers(lambda _: "")
     return NodeReader(node, *readers, lambda _: "", environment, files, instance, read_data=read_data)
 

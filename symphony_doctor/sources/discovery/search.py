@@ -10,7 +10,6 @@ from pathlib import Path, PurePosixPath
 from msgspec import Struct, field
 
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 FILES = ("symphony.config", "nats.config")
@@ -32,14 +31,13 @@ class FoundNode(Struct, frozen=True):
 class Search(Struct):
     """The state of a search. ``root`` is the prefix of every absolute path: ``/``, or a directory in tests.
 
-    ``notices`` are messages for the user about the nodes found. ``files`` is the file system to search.
+    ``notices`` are messages for the user about the nodes found.
     """
 
     root: Path
     found: list[FoundNode] = field(default_factory=list)
     searched: list[str] = field(default_factory=list)
     notices: list[str] = field(default_factory=list)
-    files: FileSystem = LOCAL
 
     def at(self, path: str | PurePosixPath | Path) -> Path:
         """Return an absolute path, relocated below ``root``."""

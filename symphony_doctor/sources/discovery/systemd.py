@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.formats.services.command_line import program_of
 from symphony_doctor.formats.services.interpolation import variables_of
-from symphony_doctor.formats.services.systemd_unit import Unit, parse, program, specified, split
+from symphony_doctor.formats.services.systemd_unit import Unit, command_of, parse, specified
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.sources.discovery.search import SYMPHONY, Search, directories_in
+from symphony_doctor.sources.discovery.search import SYMPHONY, directories_in
 from symphony_doctor.sources.files.reading import text_of
-from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES
+from symphony_doctor.sources.host.machine import Machine
 
 FOLDERS = (
     "/etc/systemd/system",
@@ -24,9 +26,10 @@ FOLDERS = (
 )
 """The unit directories. A file in an earlier one hides a file with the same name in a later one."""
 
+_TRUE = frozenset({"yes", "true", "on", "1"})
 _LIMIT = 256 * 1024
 _MOST = 20_000
-_SERVICE = lazy_pattern(r"(?P<prefix>[^@]+)(?:@(?P<instance>[^@]*))?\.service")
+_SERVICE = lazy_pattern(r"\w[^@]*(?:@(?P<instance>[^@]*))?\.service")
 _USER_ID = lazy_pattern(r"[0-9]{1,10}")
 _VARIABLE = lazy_pattern(r"\$(?:\{(\w+)\}|(\w+))")
 
@@ -44,67 +47,122 @@ class SymphonyUnit(Struct, frozen=True):
     environment: Mapping[str, str]
     working_directory: str = ""
     program: str = ""
+    """the name of the program, without its directory"""
     user: int | None = None
     """the user that ``User`` names; ``None`` without that setting, or if /etc/passwd lacks the name"""
     has_other_rights: bool = False
     """it may use files of other owners, because it has capabilities or because systemd changes the owners"""
+    may_use_common_directory: bool = False
+    """its program may have the directory built in"""
+    is_job: bool = False
+    """it runs once and ends, as a backup does"""
+    is_enabled: bool = False
+    is_masked: bool = False
 
 
-def units(search: Search, *, by_name: bool = False) -> Iterator[SymphonyUnit]:
-    """Yield the units of Symphony, those of a template once for each instance.
+def units(machine: Machine) -> tuple[SymphonyUnit, ...]:
+    """Return the units of Symphony, those of a template once for each instance.
 
-    With ``by_name``, read only units with symphony in their name. That saves time on remote hosts.
+    A unit is Symphony's by its name, an alias or its program. One that only mentions Symphony counts while a server
+    runs in it: its program is then a wrapper.
     """
-    entries = {folder: frozenset(_names(search, folder)) for folder in map(search.at, FOLDERS)}
-    # of two files with one name, that of the earlier folder counts
-    files = {name: folder / name for folder, names in reversed(entries.items()) for name in names}
-    for name in sorted({*files, *_enabled(search, entries)}):
-        match = _SERVICE.fullmatch(name)
-        is_named = SYMPHONY.search(name) is not None
-        if match is None or match["instance"] == "" or (by_name and not is_named):
-            continue  # a template is started by its instances alone
-        template = f"{match['prefix']}@.service" if match["instance"] else None
-        file = files.get(name) or files.get(template or "")
+    directories = _UnitDirectories(machine)
+    running = {f"{process.unit}.service" for process in machine.processes() if process.unit}
+    found: list[SymphonyUnit] = []
+    for name, aliases in directories.services(running).items():
+        file = directories.file_of(name)
         if file is None:
             continue
-        texts = [_text(search, file), *(_text(search, each) for each in _drop_ins(search, entries, name, template))]
+        is_named = any(map(SYMPHONY.search, (name, *aliases)))
+        texts = [_text(machine, part) for part in (file, *directories.drop_ins(name, aliases))]
         if not is_named and not any(map(SYMPHONY.search, texts)):
             continue  # a machine has hundreds of units, and splitting their commands takes most of the time
-        unit = parse(texts)
-        if is_named or SYMPHONY.search(PurePosixPath(program(unit.words("ExecStart"))).name):
-            yield _unit(search, unit, file, name, match["instance"])
+        settings = parse(texts)
+        if is_named or name in running or SYMPHONY.search(_program(settings)):
+            is_enabled = not directories.enabled.isdisjoint((name, *aliases))
+            found.append(replace(_unit(machine, settings, file, name), is_enabled=is_enabled, is_masked=not texts[0]))
+    return tuple(found)
 
 
-def _enabled(search: Search, entries: Mapping[Path, Iterable[str]]) -> set[str]:
+class _UnitDirectories:
+    """The entries of the unit directories of a machine."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._entries = {folder: frozenset(_names(machine, folder)) for folder in map(machine.at, FOLDERS)}
+        self._candidates: set[str] = set()
+        self._files: dict[str, Path] = {}
+        for folder, names in self._entries.items():
+            self._candidates.update(name.removesuffix(".d") for name in machine.unit_candidates(folder))
+            for name in names:
+                self._files.setdefault(name, folder / name)
+        self.enabled = _enabled(machine, self._entries)
+
+    def services(self, running: Iterable[str]) -> dict[str, list[str]]:
+        """Return the services that may be Symphony's, each with its aliases. A template counts by its instances."""
+        aliases: dict[str, list[str]] = {}
+        for name in sorted({*(entry.removesuffix(".d") for entry in self._files), *self.enabled, *running}):
+            match = _SERVICE.fullmatch(name)
+            if match is None or match["instance"] == "":
+                continue
+            if SYMPHONY.search(name) or not self._candidates.isdisjoint((name, _template_of(name))):
+                own_name = self._own_name(name)
+                aliases.setdefault(own_name, []).extend([name] if name != own_name else [])
+        return aliases
+
+    def file_of(self, name: str) -> Path | None:
+        """Return the file of a service, or that of its template."""
+        return self._files.get(name) or self._files.get(_template_of(name))
+
+    def drop_ins(self, name: str, aliases: Iterable[str]) -> list[Path]:
+        """Return the drop-ins of a service, sorted by file name across all folders."""
+        found: dict[str, Path] = {}
+        for unit in filter(None, (name, *aliases, _template_of(name))):
+            for folder, names in self._entries.items():
+                for file in _names(self._machine, folder / f"{unit}.d") if f"{unit}.d" in names else ():
+                    if file.endswith(".conf"):
+                        found.setdefault(file, folder / f"{unit}.d" / file)
+        return [found[file] for file in sorted(found)]
+
+    def _own_name(self, name: str) -> str:
+        """Return the service that an alias links to. The journal and the cgroups know only that name."""
+        file = self._files.get(name)
+        entry = self._machine.files.entry(file) if file is not None else None
+        target = PurePosixPath(entry.target).name if entry is not None else ""
+        return target if target in self._files and not target.endswith("@.service") else name
+
+
+def _template_of(name: str) -> str:
+    """Return the template of an instance; empty for another service."""
+    prefix, at, _ = name.partition("@")
+    return f"{prefix}@.service" if at else ""
+
+
+def _program(unit: Unit) -> str:
+    commands = unit.settings.get("ExecStart", ())
+    return PurePosixPath(program_of(command_of(commands[0]))).name if commands else ""
+
+
+def _enabled(machine: Machine, entries: Mapping[Path, Iterable[str]]) -> set[str]:
     """Return the services in .wants and .requires directories. Instances of templates appear only there."""
     return {
         name
         for folder, names in entries.items()
         for wants in names
         if wants.endswith((".wants", ".requires"))
-        for name in _names(search, folder / wants)
+        for name in _names(machine, folder / wants)
         if name.endswith(".service")
     }
 
 
-def _drop_ins(search: Search, entries: Mapping[Path, Container[str]], name: str, template: str | None) -> list[Path]:
-    """Return the drop-ins of a unit, sorted by file name across all folders."""
-    found: dict[str, Path] = {}
-    for unit in filter(None, (name, template)):
-        for folder, names in entries.items():
-            for file in _names(search, folder / f"{unit}.d") if f"{unit}.d" in names else ():
-                if file.endswith(".conf"):
-                    found.setdefault(file, folder / f"{unit}.d" / file)
-    return [found[file] for file in sorted(found)]
-
-
-def _unit(search: Search, unit: Unit, file: Path, name: str, instance: str | None) -> SymphonyUnit:
+def _unit(machine: Machine, unit: Unit, file: Path, name: str) -> SymphonyUnit:
     stem = name.removesuffix(".service")
+    instance = stem.partition("@")[2] or None
     specifiers = {
         "i": instance or "", "I": instance or "", "p": stem.partition("@")[0], "n": name, "N": stem,
         "S": "/var/lib", "E": "/etc", "t": "/run", "%": "%",
     }  # fmt: skip
-    home = _home(search, unit.last("User") or "root")
+    home = _home(machine, unit.last("User") or "root")
     if home is not None:
         specifiers["h"] = home
 
@@ -113,28 +171,29 @@ def _unit(search: Search, unit: Unit, file: Path, name: str, instance: str | Non
 
     working = read(unit.last("WorkingDirectory").lstrip("-")) or None
     working = home if working == "~" else working
-    variables = _environment(search, unit, read)
+    variables = _environment(machine, unit, read)
 
     directories = tuple(_directories(unit, working, variables, read))
-    if stem == "symphony":
-        # the program may have its directory built in
-        directories += tuple((each, "a common directory") for each in USUAL_DIRECTORIES)
+    program = _program(unit)
+    names_path = any("/" in word or "$" in word for word in command_of(unit.last("ExecStart"))[1:])
     return SymphonyUnit(
-        file,
-        stem,
-        instance,
-        directories,
-        variables,
-        working or "",
-        program(unit.words("ExecStart")),
-        _user_id(search, read(unit.last("User"))),
-        _has_other_rights(unit),
+        path=file,
+        name=stem,
+        instance=instance,
+        directories=directories,
+        environment=variables,
+        working_directory=working or "",
+        program=program,
+        user=_user_id(machine, read(unit.last("User"))),
+        has_other_rights=_has_other_rights(unit),
+        may_use_common_directory=stem == "symphony" or (program == "symphony" and instance is None and not names_path),
+        is_job=unit.last("Type") == "oneshot" and unit.last("RemainAfterExit").lower() not in _TRUE,
     )
 
 
 def _has_other_rights(unit: Unit) -> bool:
     capabilities = " ".join(unit.words("AmbientCapabilities")).upper()
-    is_dynamic = unit.last("DynamicUser").lower() in {"yes", "true", "on", "1"}
+    is_dynamic = unit.last("DynamicUser").lower() in _TRUE
     return is_dynamic or "CAP_DAC_OVERRIDE" in capabilities or "~" in capabilities
 
 
@@ -145,7 +204,7 @@ def _directories(
         return _VARIABLE.sub(lambda match: variables.get(match[1] or match[2], ""), read(word))
 
     for value in unit.settings.get("ExecStart", ()):
-        words = [expanded(word) for word in split(value)]
+        words = [expanded(word) for word in command_of(value)]
         yield from ((each, "an argument of ExecStart") for each in directories_in(words[1:], working))
     if working is not None:
         yield working, "WorkingDirectory"
@@ -154,33 +213,33 @@ def _directories(
         yield from ((f"{base}/{read(word).partition(':')[0]}", key) for word in unit.words(key))
 
 
-def _environment(search: Search, unit: Unit, read: Callable[[str], str]) -> dict[str, str]:
+def _environment(machine: Machine, unit: Unit, read: Callable[[str], str]) -> dict[str, str]:
     """Return the variables of a unit. ``EnvironmentFile`` overrides ``Environment``."""
     found = dict(each.partition("=")[::2] for each in map(read, unit.words("Environment")) if "=" in each)
     for file in map(read, unit.words("EnvironmentFile")):
-        found |= variables_of(_text(search, search.at(file.lstrip("-"))))
+        found |= variables_of(_text(machine, machine.at(file.lstrip("-"))))
     return found
 
 
-def _home(search: Search, user: str) -> str | None:
-    return _passwd_field(search, user, 5) or None
+def _home(machine: Machine, user: str) -> str | None:
+    return _passwd_field(machine, user, 5) or None
 
 
-def _user_id(search: Search, user: str) -> int | None:
-    number = user if not user or user.isdecimal() else _passwd_field(search, user, 2)
+def _user_id(machine: Machine, user: str) -> int | None:
+    number = user if not user or user.isdecimal() else _passwd_field(machine, user, 2)
     return int(number) if _USER_ID.fullmatch(number) else None
 
 
-def _passwd_field(search: Search, user: str, index: int) -> str:
-    lines = _text(search, search.at("/etc/passwd")).splitlines()
+def _passwd_field(machine: Machine, user: str, index: int) -> str:
+    lines = _text(machine, machine.at("/etc/passwd")).splitlines()
     rows = (line.split(":") for line in lines)
     return next((row[index] for row in rows if len(row) > index and row[0] == user), "")
 
 
-def _names(search: Search, folder: Path) -> Iterable[str]:
-    found = search.files.list_directory(folder, _MOST)
+def _names(machine: Machine, folder: Path) -> Iterable[str]:
+    found = machine.files.list_directory(folder, _MOST)
     return found.value if isinstance(found, Seen) else ()
 
 
-def _text(search: Search, file: Path) -> str:
-    return text_of(search.files.read_file(file, _LIMIT))
+def _text(machine: Machine, file: Path) -> str:
+    return text_of(machine.files.read_file(file, _LIMIT))

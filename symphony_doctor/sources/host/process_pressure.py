@@ -16,7 +16,9 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.server import CpuThrottling, DiskWaits, MemoryUse
 from symphony_doctor.sources.files.reading import list_directory, read_file, text_of
 from symphony_doctor.sources.host.cgroups import FILES, NOT_IN_ROOT, PRESSURE, disk_percent_of, groups_of, limits_of
-from symphony_doctor.sources.host.environment import LocalServers, processes_of
+from symphony_doctor.sources.host.instance import servers_of
+from symphony_doctor.sources.host.machine import LocalMachine
+from symphony_doctor.sources.host.reported_processes import processes_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 WAIT: Final = 2.0
@@ -46,20 +48,20 @@ def unknown_pressure(why: Missing) -> ProcessPressure:
     return ProcessPressure(why, why, why)
 
 
-def local_pressure(
-    nodes: Iterable[NodeDirectory], servers: LocalServers, root: Path = Path("/")
-) -> dict[str, ProcessPressure]:
+def local_pressure(nodes: Iterable[NodeDirectory], machine: LocalMachine) -> dict[str, ProcessPressure]:
     """Return the disk waits, the CPU throttling and the memory of each node's server, by the node's place.
 
     If a thread is waiting for a disk, this sleeps ``WAIT`` seconds and samples again.
     """
-    own = {node.place: [each.process for each in servers.of(node)] for node in nodes}
+    own: dict[str, list[Path]] = {}
+    for node in nodes:
+        own[node.place] = [server.folder for server in servers_of(node, machine)] if node.host is None else []
     before = {process: _waiting(process) for processes in own.values() for process in processes}
     if any(before.values()):
         time.sleep(WAIT)
     after = {process: _waiting(process) if found else {} for process, found in before.items()}
     return {
-        place: _pressure(_joined(processes, before, after), _cgroup_lines(processes, root / _GROUPS))
+        place: _pressure(_joined(processes, before, after), _cgroup_lines(processes, machine.at(_GROUPS)))
         if processes
         else unknown_pressure(NO_PROCESS)
         for place, processes in own.items()
@@ -78,7 +80,7 @@ def remote_pressure(report: Evidence[bytes], node: NodeDirectory) -> ProcessPres
     waiting, threads = sum(each.waiting for each in own), sum(each.threads for each in own)
     return _pressure(
         Seen(DiskWaits(waiting, threads, WAIT), f"/proc/{own[0].number}/task"),
-        {f"/proc/{each.number}/cgroup": each.limits for each in own},
+        {f"/proc/{each.number}/cgroup": each.cgroup_lines for each in own},
     )
 
 

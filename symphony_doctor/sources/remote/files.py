@@ -33,6 +33,7 @@ from symphony_doctor.sources.files.reading import link_error, too_large
 from symphony_doctor.sources.files.tree import Tree
 from symphony_doctor.sources.remote.script import (
     FILE_LIMIT,
+    MOST_PROCESSES,
     AnswerError,
     HostFacts,
     Query,
@@ -204,10 +205,26 @@ class RemoteFiles(FileSystem):
 
     def journal(self, unit: str, selection: Selection = RECENT) -> bytes:
         """Return the newest entries of a unit, or of the kernel, in the journal of the host."""
-        query = Query(selection.verb, unit)
-        if query not in self.facts.journals:
-            self._want(query)
-        return self.facts.journals.get(query, b"")
+        return self._text(Query(selection.verb, unit))
+
+    def lists_all_processes(self) -> bool:
+        """Tell whether ``processes`` is complete: the shell runs as root, and the list was not cut off."""
+        return self._text(Query("A")) == b"0" and len(self.processes()) < MOST_PROCESSES
+
+    def words_in(self, path: Path) -> list[str]:
+        """Return the NUL-separated strings in a file of /proc; none if it is unreadable."""
+        text = self._text(Query("E", str(path))).decode("utf-8", "replace")
+        return text.replace("\3", "\n").rstrip("\2").split("\2") if text else []
+
+    def identity(self, path: Path) -> bytes:
+        """Return a value that is equal for all paths to one file; empty if the file does not exist."""
+        key = self._key(path)
+        return self._text(Query("I", key)) if key is not None and "\n" not in key else b""
+
+    def unit_files(self, folder: Path) -> list[str]:
+        """Return the entries of a unit directory that mention Symphony, or that contain a drop-in that does."""
+        paths = os.fsdecode(self._text(Query("U", str(folder)))).splitlines()
+        return [path.removeprefix("./").partition("/")[0] for path in paths]
 
     async def listening_ports(self, deadline: Deadline) -> frozenset[int]:
         """Return the ports on which something listens there. Raises ``UnreachedError``, ``TimeoutError``."""
@@ -336,6 +353,12 @@ class RemoteFiles(FileSystem):
         if key not in known:
             self._want(Query(verb, key))
         return known.get(key)
+
+    def _text(self, query: Query) -> bytes:
+        """Return the output of a query. The next round fetches it if it is not cached."""
+        if query not in self.facts.texts:
+            self._want(query)
+        return self.facts.texts.get(query, b"")
 
     def _real(self, key: str | None) -> str | None:
         return self._fact("C", key, self.facts.real)

@@ -15,7 +15,11 @@ queries ends with a line that has only a dot. The answers come in the same order
     N           the ports on which something listens, in hexadecimal digits
     G bytes     the total byte limit for the logs that follow, newest first
     g path      the status of a log, its inode, size and mtime, and the end of its content
-    V           the server processes as for W, but at once, without threads and limits, and with their start
+    V           the server processes as for W, but at once, with their start, and their cgroups in place of the limits
+    A           the user that runs the script, as a number
+    E path      the strings of a file in /proc, on one line
+    I path      its device and inode, which are the same under all its names
+    U dir       the unit files and drop-ins in a directory that mention Symphony
     J unit      the newest entries of the unit in the journal, a line of JSON each
     T unit      the same, ten times as many
     K           the same for the errors of the kernel
@@ -54,6 +58,9 @@ from symphony_doctor.sources.files.tree import MOST_IN_TREE, Tree
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
 """Size limit of one file, in bytes. A larger file is not transferred."""
+
+MOST_PROCESSES: Final = 50
+"""Server processes that one host reports."""
 
 GREETING: Final = b"symphony-doctor 1"
 
@@ -117,6 +124,10 @@ tree() {
   set -- \( -name lost+found -o -name "*$n*" \) -prune -o
   $t find . -maxdepth 2 "$@" -exec ls -ldn {} +; $t find . "$@" -path './*/*/*' -exec ls -ldn {} + && echo +
 }
+units() {
+  find -L . -maxdepth 2 \( -name '*.wants' -o -name "*$n*" \) -prune -o \
+    -type f \( -name '*.service' -o -name '*.conf' \) -exec grep -lis symphony {} +
+}
 entries() {
   t=; command -v timeout >/dev/null 2>&1 && t="timeout $1"; c=$2; shift 2
   $t journalctl "$@" 2>/dev/null | head -c "$c" | grep '^{'; echo .
@@ -137,6 +148,10 @@ answer() {
   G|F) left=$2;;
   g) what "$2"; log "$2" >&3;;
   V) listed 2>/dev/null >&3; echo >&3; echo . >&3;;
+  A) line "$(id -u 2>/dev/null)" >&3;;
+  E) line "$(tr '\000\n' '\002\003' 2>/dev/null <"$2" | head -c LIMIT)" >&3;;
+  I) line "$(stat -Lc '%d %i' "$2" 2>/dev/null || stat -Lf '%d %i' "$2" 2>/dev/null || real "$2" 2>/dev/null)" >&3;;
+  U) (cd "$2" && units) >&3 2>/dev/null; echo . >&3;;
   J) entries JOURNAL_J --unit="$2" >&3;;
   T) entries JOURNAL_T --unit="$2" >&3;;
   K) entries JOURNAL_K >&3;;
@@ -174,19 +189,20 @@ limits() {
 }
 x=$(printf '\002')
 word="/$x\([^$x]*\/\)\{0,1\}"; end="[^$x/]*$x/{g;p;d;}"
-runs="h;s/symphony-doctor$x/-$x/g;${word}symphony$end;${word}nats-server$end"
+runs="h;s/symphony-doctor$x/-$x/g;${word}[Ss]ymphony$end;${word}nats-server$end"
 running() {
   set +f
-  for p in $(grep -ls -e symphony -e nats-server /proc/[0-9]*/cmdline | sed 's/[^0-9]//g'); do
+  for p in $(grep -ls -e '[Ss]ymphony' -e nats-server /proc/[0-9]*/cmdline | sed 's|/cmdline$||;s|.*/||'); do
     printf '%s %s%s%s\n' "$p" "$x" "$(tr '\000\n' '\002 ' </proc/"$p"/cmdline)" "$x"
-  done | sed -n "$runs" | head -n 50
+  done | sed -n "$runs" | head -n MOST_PROCESSES
 }
 working() { d=$(ls -ld /proc/"$1"/cwd); case $d in *' -> '*) d=${d#*' -> '};; *) d=;; esac; }
 listed() {
   boot=$(sed -n 's/^btime //p' /proc/stat)
   running | while IFS= read -r words; do
     p=${words%% *}; working "$p"; g=; IFS= read -r g </proc/"$p"/stat; set -- ${g##*) }
-    printf '%s 0 0 %s %s\n\n%s\n%.1000s\n' "$p" "$boot" "${20}" "$d" "${words#* "$x"}"
+    g=; while IFS= read -r a; do g=$g$a$x; done </proc/"$p"/cgroup
+    printf '%s 0 0 %s %s\n%s\n%s\n%.100000s\n' "$p" "$boot" "${20}" "$g" "$d" "${words#* "$x"}"
   done
 }
 servers() {
@@ -268,13 +284,14 @@ class LogEnd(Struct, frozen=True):
 class ServerProcess(Struct, frozen=True):
     """A process that may be a server. ``number`` is its PID, and ``words`` are its arguments.
 
-    ``waiting`` counts its threads that wait for a disk. ``limits`` has the lines of its cgroup files.
+    ``waiting`` counts its threads that wait for a disk. ``cgroup_lines`` are those of its cgroup files for the
+    query W, and those of /proc/PID/cgroup for V.
     """
 
     number: int
     threads: int
     waiting: int
-    limits: list[str]
+    cgroup_lines: list[str]
     directory: str
     words: list[str]
     started_at: float | None = None
@@ -293,7 +310,8 @@ class HostFacts(Struct):
     disks: dict[str, Disk | None] = field(default_factory=dict)
     ports: frozenset[int] | None = None
     processes: tuple[ServerProcess, ...] | None = None
-    journals: dict[Query, bytes] = field(default_factory=dict)
+    texts: dict[Query, bytes] = field(default_factory=dict)
+    """the answers that are kept as they came"""
     read: set[str] = field(default_factory=set)
     contents: dict[str, bytes] = field(default_factory=dict)
     written: dict[str, float] = field(default_factory=dict)
@@ -309,7 +327,7 @@ def script(mark: str) -> bytes:
     text = _SCRIPT
     for each in (journal.RECENT, journal.LONG, journal.KERNEL):
         text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.seconds), str(each.most_bytes), *each.options)))
-    text = text.replace("MOST_IN_TREE", str(MOST_IN_TREE))
+    text = text.replace("MOST_IN_TREE", str(MOST_IN_TREE)).replace("MOST_PROCESSES", str(MOST_PROCESSES))
     return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
 
 
@@ -357,8 +375,10 @@ def _add_answer(facts: HostFacts, ask: Query, reader: io.BytesIO) -> None:  # no
             facts.ports = frozenset(int(each, 16) for each in re.findall(r"\b[0-9A-F]{4}\b", _line(reader)))
         case "V":
             facts.processes = server_processes(_block(reader))
-        case "J" | "T" | "K":
-            facts.journals[ask] = _block(reader)
+        case "J" | "T" | "K" | "U":
+            facts.texts[ask] = _block(reader)
+        case "A" | "E" | "I":
+            facts.texts[ask] = os.fsencode(_line(reader))
         case "G":
             facts.logs.update((path, _log(reader)) for path in ask.paths)
 

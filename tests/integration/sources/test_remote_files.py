@@ -10,7 +10,6 @@ import shutil
 import subprocess
 import sys
 import tarfile
-import zlib
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -25,7 +24,8 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, UnreachedError
-from symphony_doctor.sources.host.environment import server_environment
+from symphony_doctor.sources.host.instance import environment_of
+from symphony_doctor.sources.host.machine import RemoteMachine
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs.parts import tail_of
 from symphony_doctor.sources.node import directory as node_directory
@@ -35,56 +35,12 @@ from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.observation import NodeFiles
 from symphony_doctor.sources.remote.files import RemoteFiles
 from symphony_doctor.sources.remote.host import SshHost
-from symphony_doctor.sources.remote.script import WATCH, AnswerError, HostFacts, Query, add_answers, script
+from symphony_doctor.sources.remote.script import WATCH, AnswerError, HostFacts, Query, add_answers
+from tests.support.script_shell import Shell
 
 BUSYBOX = shutil.which("busybox")
 BSDTAR = shutil.which("bsdtar")
-MARK = "END0123456789abcdef"
 NAME = "node with 'quotes' & \\ täst"
-
-
-class Shell:
-    """The script in a shell of this machine instead of one behind SSH."""
-
-    seen_as = None
-
-    def __init__(self, shell: tuple[str, ...] = ("sh",), path: str | None = None, *, powerless: bool = False) -> None:
-        self.asked: list[bytes] = []
-        text = script(MARK)
-        command = f'eval "$(dd bs=1 count={len(text)} 2>/dev/null)"'
-        # setpriv takes from root what an ordinary user has not: reading what permissions forbid
-        without = ("setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all") if powerless else ()
-        self.process = subprocess.Popen(
-            [*without, *shell, "-c", command, "symphony-doctor", ""],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            env={**os.environ, "PATH": path or os.environ["PATH"]},
-        )
-        self.write(text)
-        assert self.read().startswith(b"symphony-doctor 1\n")
-
-    def write(self, data: bytes) -> None:
-        assert self.process.stdin is not None
-        self.process.stdin.write(data)
-        self.process.stdin.flush()
-
-    def read(self) -> bytes:
-        assert self.process.stdout is not None
-        data = b""
-        while not data.endswith(MARK.encode()):
-            more = os.read(self.process.stdout.fileno(), 1 << 20)
-            assert more, data[-200:]
-            data += more
-        return data.removesuffix(MARK.encode())
-
-    async def ask(self, data: bytes, deadline: Deadline) -> bytes:  # noqa: ARG002 - as it is asked
-        self.asked.append(data)
-        self.write(data)
-        answer = self.read()
-        return zlib.decompress(answer[1:], zlib.MAX_WBITS | 16) if answer[:1] == b"z" else answer[1:]
-
-    async def close(self) -> None:
-        self.process.communicate()
 
 
 @pytest.fixture
@@ -452,7 +408,7 @@ def test_variables_come_from_the_unit_on_that_host(behind: Callable[..., RemoteF
     (root / "etc/symphony.env").write_text("NAME=node7\n")
     files = behind(directory)
     node = NodeDirectory(directory, host=SshHost("n1"))
-    find = partial(server_environment, node, files, root)
+    find = partial(environment_of, node, RemoteMachine(files, root))
     reading = (TokenReader(), StreamConfigReader(str), str, find)
     found = asyncio.run(node_directory.NodeReader(node, *reading, files).collect(Deadline.after(60)))
     config = found.nats_config.get()

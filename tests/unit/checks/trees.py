@@ -12,7 +12,7 @@ from symphony_doctor.lab.identity import Identity, create_identity, create_user_
 from symphony_doctor.lab.layout import NodeAddress, write_node
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.sources.collect import collect
-from symphony_doctor.sources.host.environment import LocalServers
+from symphony_doctor.sources.host.machine import LocalMachine
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Observation
 from symphony_doctor.sources.request import Request
@@ -99,7 +99,7 @@ def observed(*directories: Path) -> list[Observation]:
     # not the usual 5 s: the machine of the tests is busy
     request = Request(tuple(NodeDirectory(directory) for directory in directories), network=False, seconds=60.0)
     # the processes and units of this machine are not searched
-    with patch("symphony_doctor.sources.collect.LocalServers", lambda: LocalServers(Path("/nowhere"))):
+    with patch("symphony_doctor.sources.collect.LocalMachine", lambda: LocalMachine(Path("/nowhere"))):
         return asyncio.run(collect(request, lambda secret: f"fingerprint of {len(secret)} characters"))
 
 

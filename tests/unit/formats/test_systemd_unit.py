@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from symphony_doctor.formats.services.interpolation import variables_of
-from symphony_doctor.formats.services.systemd_unit import parse, program, specified, split
+from symphony_doctor.formats.services.systemd_unit import command_of, parse, specified, split, unit_in_cgroup
 
 UNIT = """\
 # Symphony
@@ -45,8 +47,8 @@ def test_drop_ins_go_before_the_unit() -> None:
 def test_words() -> None:
     assert split("a 'b c' d") == ["a", "b c", "d"]
     assert split("it's") == ["it's"]
-    assert program(["-@/bin/x", "y"]) == "/bin/x"
-    assert program([]) == ""
+    assert command_of("-@/bin/x y") == ["/bin/x", "y"]
+    assert command_of("") == []
     assert specified("/srv/%i/%%/%q", {"i": "n1", "%": "%"}) == "/srv/n1/%/%q"
 
 
@@ -57,3 +59,29 @@ def test_lines_that_are_none() -> None:
 def test_files_of_variables() -> None:
     text = "# c\nA=1\nexport B='two words'\nC=\"x$A\"\nD\nE=\n=bad\n"
     assert variables_of(text) == {"A": "1", "B": "two words", "C": "x$A", "E": ""}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "/usr/bin/env A=b symphony serve",
+        "/bin/sh -c 'exec symphony serve'",
+        "/bin/bash -lc 'cd /srv && symphony serve'",
+    ],
+)
+def test_the_command_behind_a_launcher(line: str) -> None:
+    assert command_of(line) == ["symphony", "serve"]
+
+
+@pytest.mark.parametrize(
+    ("lines", "unit"),
+    [
+        (["0::/system.slice/cirata-symphony.service"], "cirata-symphony"),
+        (["3:cpu:/", "1:name=systemd:/system.slice/system-sym.slice/sym@n1.service/main"], "sym@n1"),
+        (["0::/user.slice/user-1000.slice/user@1000.service/app.slice/symphony.service"], ""),
+        (["0::/user.slice/user-0.slice/session-3.scope"], ""),
+        (["0::/system.slice/--now.service"], ""),
+    ],
+)
+def test_the_unit_of_a_process(lines: list[str], unit: str) -> None:
+    assert unit_in_cgroup(lines) == unit

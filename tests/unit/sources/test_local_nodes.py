@@ -45,13 +45,12 @@ class Machine:
     def unit(self, name: str, directory: str = "", command: str = "/usr/bin/symphony", folder: str = "etc") -> None:
         self.file(f"/{folder}/systemd/system/{name}", UNIT.format(directory=directory, command=command))
 
-    def process(self, number: int, *words: str, cwd: str | None = None, namespace: str = "mnt:[1]") -> None:
+    def process(self, number: int, *words: str, cwd: str | None = None, root: str = "/") -> None:
         folder = self.root / "proc" / str(number)
         self.file(f"/proc/{number}/cmdline", "".join(f"{word}\0" for word in words))
         if cwd is not None:
             (folder / "cwd").symlink_to(cwd)
-        (folder / "ns").mkdir()
-        (folder / "ns" / "mnt").symlink_to(namespace)
+        (folder / "root").symlink_to(self.root / root.lstrip("/"))
 
     def found(self, working: str = "/root") -> list[tuple[str, str | None, str]]:
         search = find_local(self.root, self.root / "home" / "me", self.root / working.lstrip("/"))
@@ -171,13 +170,12 @@ def test_units_of_others(machine: Machine) -> None:
 def test_running_processes(machine: Machine) -> None:
     for name in ("one", "two", "three", "four"):
         machine.node(f"/srv/{name}")
-    (machine.root / "proc" / "self" / "ns").mkdir(parents=True)
-    (machine.root / "proc" / "self" / "ns" / "mnt").symlink_to("mnt:[1]")
+    machine.node("/layers/srv/four")
     machine.process(7, "/usr/bin/symphony", "serve", cwd="/srv/one")
     machine.process(11, "java", "-jar", "/opt/symphony.jar", "--dir", "two", cwd="/srv")
     machine.process(12, "/usr/bin/python3", "/usr/bin/symphony-doctor", "run", cwd="/srv/three")
     machine.process(13, "tail", "-f", "/srv/three/symphony.config", cwd="/srv/three")
-    machine.process(14, "symphony", cwd="/srv/four", namespace="mnt:[2]")
+    machine.process(14, "symphony", cwd="/srv/four", root="/layers")
     machine.process(15, "symphony")
     machine.process(16, "/bin/sh", "/usr/local/bin/service", "restart", "symphony", cwd="/srv/three")
     machine.process(17, "bash", "backup.sh", "/opt/symphony", cwd="/srv/three")

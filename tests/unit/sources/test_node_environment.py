@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from symphony_doctor.sources.discovery.container import Container
-from symphony_doctor.sources.host.environment import server_environment, services_of
+from symphony_doctor.sources.host.instance import environment_of, instance_of
+from symphony_doctor.sources.host.machine import LocalMachine
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 NODE = "/opt/symphony"
@@ -35,7 +35,7 @@ def process(machine: Path, number: int, command: str, working: str = "/", root: 
 
 
 def found(machine: Path, container: Container | None = None) -> dict[str, str]:
-    return server_environment(NodeDirectory(machine / NODE.lstrip("/"), container=container), root=machine)
+    return environment_of(NodeDirectory(machine / NODE.lstrip("/"), container=container), LocalMachine(machine))
 
 
 @pytest.mark.parametrize(
@@ -109,20 +109,25 @@ def test_the_process_goes_before_what_it_would_be_started_with(machine: Path) ->
     assert found(machine, container) == {"NAME": "running", "ZONE": "a"}
 
 
+def unit(machine: Path) -> str:
+    instance = instance_of(NodeDirectory(machine / NODE.lstrip("/")), LocalMachine(machine))
+    return instance.unit if instance is not None else ""
+
+
 def test_the_unit_that_names_the_directory_controls_the_node(machine: Path) -> None:
-    node = NodeDirectory(machine / NODE.lstrip("/"))
-    assert services_of([node], machine)[node.place] == ""
+    assert unit(machine) == ""
     write(machine, "/etc/systemd/system/other.service", "[Service]\nExecStart=/usr/bin/symphony /opt/other\n")
-    assert services_of([node], machine)[node.place] == ""
+    assert unit(machine) == ""
     write(machine, "/etc/systemd/system/sym-a.service", "[Service]\nExecStart=/usr/bin/symphony /opt/symphony\n")
-    assert services_of([node], machine)[node.place] == "systemctl {action} sym-a"
+    assert unit(machine) == "sym-a"
     write(machine, "/etc/systemd/system/sym-b.service", "[Service]\nExecStart=/usr/bin/symphony /opt/symphony\n")
-    assert services_of([node], machine)[node.place] == ""
+    assert unit(machine) == ""
 
 
-def test_the_service_of_a_container_or_another_host_is_only_known_where_it_was_found(machine: Path) -> None:
-    write(machine, "/etc/systemd/system/sym-a.service", "[Service]\nExecStart=/usr/bin/symphony /opt/symphony\n")
-    node = NodeDirectory(machine / NODE.lstrip("/"), container=Container())
-    assert services_of([node], machine)[node.place] == ""
-    named = replace(node, service="docker compose {action} a")
-    assert services_of([named], machine) == {named.place: "docker compose {action} a"}
+def test_a_unit_that_only_started_the_process_does_not_control_the_node(machine: Path) -> None:
+    write(machine, "/etc/systemd/system/cron.service", "[Service]\nExecStart=/usr/sbin/cron -f\n")
+    process(machine, 17, "symphony serve", NODE)
+    write(machine, "/proc/17/cgroup", "0::/system.slice/cron.service\n")
+    assert unit(machine) == ""
+    write(machine, "/proc/17/cgroup", "0::/system.slice/trial-symphony.service\n")
+    assert unit(machine) == "trial-symphony"

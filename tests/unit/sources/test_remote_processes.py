@@ -8,7 +8,7 @@ import pytest
 
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.server import CpuThrottling, DiskWaits, MemoryUse
-from symphony_doctor.sources.host.environment import LocalServers
+from symphony_doctor.sources.host.machine import LocalMachine
 from symphony_doctor.sources.host.process_pressure import ProcessPressure, local_pressure, remote_pressure
 from symphony_doctor.sources.node.directory import NodeDirectory
 
@@ -172,4 +172,4 @@ def server(machine: Path, cgroup: str, files: dict[str, str]) -> Path:
 
 def pressure(machine: Path) -> ProcessPressure:
     directory = NodeDirectory(machine / "opt/symphony")
-    return local_pressure([directory], LocalServers(machine), machine)[directory.place]
+    return local_pressure([directory], LocalMachine(machine))[directory.place]

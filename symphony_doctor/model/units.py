@@ -1,0 +1,38 @@
+"""The systemd unit of each node, also of one whose host was not read."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.evidence import Seen
+
+DEFAULT_UNIT: Final = "symphony"
+"""The name of the service in the specification."""
+
+
+def found_unit(node: Node) -> str:
+    """Return the unit that was found for a node; empty without one, or if its name would be an option."""
+    unit = node.instance.value.unit if isinstance(node.instance, Seen) else ""
+    return "" if unit.startswith("-") else unit
+
+
+def unit_of(node: Node | None, nodes: Iterable[Node], beside: Collection[Node] = ()) -> str:
+    """Return the unit of a node. If none was found, return the one that most of the other ``nodes`` have.
+
+    The nodes ``beside`` it are on its host, so that their units control other servers.
+    """
+    if node is not None and (own := found_unit(node)):
+        return own
+    units = Counter(_as_for(node, other) for other in nodes if found_unit(other))
+    taken = set(map(found_unit, beside))
+    return next((unit for unit, _ in units.most_common() if unit not in taken), DEFAULT_UNIT)
+
+
+def _as_for(node: Node | None, other: Node) -> str:
+    """Return the unit of another node. If its instance is named after that node, name it after this one."""
+    unit = found_unit(other)
+    template, _, instance = unit.partition("@")
+    return f"{template}@{node.peer_name}" if node is not None and instance == other.peer_name else unit

@@ -1,0 +1,211 @@
+"""A host as the search for nodes sees it: its files, its server processes and its units, here or through SSH.
+
+``Machine`` only fetches facts. All conclusions are drawn from them by code that is the same for both kinds.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path, PurePath
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from msgspec import Struct
+
+from symphony_doctor.formats.services.command_line import is_server, program_of
+from symphony_doctor.formats.services.process_start import start_time_in
+from symphony_doctor.formats.services.systemd_unit import unit_in_cgroup
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
+from symphony_doctor.sources.files.reading import list_directory, read_file, read_link, text_of
+
+if TYPE_CHECKING:
+    from symphony_doctor.sources.remote.files import RemoteFiles
+
+T = TypeVar("T")
+
+_LIMIT: Final = 1024 * 1024
+_MOST_ENTRIES: Final = 200_000
+
+
+class Process(Struct, frozen=True):
+    """A process of Symphony or of nats-server. ``folder`` is its directory in /proc, and ``words`` its arguments."""
+
+    folder: Path
+    words: list[str]
+    working_directory: str
+    """as the process sees it; empty if this user may not inspect the process"""
+    unit: str
+    """the systemd service that its cgroup names, which may only have started it, as cron does"""
+    started_at: float | None
+
+    @property
+    def program(self) -> str:
+        """Return the name of its program, without the directory."""
+        return program_of(self.words).rpartition("/")[2]
+
+    def sees(self, path: str) -> Path:
+        """Return how to reach an absolute path of the process, which differs from the host's in a container."""
+        return self.folder / "root" / path.lstrip("/")
+
+
+class Machine(ABC):
+    """A host. ``root`` is the prefix of every absolute path: ``/``, or a directory in tests."""
+
+    def __init__(self, files: FileSystem, root: Path) -> None:
+        self.files = files
+        self.root = root
+
+    def at(self, path: str | PurePath) -> Path:
+        """Return an absolute path, relocated below ``root``."""
+        return self.root / str(path).lstrip("/")
+
+    @abstractmethod
+    def processes(self) -> tuple[Process, ...]:
+        """Return the server processes, ordered by PID."""
+
+    @abstractmethod
+    def sees_all_processes(self) -> bool:
+        """Tell whether a server that is not among ``processes`` does not run."""
+
+    @abstractmethod
+    def environment(self, process: Process) -> list[str]:
+        """Return the variables of a process as ``NAME=VALUE``; none if this user may not read them."""
+
+    @abstractmethod
+    def unit_candidates(self, folder: Path) -> Iterable[str]:
+        """Return the entries of a unit directory that are worth reading: at least those that mention Symphony."""
+
+    @abstractmethod
+    def is_same(self, one: Path, other: Path) -> bool:
+        """Tell whether two paths lead to the same file or directory."""
+
+    def has_own_network(self, process: Process) -> bool:  # noqa: ARG002 - optional
+        """Tell whether a process of the doctor's machine is in another network namespace than the doctor."""
+        return False
+
+    def remembered(self, read: Callable[[Machine], T]) -> T:
+        """Return the result of ``read`` for this machine. It may be that of an earlier call."""
+        return read(self)
+
+
+class LocalMachine(Machine):
+    """The machine that the doctor runs on. Its processes and units are read once, on first use."""
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        super().__init__(LOCAL, root)
+        self._results: dict[object, Any] = {}
+        self._lock = threading.RLock()
+
+    def processes(self) -> tuple[Process, ...]:
+        """Return the server processes, ordered by PID."""
+        return self.remembered(_local_processes)
+
+    def sees_all_processes(self) -> bool:
+        """Tell whether the doctor runs as root."""
+        return os.geteuid() == 0
+
+    def environment(self, process: Process) -> list[str]:
+        """Return the variables of a process as ``NAME=VALUE``."""
+        return _words_in(process.folder / "environ")
+
+    def unit_candidates(self, folder: Path) -> Iterable[str]:
+        """Return all entries: to read a local file costs no more than to search it."""
+        return _names_in(folder)
+
+    def is_same(self, one: Path, other: Path) -> bool:
+        """Tell whether two paths lead to the same file or directory."""
+        try:
+            return one == other or one.samefile(other)
+        except (OSError, ValueError):
+            return False
+
+    def has_own_network(self, process: Process) -> bool:
+        """Tell whether a process is in another network namespace than the doctor."""
+        try:
+            return not (process.folder / "ns" / "net").samefile("/proc/thread-self/ns/net")
+        except OSError:
+            return False
+
+    def remembered(self, read: Callable[[Machine], T]) -> T:
+        """Return the result of the first call of ``read``."""
+        with self._lock:
+            if read not in self._results:
+                self._results[read] = read(self)
+            result: T = self._results[read]
+        return result
+
+
+class RemoteMachine(Machine):
+    """A host behind SSH. Use it inside ``settle`` of its files, which fetches the missing facts."""
+
+    def __init__(self, files: RemoteFiles, root: Path = Path("/")) -> None:
+        super().__init__(files, root)
+        self._remote = files
+
+    def processes(self) -> tuple[Process, ...]:
+        """Return the server processes, ordered by PID."""
+        reported = sorted(self._remote.processes(), key=lambda process: process.number)
+        return tuple(
+            Process(
+                self.at(f"/proc/{process.number}"),
+                process.words,
+                process.directory,
+                unit_in_cgroup(process.cgroup_lines),
+                process.started_at,
+            )
+            for process in reported
+            if is_server(program_of(process.words))
+        )
+
+    def sees_all_processes(self) -> bool:
+        """Tell whether the shell runs as root, and has listed all processes."""
+        return self._remote.lists_all_processes()
+
+    def environment(self, process: Process) -> list[str]:
+        """Return the variables of a process as ``NAME=VALUE``."""
+        return self._remote.words_in(process.folder / "environ")
+
+    def unit_candidates(self, folder: Path) -> Iterable[str]:
+        """Return the entries that mention Symphony. The host searches them, because it has hundreds."""
+        return self._remote.unit_files(folder)
+
+    def is_same(self, one: Path, other: Path) -> bool:
+        """Tell whether two paths lead to the same file or directory."""
+        if one == other:
+            return True
+        first, second = self._remote.identity(one), self._remote.identity(other)
+        return bool(first) and first == second
+
+
+def _local_processes(machine: Machine) -> tuple[Process, ...]:
+    return tuple(_read_processes(machine.at("/proc")))
+
+
+def _read_processes(proc: Path) -> Iterator[Process]:
+    for number in sorted(filter(str.isdecimal, _names_in(proc)), key=int):
+        # a string is cheaper than a Path, and there may be thousands of processes
+        words = _words_in(f"{proc}/{number}/cmdline")
+        if not is_server(program_of(words)):
+            continue
+        folder = proc / number
+        unit = unit_in_cgroup(_text(folder / "cgroup").splitlines())
+        started_at = start_time_in(_text(proc / "stat"), _text(folder / "stat"))
+        yield Process(folder, words, read_link(folder / "cwd") or "", unit, started_at)
+
+
+def _names_in(folder: Path) -> tuple[str, ...]:
+    names = list_directory(folder, _MOST_ENTRIES)
+    return names.value if isinstance(names, Seen) else ()
+
+
+def _words_in(file: Path | str) -> list[str]:
+    """Return the NUL-separated strings in a file of /proc; none if it is empty or unreadable."""
+    text = _text(file)
+    return text.rstrip("\0").split("\0") if text else []
+
+
+def _text(file: Path | str) -> str:
+    return text_of(read_file(file, _LIMIT))

@@ -1,0 +1,41 @@
+"""The processes of a remote node by their arguments alone: in a container, or while the host's disk hangs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from symphony_doctor.formats.services.command_line import is_server, program_of
+from symphony_doctor.model.instance import Instance
+from symphony_doctor.sources.discovery.search import directories_in
+from symphony_doctor.sources.host.instance import latest_start
+from symphony_doctor.sources.node.directory import NodeDirectory
+
+if TYPE_CHECKING:
+    from symphony_doctor.sources.remote.script import ServerProcess
+
+
+def processes_of(node: NodeDirectory, reported: Iterable[ServerProcess]) -> list[ServerProcess]:
+    """Return the server processes whose arguments or working directory name the node's directory.
+
+    If a host has only one server, and its directory is not visible to this user, it counts as the node's.
+    """
+    servers = [process for process in reported if is_server(program_of(process.words))]
+    own = [process for process in servers if str(node.directory) in _directories(process)]
+    is_hidden = len(servers) == 1 and not _directories(servers[0])
+    return own or (servers if is_hidden else [])
+
+
+def container_instance(node: NodeDirectory, reported: Iterable[ServerProcess]) -> Instance | None:
+    """Return the process of a node as the shell in its container lists it; ``None`` without one."""
+    own = processes_of(node, reported)
+    if not own:
+        return None
+    working = {process.directory for process in own if process.directory}
+    started_at = latest_start(process.started_at for process in own)
+    return Instance("", working.pop() if len(working) == 1 else "", is_running=True, started_at=started_at)
+
+
+def _directories(process: ServerProcess) -> list[str]:
+    named = directories_in(process.words[1:], process.directory or None)
+    return [*named, process.directory] if process.directory else named
