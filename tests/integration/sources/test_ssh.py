@@ -71,11 +71,11 @@ def reason(done: Done, node: str) -> str:
 
 def verdict(done: Done) -> dict[str, Any]:
     checks = [{**each, "duration_ms": 0} for each in done.report["checks"]]
-    # commands have the options by which the nodes were reached
-    findings = [
-        {**found, "remedies": [{key: each[key] for key in _OF_REMEDY} for each in found["remedies"]]}
-        for found in done.report["findings"]
-    ]
+    # commands have the options by which the nodes were reached, and a remedy that `fix` can apply comes first
+    findings = []
+    for found in done.report["findings"]:
+        remedies = sorted(found["remedies"], key=lambda remedy: remedy["title"])
+        findings.append({**found, "remedies": [{key: each[key] for key in _OF_REMEDY} for each in remedies]})
     return {**done.report, "generated_at": None, "checks": checks, "findings": findings}
 
 
