@@ -40,6 +40,7 @@ from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key, items_of, meta_view
+from symphony_doctor.model.names import format_address, is_address
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers, UiAnswers
 
@@ -253,8 +254,19 @@ def _has_lost_port(node: Node) -> bool:
 def _unplaced(members: Iterable[NodeDraft], answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
     """Return the addresses that did not respond and belong to no node."""
     placed = {member.node.client_url for member in members}
-    silent = (each for each in answers if each.address and each.server_name is None)
+    placed |= {_without_domain(address) for address in placed if address is not None}
+    silent = (each for each in answers if each.address and each.server_name is None and _was_tried(each))
     return [each for each in silent if each.directory is None and each.address not in placed]
+
+
+def _was_tried(answers: ServerAnswers) -> bool:
+    return not (isinstance(answers.greeting, Missing) and answers.greeting.reason is Reason.NOT_FORWARDED)
+
+
+def _without_domain(address: str) -> str:
+    """Return ``host:port`` with the short name of the host, as people type it."""
+    host, port = split(address)
+    return address if is_address(host) else format_address(host.partition(".")[0], port)
 
 
 def _with_silent(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> list[NodeDraft]:

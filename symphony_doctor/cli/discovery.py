@@ -111,7 +111,7 @@ def with_peers(
     known = _with_located(known, peers.located)
     for host in peers.empty:
         click.echo(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"), err=True)
-    if not peers.nodes and not peers.empty and len(known) <= 1 and not any(node.failure for node in known):
+    if not peers.nodes and not peers.empty and len(known) <= 1 and not peers.located:
         click.echo("--ssh: no route names another host. Use --node ssh://HOST/DIR", err=True)
     return (*known, *peers.nodes)
 

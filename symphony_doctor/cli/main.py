@@ -190,9 +190,9 @@ def cli(context: click.Context, *, debug: bool) -> None:
     if context.invoked_subcommand is None:
         click.echo(_short_help())
         return
-    from symphony_doctor.sources.connecting import forwarding
+    from symphony_doctor.cli.on_node import forwarding_or_advice
 
-    context.with_resource(forwarding())
+    context.with_resource(forwarding_or_advice(context.ensure_object(Invocation).arguments))
     if debug:
         from symphony_doctor.cli.crash import show_tracebacks
 

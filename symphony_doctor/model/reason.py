@@ -182,7 +182,7 @@ class Reason(StrEnum):
 
     INTERRUPTED = "interrupted", State.INTERRUPTED, "interrupted before it was read"
     OFFLINE = "offline", State.NOT_ASKED, "no network (--offline)"
-    NOT_FORWARDED = "not forwarded", State.NOT_ASKED, "this machine cannot reach the ports, and {detail}"
+    NOT_FORWARDED = "not forwarded", State.NOT_ASKED, "{detail}, and this machine cannot reach the ports"
     """The doctor runs outside the cluster, where a firewall may block it. The detail is why SSH does not help."""
     NO_CREDENTIALS = "no credentials", State.NOT_ASKED, "no access to the system account"
     NO_DIRECTORY = "no directory given", State.NOT_ASKED, "its files were not read (--ssh, --node)"

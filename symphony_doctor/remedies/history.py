@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.atomic_files import digest, read
 from symphony_doctor.changes import journal as journals
@@ -15,7 +16,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import is_container, parse_container
-from symphony_doctor.sources.remote.host import parse, split_location
+from symphony_doctor.sources.remote.host import SCHEME, SshHost, parse, split_location
 
 
 class PastStep(Struct, frozen=True):
@@ -91,15 +92,21 @@ def folders_of(before: Entry) -> tuple[Path, ...]:
 
 def remote_folders_of(before: Entry) -> tuple[NodeDirectory, ...]:
     """Return the remote directories of the files that a step replaced, with the same SSH or container access."""
-    by_sudo = before.before.get("sudo") or ()
     found: dict[str, NodeDirectory] = {}
     for location in _replaced(before):
         url, path = split_location(location)
         if url:
             folder = Path(path).parent
-            host = parse_container(location)[0] if is_container(location) else parse(location, sudo=url in by_sudo)[0]
+            host = parse_container(location)[0] if is_container(location) else _ssh_host(url, before)
             found[f"{url}{folder}"] = NodeDirectory(folder, host=host)
     return tuple(found.values())
+
+
+def _ssh_host(url: str, before: Entry) -> SshHost:
+    """Return a host with the sudo and the jump host by which a step has reached it."""
+    host, _ = parse(url, sudo=url in (before.before.get("sudo") or ()))
+    jump = (before.before.get("jump") or {}).get(url)
+    return replace(host, jump=parse(f"{SCHEME}{jump}")[0].address) if jump else host
 
 
 def _replaced(before: Entry) -> list[str]:

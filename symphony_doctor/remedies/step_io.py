@@ -25,7 +25,7 @@ from symphony_doctor.model.action import PROCEDURE, RepairFailed, RepairRefused,
 from symphony_doctor.model.report import Report
 from symphony_doctor.remedies.action_requests import ActionRequests
 from symphony_doctor.safety.gate import Gate
-from symphony_doctor.sources.remote.host import split_location
+from symphony_doctor.sources.remote.host import SshHost, split_location
 
 Compose = Callable[[Sequence[NodeShell], int], Awaitable[Sequence[Mapping[str, bytes]]]]
 """A function that returns each node's changed files by path. The first so many nodes keep their identity."""
@@ -142,11 +142,12 @@ class StepIO(ActionRequests):
 
     def began(self, before: Mapping[str, object]) -> None:
         """Write the state that the step will replace to the journal."""
-        # record the use of sudo, because an undo may have only the journal
-        by_sudo = {
-            host.url for each in self._access.remote.values() if (host := each.place.host) is not None and host.sudo
-        }
-        self._record.began({**before, "sudo": sorted(by_sudo)} if by_sudo else before)
+        # record how the hosts were reached, because an undo may have only the journal
+        hosts = [shell.place.host for shell in self._access.remote.values() if shell.place.host is not None]
+        by_sudo = sorted({host.url for host in hosts if host.sudo})
+        jumps = {host.url: host.jump for host in hosts if isinstance(host, SshHost) and host.jump}
+        access = {key: value for key, value in (("sudo", by_sudo), ("jump", jumps)) if value}
+        self._record.began({**before, **access})
         self.has_begun = True
 
     async def replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool = True) -> None:

@@ -63,6 +63,11 @@ def current_tunnels() -> Tunnels | None:
     return _command.tunnels
 
 
+def is_cut_off() -> bool:
+    """Tell whether SSH reaches a node, but this command has reached no port, because SSH does not forward."""
+    return _command.tunnels is not None and _command.tunnels.cut_off is not None
+
+
 @contextmanager
 def as_route_of(place: str) -> Iterator[None]:
     """Start the connections of this task where a node would start its routes. ``place`` is empty for any node."""

@@ -109,6 +109,11 @@ class Request(Struct, frozen=True):
         return self.seconds if self.slow_reads is None else self.slow_reads.seconds(node.place, self.seconds)
 
     @property
+    def is_for_change(self) -> bool:
+        """Tell whether the command changes the cluster."""
+        return self.slow_reads is not None
+
+    @property
     def is_live(self) -> bool:
         """Tell whether the request has any source other than bundles."""
         return any((self.directories, self.servers, self.urls, self.load_balancers, self.logs, self.credentials))

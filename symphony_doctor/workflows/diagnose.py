@@ -30,6 +30,7 @@ from symphony_doctor.polling import now
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.connecting import is_cut_off
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -77,7 +78,8 @@ def for_people(
     report = with_next_command(report, cluster, request)
     if request.bundles:
         return replace(report, findings=tuple(map(_with_way_to_fix, report.findings)))
-    if not any(each.finding.remedies for each in report.roots):
+    # `fix` refuses where it cannot reach the ports
+    if is_cut_off() or not any(each.finding.remedies for each in report.roots):
         return report
     from symphony_doctor.workflows.fix_directions import with_direction_commands
     from symphony_doctor.workflows.fix_offers import with_fix_commands

@@ -15,12 +15,14 @@ from msgspec.structs import replace
 
 from symphony_doctor.assemble import Scope, assemble
 from symphony_doctor.console.progress import with_progress_display
+from symphony_doctor.errors import NoEvidenceError
 from symphony_doctor.model import timing
 from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.cluster import Cluster, with_earlier
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.collect import collect
+from symphony_doctor.sources.connecting import current_tunnels
 from symphony_doctor.sources.contradictions import contradictions, drop_contradictions
 from symphony_doctor.sources.name_redaction import names_in, places_in, without_secrets
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
@@ -59,11 +61,26 @@ async def gather(
             snapshot = await _gather(replace(attended, outline=_outline), known, hosts, before_retry)
         slow = _given_more_time(request, snapshot, hosts)
         if not slow:
+            if request.is_for_change:
+                _require_ports(snapshot)
             return snapshot
         # a late answer on the former connection would be taken for that of the next query
         await hosts.reconnect(slow)
         directories = (replace(node, failed_until=0.0) if node.place in slow else node for node in request.directories)
         request = replace(request, directories=tuple(directories))
+
+
+def _require_ports(snapshot: Snapshot) -> None:
+    """Refuse to begin a change whose result this machine could not see. Raises ``NoEvidenceError``."""
+    tunnels = current_tunnels()
+    if tunnels is None or tunnels.has_begun_change:
+        return
+    instances = [seen.instance for seen in snapshot.observations if isinstance(seen, NodeFiles)]
+    # the closed ports of stopped servers do not show a firewall
+    are_stopped = all(isinstance(instance, Seen) and instance.value.is_running is False for instance in instances)
+    if tunnels.cut_off is not None and not are_stopped:
+        raise NoEvidenceError("cannot check a change from this machine. Nothing was changed")
+    tunnels.has_begun_change = True
 
 
 def _given_more_time(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> set[str]:

@@ -20,6 +20,7 @@ from symphony_doctor.console.hangup import discard_terminal_output
 from symphony_doctor.console.interrupts import SIGNAL_STATUS
 from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
+from symphony_doctor.errors import defer_warning
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.action import RepairRefused
@@ -35,6 +36,7 @@ from symphony_doctor.probe.login import Logins, further_servers, public_addresse
 from symphony_doctor.probe.oidc import discover_providers
 from symphony_doctor.probe.steps import Prober, with_rejected_user
 from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.connecting import as_client, current_tunnels
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.own_users import LIFETIME, USER_INFO
 from symphony_doctor.sources.request import Request
@@ -72,10 +74,13 @@ async def _observe_and_probe(request: Request, known: Secrets, codes: frozenset[
     if further := await request.control.do("servers", "connecting", request.seconds, search, lambda _: []):
         cluster = await observe(replace(request, servers=(*request.servers, *further)), known)
     async with with_progress_display(request, known.redact) as shown:
-        with _stop_before_termination(request.control.stop):
+        with _stop_before_termination(request.control.stop), as_client():
             results, providers = await asyncio.gather(
                 _as_client(shown, cluster, codes), _providers(shown, cluster, codes)
             )
+    tunnels = current_tunnels()
+    if tunnels is not None and tunnels.has_forwarded_as_fallback:
+        defer_warning("the probe went through SSH, so it does not show whether a firewall blocks clients")
     return replace(cluster, probe=Seen(replace(results, providers=providers), "probe"))
 
 

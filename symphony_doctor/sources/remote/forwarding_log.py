@@ -29,10 +29,9 @@ _UNRESOLVED: Final = ("not known", "name resolution", "no address associated", "
 
 
 class ForwardingLog:
-    """A reader of the log of one control master, at ``LogLevel=DEBUG1``. ``name`` is that of the SSH host."""
+    """A reader of the log of one control master, at ``LogLevel=DEBUG1``."""
 
-    def __init__(self, name: str) -> None:
-        self._name = name
+    def __init__(self) -> None:
         self._unfinished_line = b""
         self._requested = ("", 0)
         self._address_of_channel: dict[str, tuple[str, int]] = {}
@@ -51,13 +50,13 @@ class ForwardingLog:
         """
         message = self._failures.get((host, port), "no reason given").lower()
         if message.startswith("administratively prohibited"):
-            return NotForwardedError(f"sshd on {self._name} forbids forwarding")
+            return NotForwardedError("sshd forbids forwarding")
         for words, number in _ERROR_NUMBERS.items():
             if words in message:
                 return OSError(number, os.strerror(number))
         if any(words in message for words in _UNRESOLVED):
             return socket.gaierror(socket.EAI_NONAME, "the name does not resolve")
-        return NotForwardedError(f"sshd on {self._name} cannot forward: {harmless_line(message)}")
+        return NotForwardedError(f"sshd cannot forward ({harmless_line(message)})")
 
     def _read_line(self, line: str) -> None:
         if requested := _REQUESTED.search(line):

@@ -101,7 +101,7 @@ class Tunnel:
                 self._master = _Master(self.host, self._environment, self._login_seconds)
             except OSError as error:
                 why = (error.strerror or "unknown error").lower()
-                raise NotForwardedError(f"ssh cannot forward to {self.host.host}: {why}") from None
+                raise NotForwardedError(f"ssh cannot forward ({why})") from None
         master = self._master
         while master.is_running and not master.is_ready():
             if time.monotonic() > master.started_at + self._login_seconds:
@@ -132,7 +132,7 @@ class _Master:
         self.control_path = _private_directory(ssh_user_ids(host, environment)) / "ssh"
         self.started_at = time.monotonic()
         self.was_ready = False
-        self._log = ForwardingLog(host.host)
+        self._log = ForwardingLog()
         self._log_lock = threading.Lock()
         # ssh expands percent signs in the path
         options = (*_MASTER_OPTIONS, "-S", str(self.control_path).replace("%", "%%"))

@@ -47,6 +47,13 @@ class ReachedNode(Struct, frozen=True):
     loopback_ports: Mapping[int, str] = {}
 
 
+class CutOff(Struct, frozen=True):
+    """Why no port of a node was reached, although SSH reaches ``host``."""
+
+    host: SshHost
+    why: str
+
+
 class Tunnels:
     """The tunnels of one command. ``is_outside`` is true while no node is known to be on this machine."""
 
@@ -54,7 +61,11 @@ class Tunnels:
         self.is_outside = is_outside
         self.certificates: dict[str, bytes] = {}
         """what each node has in the certificate and the ``ca_file`` of its client port, by its place"""
+        self.has_begun_change = False
+        """a command that changes the cluster has passed its first diagnosis"""
         self._environment = environment
+        self._refusal: NotForwardedError | None = None
+        self._has_reached_node = False
         self._nodes: dict[str, ReachedNode] = {}
         self._tunnels: dict[SshHost, Tunnel] = {}
         self._blocked: set[tuple[str, int]] = set()
@@ -88,6 +99,18 @@ class Tunnels:
         for tunnel in self._tunnels.values():
             tunnel.close()
 
+    @property
+    def cut_off(self) -> CutOff | None:
+        """Return why this command has reached no port of any node, if the reason is that SSH does not forward."""
+        if self._refusal is None or self._has_reached_node or not self._nodes:
+            return None
+        return CutOff(next(iter(self._nodes.values())).host, str(self._refusal))
+
+    @property
+    def has_forwarded_as_fallback(self) -> bool:
+        """Tell whether a connection from outside went through SSH, after a direct one had failed or was slow."""
+        return self.is_outside and bool(self._blocked)
+
     def reaches(self, place: str) -> bool:
         """Tell whether connections can start on the machine of a node."""
         return self.is_outside and place in self._nodes
@@ -117,6 +140,16 @@ class Tunnels:
         owner = self._node_at(host)
         if not self.is_outside:
             return await self._directly_first(host, port, [owner] if owner else [])
+        try:
+            connected = await self._from_outside(host, port, as_client=as_client, origin=origin)
+        except NotForwardedError as refusal:
+            self._refusal = refusal if owner is not None else self._refusal
+            raise
+        self._has_reached_node |= owner is not None or not as_client
+        return connected
+
+    async def _from_outside(self, host: str, port: int, *, as_client: bool, origin: str | None) -> socket.socket:
+        owner = self._node_at(host)
         first = self._nodes.get(origin) if origin is not None else owner
         nodes = sorted(self._nodes.values(), key=lambda node: node is not first)
         if origin is None and (as_client or owner is None):
