@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import re
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -41,6 +42,12 @@ def encryption_of(recipients: tuple[str, ...], passphrase_file: Path | None) -> 
         raise InputError(f"--passphrase-file: {passphrase_file} is empty")
     if "\n" in passphrase:
         click.echo("Warning: the passphrase has several lines, so you cannot type it. Keep its file.", err=True)
+    elif re.search(r"[\x01-\x08\x0e-\x1f]", text):
+        click.echo(
+            "Warning: the file of the passphrase has invisible control characters, such as colour codes. "
+            "Test the passphrase that you type with `backup verify --ask-passphrase`.",
+            err=True,
+        )
     return Encryption(passphrase=passphrase)
 
 

@@ -53,6 +53,12 @@ def test_a_backup_is_encrypted_with_the_visible_passphrase(tmp_path, content):
     assert encryption_of((), file_with(tmp_path, content)).passphrase == TYPED
 
 
+@pytest.mark.parametrize("content", [b"\x1b[32mwords\x1b[0m\n", "\u0441\u043b\u043e\u0432\u0430".encode("utf-16-le")])
+def test_a_file_whose_passphrase_is_not_what_a_terminal_shows_gets_a_warning(tmp_path, capsys, content):
+    encryption_of((), file_with(tmp_path, content))
+    assert "invisible control characters" in capsys.readouterr().err
+
+
 def test_visible_differences_stay(tmp_path):
     assert encryption_of((), file_with(tmp_path, b"Two  Spaces\n")).passphrase == "Two  Spaces"
 
