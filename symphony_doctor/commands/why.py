@@ -114,8 +114,8 @@ def _explain(complaint: Complaint, presentation: _Presentation, known: Secrets) 
 
 class _Command(GroupedCommand):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Take an error of the NATS protocol for a text, not for options."""
-        return super().parse_args(ctx, [f" {each}" if each.startswith("-ERR") else each for each in args])
+        """Take an error of the NATS protocol, or a log that begins with dashes, for a text and not for options."""
+        return super().parse_args(ctx, [f" {word}" if re.match(r"-ERR|-+>? \S", word) else word for word in args])
 
 
 @click.command("why", cls=_Command)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from itertools import accumulate
 from typing import Final
 
 from msgspec.structs import asdict, replace
@@ -11,8 +12,8 @@ from msgspec.structs import asdict, replace
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.why.complaint import LONGEST, Complaint, known_error, known_errors
 
-_MOST_LINES: Final = 2000
-"""Distinct messages of each kind that are compared with the known errors, from the end. Frames do not count."""
+_MOST_COMPARED: Final = 250_000
+"""Characters of distinct exceptions, and then of messages, that are compared with the known errors."""
 
 _OVERLAP: Final = 500
 """Characters that two parts of a very long line share, so that one of them has the whole error."""
@@ -20,8 +21,8 @@ _OVERLAP: Final = 500
 _COLOR: Final = lazy_pattern(r"\x1b\[[0-9;]*m")
 _ESCAPED_FRAME: Final = lazy_pattern(r"(?:\\n|#012)(?:\\t|#011| )+(?:at |File |/)")
 _ESCAPES: Final = {"\\r": "", "\\n": "\n", "\\t": "\t", '\\"': '"', "#012": "\n", "#011": "\t"}
-_EXCEPTION_NAME: Final = r"(?<![\w.$])[\w.$]{0,200}(?:Error|Exception)(?: \[\w+\])?(?::|$)"
-_EXCEPTION: Final = lazy_pattern(rf"{_EXCEPTION_NAME}|\bCaused by:|\bpanic:")
+_END_OF_NAME: Final = r"(?:Error|Exception)(?: \[\w+\])?(?::|$)"
+_EXCEPTION: Final = lazy_pattern(rf"{_END_OF_NAME}|Caused by:|panic:")
 _PYTHON_FRAME: Final = lazy_pattern(r'File "[^"]{1,500}", line [0-9]+')
 _CALL: Final = lazy_pattern(
     r"\bat (?:async |new )?[\w.$<>/@`-]{1,500}(?:\(| \((?=[^()]{0,500}:[0-9]+\)))[^()]{0,500}\)"
@@ -33,8 +34,7 @@ _FRAME: Final = lazy_pattern(
     r"|\bgoroutine [0-9]+ \[|Traceback \(most recent call last\)|The above exception was|During handling of the above"
     r"|^(?:file://)?/\S+:[0-9]+$"  # the head of an error of Node.js
 )
-_BELOW_SOURCE: Final = lazy_pattern(r"(?:^|\s)[~^]*\^[~^]*$|(?:^|\s)\S+\.go:[0-9]+(?: \+0x[0-9a-f]+)?$")
-"""The marker under a line of source, and the place under a function of Go."""
+_BELOW_SOURCE: Final = lazy_pattern(r"(?:^|\s)~*\^[~^]*$|\.go:[0-9]+ \+0x[0-9a-f]+$|\t\S+\.go:[0-9]+$")
 
 
 def complaint_of(pasted: str, given: Complaint) -> Complaint:
@@ -47,8 +47,8 @@ def complaint_of(pasted: str, given: Complaint) -> Complaint:
     if is_plain and (len(messages) <= 1 or known_error(whole)):
         return replace(given, error=whole)
     parts = _distinct_parts(messages or lines)
-    exceptions = [part for part in parts if _EXCEPTION.search(part)][-_MOST_LINES:]
-    error = _most_specific(exceptions) or _most_specific(parts[-_MOST_LINES:])
+    exceptions = _last([part for part in parts if _EXCEPTION.search(part)])
+    error = _most_specific(exceptions) or _most_specific(_last(parts))
     error = error or (whole if is_plain else (exceptions or parts)[-1])
     return replace(_with_names_of_wrappers(given, error, exceptions), error=error)
 
@@ -61,7 +61,7 @@ def _lines_of(pasted: str) -> list[str]:
             text = text.replace(escape, character)
     if "\n" not in text.strip() and (_PYTHON_FRAME.search(text) or _CALL.search(text)):
         text = _CALL.sub("\n\tat frame\n", text)
-        text = re.sub(rf" (?={_PYTHON_FRAME.pattern}|{_EXCEPTION_NAME})(?<!: )", "\n", text)
+        text = re.sub(rf" (?={_PYTHON_FRAME.pattern}|[\w.$]{{0,200}}{_END_OF_NAME})(?<!: )", "\n", text)
     return [line.rstrip() for line in text.splitlines() if line.strip()]
 
 
@@ -78,9 +78,21 @@ def _without_frames(lines: Sequence[str]) -> Iterator[str]:
             if is_indented or (number == frame_number + 1 and not _EXCEPTION.search(line)):
                 continue
             frame_column = None
-        is_source = number + 1 < len(lines) and _BELOW_SOURCE.search(lines[number + 1][-LONGEST:])
-        if not (is_source or _FRAME.search(line) or _BELOW_SOURCE.search(line[-LONGEST:])):
+        is_source = number + 1 < len(lines) and _is_below_source(lines[number + 1])
+        if not (is_source or _FRAME.search(line) or _is_below_source(line)):
             yield line
+
+
+def _is_below_source(line: str) -> bool:
+    """Tell whether a line is the marker under a line of source, or the place under a function of Go."""
+    return ("^" in line or ".go:" in line) and bool(_BELOW_SOURCE.search(line[-LONGEST:]))
+
+
+def _last(lines: Sequence[str]) -> Sequence[str]:
+    """Return the last lines, up to ``_MOST_COMPARED`` characters."""
+    totals = accumulate(map(len, reversed(lines)))
+    count = sum(total <= _MOST_COMPARED for total in totals)
+    return lines[len(lines) - count :]
 
 
 def _distinct_parts(lines: Sequence[str]) -> list[str]:

@@ -129,6 +129,11 @@ def test_standard_input_is_read(monkeypatch: pytest.MonkeyPatch, words: list[str
     assert document["request"]["error"].endswith("[10039]")
 
 
+def test_a_log_can_begin_with_dashes() -> None:
+    done = call("why", f"-- Boot 0f76 --\n{PYTHON}", "--bundle", BUNDLE, "--json")
+    assert "10008" in json.loads(done.stdout)["request"]["error"]
+
+
 def test_the_input_of_a_loop_over_names_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", names := io.TextIOWrapper(io.BytesIO(b"bob\n")))
     call("why", "--account", "alice", "--bundle", BUNDLE)
