@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 from bisect import bisect_left
 from enum import StrEnum
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -50,6 +51,9 @@ from symphony_doctor.model.server import (
 )
 from symphony_doctor.model.services import ClusterInfo, Extension, Ui
 from symphony_doctor.model.stored_copy import StoredCopies
+
+BUNDLE_MARK: Final = "#bundle:"
+"""Stands between the path of a bundle and a directory in it, if another bundle has the same directory."""
 
 
 class Kind(StrEnum):
@@ -246,10 +250,10 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
     def host_directory(self) -> str | None:
         """Return the path of the node's directory on its own host."""
         if self.directory is None or "://" not in self.directory:
-            return self.directory
+            return self.directory and self.directory.rpartition(BUNDLE_MARK)[2]
         scheme, _, place = self.directory.partition("://")
         # a pod is named by its namespace and its name
-        return f"/{place.split('/', 2 if scheme == 'k8s' else 1)[-1]}"
+        return f"/{place.split('/', 2 if scheme.endswith('k8s') else 1)[-1]}"
 
     @property
     def working_directory(self) -> str | None:

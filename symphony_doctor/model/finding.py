@@ -65,6 +65,15 @@ class EvidenceEntry(Struct, frozen=True):
     actual: str
 
 
+class CommandHost(Struct, frozen=True):
+    """The machine where the commands of a report on bundles must be pasted."""
+
+    name: str
+    needs_ssh: bool = False
+    """it must reach the other nodes through SSH, which the collection of its bundle did not"""
+    has_pseudonyms: bool = False
+
+
 class Remedy(Struct, frozen=True):
     """A way to repair: its steps, and the action with which the doctor can do it.
 
@@ -96,6 +105,8 @@ class Remedy(Struct, frozen=True):
     """the nodes whose value this remedy gives to the others, if the operator chooses it with ``fix --value-of``"""
     rebuilds: str = ""
     """the node that this remedy derives from its peers. `fix` prefers such a remedy, and applies it once for a node"""
+    fix_host: CommandHost | None = None
+    """the machine for ``fix_arguments``, if it is not that of the doctor"""
 
     @property
     def fix_command(self) -> str:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.command import Command
-from symphony_doctor.model.finding import Finding, Gap, Remedy, Severity
+from symphony_doctor.model.finding import CommandHost, Finding, Gap, Remedy, Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.overview import EMPTY, Overview
 
@@ -220,6 +220,8 @@ class Report(Struct, frozen=True):
     """only some checks ran, because of --select or --ignore"""
     repair_arguments: tuple[str, ...] = ()
     """the command that applies all offered repairs but the choices, and continues with the faults found afterwards"""
+    origin: CommandHost | None = None
+    """the machine that the commands are for, if the evidence is from bundles"""
 
     def command_for(self, found: ReportedFinding, remedy: Remedy) -> tuple[str, ...]:
         """Return the command that a person is offered for a remedy; empty if the doctor cannot apply it."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.command import shell_line
-from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.finding import CommandHost, Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._words import listing
@@ -15,6 +15,8 @@ from symphony_doctor.reports.areas import down_nodes
 
 def next_lines(report: Report, *, is_healthy: bool) -> Iterator[str]:
     """Yield the lines after the verdict."""
+    if report.origin is not None:
+        yield from _origin_lines(report, report.origin)
     if report.pending_restart:
         yield f"To complete the repair: {shell_line(*report.pending_restart)}"
         return
@@ -32,6 +34,16 @@ def next_lines(report: Report, *, is_healthy: bool) -> Iterator[str]:
         yield f"Best run now, while the cluster is healthy: {shell_line(*making)}"
     elif not is_diagnosis and report.lacks_access:
         yield _without_diagnosis(report)
+
+
+def _origin_lines(report: Report, origin: CommandHost) -> Iterator[str]:
+    """Yield where the commands of a report on bundles belong."""
+    remedies = (remedy for found in report.roots if found.severity > Severity.INFO for remedy in found.finding.remedies)
+    if not any(remedy.commands or remedy.action for remedy in remedies):
+        return
+    yield f"This is a bundle. Commands that name no host are for {one_line(origin.name)}."
+    if origin.has_pseudonyms:
+        yield "Replace its pseudonyms in commands. `bundle collect` has printed where the list of real names is."
 
 
 def _without_diagnosis(report: Report) -> str:

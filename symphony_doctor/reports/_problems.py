@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.blocks import Block, block_lines
-from symphony_doctor.model.finding import EvidenceEntry, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._words import listing, paragraphs, plural, shorten
@@ -37,6 +37,8 @@ class Repair(Struct, frozen=True):
     """the blocks of each finding"""
     is_first: bool
     """it is the first remedy of a finding; the others are for the case that it does not help"""
+    fix_lead: str = ""
+    """the sentence above ``fix_commands`` that names their machine; empty for the doctor's own"""
 
     @property
     def blocks(self) -> tuple[Block, ...]:
@@ -233,22 +235,31 @@ def _foremost(evidence: tuple[EvidenceEntry, ...], concerned: set[str], most: in
 
 def repairs_of(every: Iterable[tuple[Remedy, ...]]) -> tuple[Repair, ...]:
     """Return the remedies of some findings; those with one title become one with the commands of all."""
-    alike: dict[tuple[str, Risk], dict[Remedy, None]] = {}
-    first: set[tuple[str, Risk]] = set()
+    alike: dict[tuple[str, Risk, CommandHost | None], dict[Remedy, None]] = {}
+    first: set[tuple[str, Risk, CommandHost | None]] = set()
     for remedies in every:
-        first.update((remedy.title, remedy.risk) for remedy in remedies[:1])
+        first.update((remedy.title, remedy.risk, remedy.fix_host) for remedy in remedies[:1])
         for remedy in remedies:
-            alike.setdefault((remedy.title, remedy.risk), {})[remedy] = None
+            alike.setdefault((remedy.title, remedy.risk, remedy.fix_host), {})[remedy] = None
     return tuple(
         Repair(
             title=one_line(title),
             caution="" if risk is Risk.SAFE else str(risk),
             fix_commands=tuple(dict.fromkeys(each.fix_command for each in remedies if each.fix_command)),
             by_hand=tuple(dict.fromkeys(filter(None, map(by_hand, remedies)))),
-            is_first=(title, risk) in first,
+            is_first=(title, risk, host) in first,
+            fix_lead=_lead(host),
         )
-        for (title, risk), remedies in alike.items()
+        for (title, risk, host), remedies in alike.items()
     )
+
+
+def _lead(host: CommandHost | None) -> str:
+    if host is None:
+        return ""
+    ssh = ", which needs SSH to the other nodes" if host.needs_ssh else ""
+    names = ", with the real names in place of the pseudonyms" if host.has_pseudonyms else ""
+    return f"On {one_line(host.name)}{ssh}{names}:"
 
 
 def by_hand(remedy: Remedy) -> tuple[Block, ...]:
@@ -260,7 +271,9 @@ def by_hand(remedy: Remedy) -> tuple[Block, ...]:
 def remedy_lines(remedy: Remedy) -> tuple[str, ...]:
     """Return the command of the doctor and the way by hand as plain text."""
     manual = tuple(block_lines(by_hand(remedy)))
-    return (remedy.fix_command, *(("Or by hand:", *manual) if manual else ())) if remedy.fix_command else manual
+    if not remedy.fix_command:
+        return manual
+    return (*filter(None, (_lead(remedy.fix_host), remedy.fix_command)), *(("Or by hand:", *manual) if manual else ()))
 
 
 def foremost(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:

@@ -200,6 +200,7 @@ class RemedyV1(Struct, frozen=True):
     steps: list[StepV1] = []
     blocks: list[BlockV1] = []
     fix_command: str | None = None
+    fix_host: str | None = None
 
 
 class FindingV1(Struct, frozen=True):
@@ -462,6 +463,7 @@ def _remedy(remedy: Remedy) -> RemedyV1:
         steps=[StepV1(writable_or_none(node), writable_all(lines)) for node, lines in remedy.steps],
         blocks=[BlockV1(writable(each.text), writable_all(each.lines)) for each in remedy.blocks],
         fix_command=writable(remedy.fix_command) or None,
+        fix_host=writable(remedy.fix_host.name) if remedy.fix_host else None,
     )
 
 

@@ -47,6 +47,7 @@ def _problem(problem: Problem) -> Iterator[str]:
         caution = f" ({repair.caution})" if repair.caution else ""
         yield from ("", f"{_plain(repair.title)}{_plain(caution)}:")
         if repair.fix_commands:
+            yield from ("", _plain(repair.fix_lead)) if repair.fix_lead else ()
             yield from ("", *_code(repair.fix_commands), *(("", "Or by hand:") if repair.by_hand else ()))
         for block in repair.blocks:
             yield from ("", _plain(block.text)) if block.text else ()

@@ -12,6 +12,7 @@ import os
 import tarfile
 import zlib
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from io import BytesIO
 from pathlib import Path
 from typing import IO, Any, Final, TypeAlias, cast
@@ -60,12 +61,30 @@ Visit: TypeAlias = Callable[[str, bytes], None]
 
 def open_bundle(path: Path, make: Make, visit: Visit | None = None) -> tuple[Manifest, Any]:
     """Return the manifest and the evidence, after comparing every file with the manifest. Raises ``BundleError``."""
+    with _opened(path) as files:
+        return _compared(files, make, visit)
+
+
+def read_small_file(path: Path, name: str, limit: int) -> tuple[Manifest, bytes | None]:
+    """Return the manifest and one file, if the bundle has it in at most ``limit`` bytes. Raises ``BundleError``."""
+    with _opened(path) as files:
+        manifest = _manifest(files)
+        entry = next((entry for entry in manifest.files if entry.name == name and entry.size <= limit), None)
+        for found, content in files if entry is not None else ():
+            if found == name:
+                return manifest, content.read(limit)
+        return manifest, None
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
+    """Provide the files of an archive. An error in reading them becomes a ``BundleError``."""
     try:
         with path.open("rb") as packed, gzip.open(packed, "rb") as file:
             if (kind := packing.packing_of(packed.peek(packing.HEAD))) not in {"gzip", None}:
                 raise BundleError(f"it is not a .tar.gz file, but packed with {kind}. {_UNPACK}")  # noqa: TRY301
             size = os.fstat(packed.fileno()).st_size
-            return _compared(_files(_Bounded(cast("IO[bytes]", file)), size), make, visit)
+            yield _files(_Bounded(cast("IO[bytes]", file)), size)
     except BundleError:
         raise
     except gzip.BadGzipFile:
@@ -76,14 +95,18 @@ def open_bundle(path: Path, make: Make, visit: Visit | None = None) -> tuple[Man
         raise BundleError("it is damaged or not a .tar.gz file") from None
 
 
-def _compared(files: Iterator[tuple[str, IO[bytes]]], make: Make, visit: Visit | None) -> tuple[Manifest, Any]:
+def _manifest(files: Iterator[tuple[str, IO[bytes]]]) -> Manifest:
     name, content = next(files, ("", None))
     if name != MANIFEST or content is None:
         raise BundleError(f"its first file is not {MANIFEST}")
     data = content.read(_MANIFEST_LIMIT + 1)
     if len(data) > _MANIFEST_LIMIT:
         raise BundleError(f"{MANIFEST} has more than {_MANIFEST_LIMIT:,} bytes")
-    manifest = read_manifest(data)
+    return read_manifest(data)
+
+
+def _compared(files: Iterator[tuple[str, IO[bytes]]], make: Make, visit: Visit | None) -> tuple[Manifest, Any]:
+    manifest = _manifest(files)
     expected = {each.name: each for each in manifest.files}
     snapshot = None
     for name, content in files:

@@ -12,10 +12,12 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.bundles.collection import COLLECTION, MOST_BYTES, Collection, read_collection
 from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, Manifest, check_time, read_json
 from symphony_doctor.errors import InputError
+from symphony_doctor.model.cluster import BUNDLE_MARK
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.sources.archive import Visit, open_bundle
+from symphony_doctor.sources.archive import Visit, open_bundle, read_small_file
 from symphony_doctor.sources.files.reading import read_failure
 from symphony_doctor.sources.observation import NodeFiles, Observation, PortProbe, ServerAnswers, Snapshot, UiAnswers
 
@@ -28,6 +30,23 @@ class Bundle(Struct, frozen=True):
     path: Path
     manifest: Manifest
     snapshot: Snapshot
+
+
+class Origin(Struct, frozen=True):
+    """The machine on which the bundle at ``path`` was collected, and the call that did it."""
+
+    path: Path
+    host: str
+    collection: Collection
+
+
+def read_origin(path: Path) -> Origin:
+    """Read where a bundle comes from, without its evidence. Raises ``InputError``."""
+    try:
+        manifest, content = read_small_file(path, COLLECTION, MOST_BYTES)
+    except BundleError as error:
+        raise InputError(f"cannot read the bundle {path}: {error}") from None
+    return Origin(path, manifest.host, read_collection(content, manifest))
 
 
 def read_bundle(path: Path, visit: Visit | None = None) -> Bundle:
@@ -127,7 +146,7 @@ def _apart(observation: _Observed, path: Path, shared: set[str]) -> _Observed:
         return observation
     if observation.directory not in shared:
         return observation
-    return replace(observation, directory=f"{path}:{observation.directory}")
+    return replace(observation, directory=f"{path}{BUNDLE_MARK}{observation.directory}")
 
 
 def _marked(observation: Observation, key: str) -> Observation:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from symphony_doctor import __version__
 from symphony_doctor.bundles.answers import Answers
+from symphony_doctor.bundles.collection import COLLECTION, Collection
 from symphony_doctor.bundles.files import BundleFile, BundleText
 from symphony_doctor.bundles.key import bundle_key, key_name
 from symphony_doctor.bundles.manifest import (
@@ -51,16 +52,21 @@ from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports._summary import lacking_lines
 from symphony_doctor.reports._words import listing
 from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.bundle import Origin
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
 from symphony_doctor.sources.files.reading import read_text, text_of
 from symphony_doctor.sources.logs.parts import tail_of
+from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.nats.profiles import Profiles
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.observation import Snapshot
+from symphony_doctor.sources.remote.host import is_remote
 from symphony_doctor.sources.request import Request
+from symphony_doctor.workflows.bundle_offers import surroundings_at, with_commands_at_origin
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
+from symphony_doctor.workflows.diagnose import options_of
 from symphony_doctor.workflows.gather import cluster_of, gather
 from symphony_doctor.workflows.next_command import credentials_command
 
@@ -68,12 +74,16 @@ if TYPE_CHECKING:
     from symphony_doctor.bundles.pseudonyms import Pseudonyms
 
 
-def render_reports(cluster: Cluster, judging: Judging, known: Secrets) -> tuple[Report, BundleFile, BundleFile]:
+def render_reports(
+    cluster: Cluster, origin: Origin, judging: Judging, known: Secrets
+) -> tuple[Report, BundleFile, BundleFile]:
     """Return the report on a cluster by all checks, and that report as `run` writes it: as JSON and as text."""
     loaded = load_checks(None, judging)
     # mutes are for who sees them every day: support is told of everything
     published = replace(judging, mutes=())
-    report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=published)
+    surroundings = surroundings_at([origin])
+    report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=published, surroundings=surroundings)
+    report = with_commands_at_origin(report, cluster, [origin], published)
     report, _ = known.clean_value(report)
     return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=2)
 
@@ -154,6 +164,24 @@ def register(request: Request, known: Secrets) -> None:
             text = text_of(read_text(path, CONFIG_LIMIT))
             for span in secret_values.find(text):
                 known.fingerprint(text[span.start : span.end])
+
+
+def collection_of(request: Request, cluster: Cluster) -> Collection:
+    """Return how a command on this machine reaches the same cluster, with the rights that a repair needs."""
+    has_local_service = any(
+        isinstance(node.instance, Seen) and not is_remote(node.directory or "") for node in cluster.nodes
+    )
+    needs_sudo = "SUDO_UID" in os.environ if os.geteuid() == 0 else has_local_service
+    return Collection(
+        program=("sudo", "symphony-doctor") if needs_sudo else ("symphony-doctor",),
+        options=options_of(request, cluster),
+        working_directory=str(Path.cwd())
+        if any(not node.directory.is_absolute() for node in request.directories)
+        else "",
+        places=tuple(node.place for node in request.directories),
+        controlled=tuple(node.place for node in request.directories if node.service),
+        accounts=tuple(by_account(filter(None, (request.credentials, *request.further_credentials)))),
+    )
 
 
 def remote_names(request: Request) -> Iterator[str]:
@@ -256,11 +284,18 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     published = names.of(snapshot) if names is not None else snapshot
     cluster = cluster_of(snapshot)
     shown = cluster_of(published) if names is not None else cluster
-    report, as_json, as_text = render_reports(shown, request.judging, known)
+    collection = collection_of(request, cluster)
+    collection = collection.renamed(show) if names is not None else collection
+    report, as_json, as_text = render_reports(shown, Origin(Path(), show(host), collection), request.judging, known)
     # before the reports are searched: logs can contain secrets that were unknown so far
     texts = [*readable_texts(cluster, answers, logs, options.since, known, shown, names)]
     texts += _profile_files(profiles, cluster)
-    needed, omitted_snapshot = clean([BundleFile(SNAPSHOT, to_json(Snapshot, published))], known)
+    # the collection comes first, so that it can be read without unpacking the evidence
+    evidence = [
+        BundleFile(COLLECTION, to_json(Collection, collection)),
+        BundleFile(SNAPSHOT, to_json(Snapshot, published)),
+    ]
+    needed, omitted_snapshot = clean(evidence, known)
     texts, omitted_texts = clean(texts, known)
     findings, omitted_findings = clean([as_json], known)
     pages, omitted_pages = clean([as_text, _report_file(REPORT_HTML, "html", report)], known)

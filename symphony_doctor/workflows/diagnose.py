@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Collection, Iterable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -25,7 +25,7 @@ from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.report import Report
 from symphony_doctor.polling import now
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
@@ -40,6 +40,9 @@ from symphony_doctor.workflows.gather import pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, with_next_command
 from symphony_doctor.workflows.second_sample import Sampler
 from symphony_doctor.workflows.unfinished import with_unfinished
+
+if TYPE_CHECKING:
+    from symphony_doctor.sources.bundle import Origin
 
 _PAUSE = 1.0
 """Seconds between two looks while waiting."""
@@ -77,7 +80,9 @@ def for_people(
     """Return the report with the command that sees more, and with the commands of `fix` that repair its findings."""
     report = with_next_command(report, cluster, request)
     if request.bundles:
-        return replace(report, findings=tuple(map(_with_way_to_fix, report.findings)))
+        from symphony_doctor.workflows.bundle_offers import with_commands_at_origin
+
+        return with_commands_at_origin(report, cluster, _origins(request), request.judging)
     # `fix` refuses where it cannot reach the ports
     if is_cut_off() or not any(each.finding.remedies for each in report.roots):
         return report
@@ -90,16 +95,10 @@ def for_people(
     return with_direction_commands(report, cluster, request, options, services, given)
 
 
-def _with_way_to_fix(found: ReportedFinding) -> ReportedFinding:
-    """Name the command for each remedy that only the doctor can apply. No repair is planned from a bundle."""
-    remedies = []
-    for remedy in found.finding.remedies:
-        if remedy.action is not None and not remedy.commands:
-            way = f"On a node, `symphony-doctor fix --select {found.code}` shows the plan or the obstacle"
-            remedies.append(replace(remedy, title=f"{remedy.title}. {way}"))
-        else:
-            remedies.append(remedy)
-    return found.with_remedies(remedies)
+def _origins(request: Request) -> list[Origin]:
+    from symphony_doctor.sources.bundle import read_origin
+
+    return [read_origin(path) for path in request.bundles]
 
 
 async def diagnose_with_snapshot(
@@ -161,9 +160,14 @@ def judge(request: Request, checks: Iterable[Check], cluster: Cluster, *, proble
 
 
 def surroundings_of(request: Request, cluster: Cluster) -> Surroundings:
-    """Return what printed commands depend on. The paths in a bundle stay relative."""
+    """Return what printed commands depend on. Those of a bundle are for the machine where it was collected."""
+    if request.bundles:
+        from symphony_doctor.workflows.bundle_offers import surroundings_at
+
+        access = access_of(request, cluster) if request.network else None
+        return replace(surroundings_at(_origins(request)), access=access)
     return Surroundings(
-        here="" if request.bundles else str(Path.cwd()),
+        here=str(Path.cwd()),
         services=services_in(cluster, request),
         access=access_of(request, cluster) if request.network else None,
         options=options_of(request, cluster),

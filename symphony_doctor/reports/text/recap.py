@@ -62,6 +62,8 @@ def _next_step(problem: Problem, report: Report, width: int) -> Page:
         return head
     caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
     head.wrap([("Next: ", "bold green"), (cut(repair.title, 2 * width), ""), *caution], hanging=2)
+    if repair.fix_lead and repair.fix_commands:
+        commands.wrap([(repair.fix_lead, "")])
     for line in repair.fix_commands:
         commands.add(("  ", ""), (line, "cyan"))
     for block in () if repair.fix_commands else repair.blocks:

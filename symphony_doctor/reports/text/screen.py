@@ -270,6 +270,8 @@ class ReportPage(Page):
             caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
             label = "Fix: " if repair.is_first else "Otherwise: "
             self.wrap([(label, "bold green"), (repair.title, ""), *caution], indent=2, hanging=2)
+            if repair.fix_lead and repair.fix_commands:
+                self.wrap([(repair.fix_lead, "")], indent=2)
             for command in repair.fix_commands:
                 self.add(("    ", ""), (command, "cyan"))
             if repair.by_hand and (repair.is_first or verbose):

@@ -63,7 +63,12 @@ def test_the_same_directory_on_two_machines_is_two_nodes() -> None:
     one = bundle("n1", files("/opt/symphony"), ServerAnswers("h:1", "/opt/symphony"))
     two = bundle("n2", files("/opt/symphony"), files("/srv/other"))
     found = [getattr(each, "directory", None) for each in merged([one, two]).observations]
-    assert found == ["n1.tar.gz:/opt/symphony", "n1.tar.gz:/opt/symphony", "n2.tar.gz:/opt/symphony", "/srv/other"]
+    assert found == [
+        "n1.tar.gz#bundle:/opt/symphony",
+        "n1.tar.gz#bundle:/opt/symphony",
+        "n2.tar.gz#bundle:/opt/symphony",
+        "/srv/other",
+    ]
 
 
 def test_two_bundles_of_one_node_are_refused() -> None:
