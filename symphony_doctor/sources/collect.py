@@ -199,7 +199,8 @@ async def _start_debug_pods(request: Request, nodes: tuple[NodeDirectory, ...], 
 async def _prepare_tunnels(
     request: Request, nodes: Sequence[NodeDirectory], files: Sequence[NodeFiles], hosts: NodeHosts
 ) -> None:
-    if request.network and any(isinstance(node.host, SshHost) for node in nodes):
+    will_connect = request.network or request.opens_tunnels
+    if will_connect and any(isinstance(node.host, SshHost) for node in nodes):
         from symphony_doctor.sources.reached_nodes import prepare_tunnels  # noqa: PLC0415 - only where there are hosts
 
         preparing = partial(prepare_tunnels, nodes, files, hosts, request.seconds)

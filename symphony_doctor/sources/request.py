@@ -47,6 +47,8 @@ class Request(Struct, frozen=True):
     servers: tuple[Address, ...] = ()
     credentials: Credentials | None = None
     network: bool = True
+    opens_tunnels: bool = False
+    """Prepare the way to the nodes' ports even without ``network``, for a caller that connects by itself."""
     seconds: float = 5.0
     environment: Mapping[str, str] = field(default_factory=dict)
     load_balancers: tuple[Path, ...] = ()

@@ -44,8 +44,11 @@ async def survey(shells: Sequence[NodeShell], frame: Frame) -> Survey:
     A shell without a service gets that of its node's unit.
     """
     frames, nodes = [], []
+    # the plan connects to the primary before any diagnosis
+    is_outside = all(shell.place.host is not None for shell in shells)
+    only_files = replace(frame.request, network=False, opens_tunnels=is_outside, read_logs=False)
     for shell in shells:
-        alone = frame.at(replace(frame.request, directories=(shell.place,), network=False, read_logs=False))
+        alone = frame.at(replace(only_files, directories=(shell.place,)))
         frames.append(alone)
         nodes.append(next((each for each in (await alone.observe()).nodes if each.directory is not None), None))
     read = [node for node in nodes if node is not None]
