@@ -31,7 +31,8 @@ from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory, NodeReader
 from symphony_doctor.sources.node.store_state import read_meta_head
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
-from symphony_doctor.sources.observation import Address
+from symphony_doctor.sources.observation import Address, NodeFiles
+from symphony_doctor.sources.reached_nodes import prepare_tunnels
 from symphony_doctor.sources.remote.host import NO_DIRECTORY, SshHost, is_host_name
 
 if TYPE_CHECKING:
@@ -238,27 +239,44 @@ def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_da
 
 
 async def _former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -> list[tuple[str, int]]:
-    """Return the peers of a node of this machine whose nats.config has lost its routes.
+    """Return the peers of a node, here or behind SSH, whose nats.config has lost its routes.
 
     They are in the remains of the file, in the store by their names, or in the greeting of a server that still runs.
     """
-    if node.host is not None or node.container is not None:
+    if node.failure is not None or node.container is not None or not isinstance(node.host, SshHost | None):
         return []
     files = hosts.files(node)
-    remains = files.read_file(node.directory / "nats.config", CONFIG_LIMIT)
-    urls = _ROUTE_URL.findall(remains.value.decode("utf-8", "replace")) if isinstance(remains, Seen) else []
-    if written := list(filter(None, map(route_address, urls))):
-        return written
-    found = await _reader(node, files, hosts, read_data=True).collect(Deadline.after(seconds))
-    meta = read_meta_head(found.store.value, None, files) if isinstance(found.store, Seen) else None
-    own_names = [*filter(None, (found.server_name,)), socket.gethostname().partition(".")[0]]
-    names = {name_of_peer(peer, own_names) for peer in meta.value.peers} if isinstance(meta, Seen) else set()
+    try:
+        if written := await files.settle(partial(_routes_in_remains, node, files), Deadline.after(seconds)):
+            return written
+        found = await _reader(node, files, hosts, read_data=True).collect(Deadline.after(seconds))
+        host_name = node.host.host if node.host else socket.gethostname()
+        names = await files.settle(partial(_stored_peers, found, host_name, files), Deadline.after(seconds))
+    except (UnreachedError, TimeoutError):
+        return []
     # a server name need not be a host name
-    named = [name for name in sorted(filter(None, names)) if await _identities(name, seconds) != {name.lower()}]
+    named = [name for name in names if await _identities(name, seconds) != {name.lower()}]
     if len(named) > 1:
         return [(name, DEFAULT_ROUTE_PORT) for name in named]
-    is_running = isinstance(found.instance, Seen) and found.instance.value.is_running
-    return await _advertised([Address("127.0.0.1", DEFAULT_CLIENT_PORT)], seconds) if is_running else []
+    if not (isinstance(found.instance, Seen) and found.instance.value.is_running):
+        return []
+    await prepare_tunnels((node,), (found,), hosts, seconds)
+    return await _advertised([Address(hosts.addresses.get(node.place, "127.0.0.1"), DEFAULT_CLIENT_PORT)], seconds)
+
+
+def _routes_in_remains(node: NodeDirectory, files: FileSystem) -> list[tuple[str, int]]:
+    remains = files.read_file(node.directory / "nats.config", CONFIG_LIMIT)
+    urls = _ROUTE_URL.findall(remains.value.decode("utf-8", "replace")) if isinstance(remains, Seen) else []
+    return list(filter(None, map(route_address, urls)))
+
+
+def _stored_peers(node: NodeFiles, host_name: str, files: FileSystem) -> list[str]:
+    """Return the names of the meta group's peers that resemble the name of a node or of its host."""
+    meta = read_meta_head(node.store.value, None, files) if isinstance(node.store, Seen) else None
+    if not isinstance(meta, Seen):
+        return []
+    own_names = [*filter(None, (node.server_name,)), host_name.partition(".")[0]]
+    return sorted(filter(None, {name_of_peer(peer, own_names) for peer in meta.value.peers}))
 
 
 def _routes(config: NatsConfig | None) -> list[tuple[str, int]]:

@@ -47,17 +47,23 @@ LOST_MACHINES = {
     2561: "a machine is wiped, and a peer lacks the route to it",
 }
 
+FROM_A_JUMP_HOST = {
+    5021: "a machine is replaced through SSH alone",
+    5053: "the one named host has lost its nats.config",
+}
+
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(
-    "seed",
+    ("seed", "role"),
     [
-        *(pytest.param(seed, id=words, marks=pytest.mark.extended) for seed, words in REPAIRED.items()),
-        *(pytest.param(seed, id=words) for seed, words in LOST_MACHINES.items()),
+        *(pytest.param(seed, ROOT, id=words, marks=pytest.mark.extended) for seed, words in REPAIRED.items()),
+        *(pytest.param(seed, ROOT, id=words) for seed, words in LOST_MACHINES.items()),
+        *(pytest.param(seed, JUMP, id=words) for seed, words in FROM_A_JUMP_HOST.items()),
     ],
 )
-def test_generated_mistakes_are_repaired(seed, tmp_path):
-    trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", ROOT)
+def test_generated_mistakes_are_repaired(seed, role, tmp_path):
+    trial = follow_seed(seed, tmp_path, tmp_path / "screens.log", role)
     # on a busy machine, a timeout can cost a further command
     left = [reason for reason in trial.left if not reason.endswith(" commands")]
     assert (trial.harm, left, trial.has_effect) == ([], [], True), trial.transcript
