@@ -26,7 +26,10 @@ from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.discovery.docker import DockerVolumes, docker_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line
-from symphony_doctor.sources.remote.ssh_client import ssh_command
+from symphony_doctor.sources.remote.host import SshHost
+from symphony_doctor.sources.remote.remote_sudo import password_lines, remote_command, sudo_obstacle, unlock_sudo
+from symphony_doctor.sources.remote.ssh_client import choose_login, ssh_command, ssh_environment
+from symphony_doctor.sources.sudo_password import requires_password
 from symphony_doctor.steps.containers import (
     fails_to_start,
     remove_files_pod,
@@ -296,19 +299,22 @@ class NodeShell(Struct, frozen=True):
         self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = _COPY_SECONDS
     ) -> None:
         """Run ``arguments`` on this node, and pipe the output to the command ``reading`` on the node ``other``."""
+        own_environment, other_environment = await self._log_in(), await other._log_in()
         here = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
         there = other.command(_IN_DIRECTORY, (other.working_directory, *reading))
         async with contextlib.AsyncExitStack() as stack:
             reader, writer = os.pipe()
             try:
-                sender = child_process(here, self.environment, stdout=writer, stderr=None)
-                receiver = child_process(there, self.environment, stdin=reader, stdout=None, stderr=None)
+                os.write(writer, password_lines(other.place.host))
+                sender = child_process(here, own_environment, stdin=PIPE, stdout=writer, stderr=None)
+                receiver = child_process(there, other_environment, stdin=reader, stdout=None, stderr=None)
                 started = [await stack.enter_async_context(each) for each in (sender, receiver)]
             finally:
                 os.close(reader)
                 os.close(writer)
             try:
                 async with asyncio.timeout(seconds):
+                    await started[0].communicate(password_lines(self.place.host))
                     statuses = [await each.wait() for each in started]
             except TimeoutError:
                 raise self._failure(f"the copy to {other.name} did not end within {seconds:g} s", b"") from None
@@ -335,13 +341,26 @@ class NodeShell(Struct, frozen=True):
     @contextlib.asynccontextmanager
     async def started(self, script: str, *arguments: str, errors: int = DEVNULL) -> AsyncIterator[Process]:
         """Run a shell script on the node's host until the block ends. Raises ``NodeFailed``."""
-        shell = child_process(self.command(script, arguments), self.environment, stdin=PIPE, stderr=errors)
+        environment = await self._log_in()
+        password = password_lines(self.place.host)
+        shell = child_process(self.command(script, arguments), environment, stdin=PIPE, stderr=errors)
         async with contextlib.AsyncExitStack() as stack:
             try:
                 process = await stack.enter_async_context(shell)
             except OSError as error:
                 raise self._failure(f"cannot run a shell: {error.strerror}", b"") from None
+            if password and process.stdin is not None:
+                process.stdin.write(password)
             yield process
+
+    async def _log_in(self) -> Mapping[str, str]:
+        """Prepare SSH and sudo for the node's host, and return the environment for ``command``."""
+        host = self.place.host
+        if not isinstance(host, SshHost):
+            return self.environment
+        await choose_login(host, self.environment)
+        await unlock_sudo((host,), self.environment)
+        return ssh_environment(host, self.environment)
 
     def command(self, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
         """Return the program and its arguments that run a shell script on the node's host."""
@@ -358,8 +377,7 @@ class NodeShell(Struct, frozen=True):
             if host.is_pod or not self.works_while_stopped:
                 return (*host.words, *here)
             return ("sh", "-c", _IN_DOCKER, "sh", host.host, self.volumes.image, self.volumes.user, *here)
-        there = shlex.join((*(("sudo", "-n") if host.sudo else ()), *here))
-        return ssh_command(host, self.environment, there)
+        return ssh_command(host, self.environment, remote_command(host, shlex.join(here)))
 
     def _outside(self, path: str) -> str:
         """Map a path that the container cannot replace to its path on this machine. Other paths stay the same."""
@@ -370,7 +388,9 @@ class NodeShell(Struct, frozen=True):
         return path
 
     def _failure(self, what: str, printed: bytes) -> NodeFailed:
-        words = harmless_line(printed.decode("utf-8", "replace"))
+        words, host = harmless_line(printed.decode("utf-8", "replace")), self.place.host
+        if isinstance(host, SshHost) and host.sudo and requires_password(words):
+            words = sudo_obstacle(host, words)
         return NodeFailed(printable(f"{self.name}: {what}" + (f": {words}" if words else "")))
 
 

@@ -21,6 +21,13 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import UnreachedError
 from symphony_doctor.sources.remote.container_host import ContainerHost, container_failure, harmless_line, quoted
 from symphony_doctor.sources.remote.host import RemoteHost, SshHost
+from symphony_doctor.sources.remote.remote_sudo import (
+    note_success,
+    password_lines,
+    remote_command,
+    sudo_obstacle,
+    unlock_sudo,
+)
 from symphony_doctor.sources.remote.script import GREETING, WATCH, script
 from symphony_doctor.sources.remote.ssh_client import choose_login, ssh_command, ssh_environment
 
@@ -57,7 +64,7 @@ def _ssh_failure(text: str, host: SshHost, status: int | None) -> tuple[Reason, 
     if re.search("(?:connection|operation).* timed out", lower):
         return Reason.TIMED_OUT, f"while connecting. Try `{command} true`"
     if "sudo:" in lower or "sudoers" in lower or (host.sudo and status in {1, 126, 127}):
-        return Reason.NO_CONNECTION, "sudo requires a password. Allow NOPASSWD for sh, or do not use --sudo"
+        return Reason.NO_CONNECTION, sudo_obstacle(host, lower)
     if status in {126, 127}:
         return Reason.NO_CONNECTION, "the user has no POSIX shell on this host. The doctor needs sh, tar and find"
     ended = "" if status is None else f" (ssh exit status {status})"
@@ -215,6 +222,7 @@ class RemoteSession:
         if lines[1]:
             why = f"the doctor needs {harmless_line(lines[1])} on this host"
             raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
+        note_success(self.host)
         connection = lines[0].split(" ")
         self.seen_as = connection[2] if len(connection) == 4 else None  # noqa: PLR2004 - client, port, server, port
 
@@ -226,8 +234,11 @@ class RemoteSession:
             await self._start(words, child_environment(self.environment))
             return
         await choose_login(host, self.environment, deadline.remaining)
-        words = ssh_command(host, self.environment, _command(size, sudo=host.sudo), connect_seconds=deadline.remaining)
+        await unlock_sudo((host,), self.environment, deadline.remaining, may_ask=False)
+        command, password = _command(host, size), password_lines(host)
+        words = ssh_command(host, self.environment, command, connect_seconds=deadline.remaining)
         await self._start(words, ssh_environment(host, self.environment))
+        self._send(password)
 
     async def _start(self, words: Sequence[str], environment: Mapping[str, str]) -> None:
         """Start the program in a new process group. Raises ``OSError``."""
@@ -293,7 +304,6 @@ class RemoteSession:
         return Missing.of(Reason.NO_CONNECTION, self.where, why)
 
 
-def _command(size: int, *, sudo: bool) -> str:
+def _command(host: SshHost, size: int) -> str:
     """Return the remote command, for any login shell: sh reads ``size`` bytes of script and runs them."""
-    read = f"""exec {"sudo -n -- " if sudo else ""}sh -c '{_READ_SCRIPT.format(size=size)}'"""
-    return f'{read} symphony-doctor "$SSH_CONNECTION"'
+    return remote_command(host, f"""sh -c '{_READ_SCRIPT.format(size=size)}' symphony-doctor "$SSH_CONNECTION\"""")

@@ -265,7 +265,10 @@ def test_sudo_that_would_ask_is_said(tree: Path, tmp_path_factory: pytest.TempPa
     programs = tree / "programs"
     programs.mkdir()
     (programs / "sudo").write_text("#!/bin/sh\necho 'sudo: a password is required' >&2\nexit 1\n")
-    (programs / "sudo").chmod(0o755)
+    # root needs no sudo
+    (programs / "id").write_text("#!/bin/sh\necho 1000\n")
+    for program in programs.iterdir():
+        program.chmod(0o755)
     root = tmp_path_factory.mktemp("sshd") / "host"
     with host(root, f"SetEnv PATH={programs}:/usr/bin:/bin") as remote:
         done = run(remote, *behind(remote, tree, "node1"), "--sudo")

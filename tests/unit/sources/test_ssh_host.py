@@ -73,16 +73,15 @@ def test_one_directory_of_a_host_is_one_node(tmp_path: Path) -> None:
     assert len(node_directories(("ssh://n1/opt/symphony", "ssh://n2/opt/symphony"))) == 2
     with pytest.raises(UsageError, match="are the same directory"):
         node_directories(("ssh://n1/opt/symphony", "x=ssh://n1/opt/symphony/"))
-    with pytest.raises(UsageError, match="--sudo is only for ssh:// nodes"):
-        node_directories((str(tmp_path),), sudo=True)
+    assert node_directories((str(tmp_path),), sudo=True)[0].host is None
 
 
 def test_the_command_is_read_alike_by_every_shell() -> None:
     for sudo in (False, True):
-        command = _command(4000, sudo=sudo)
+        command = _command(SshHost("n2", sudo=sudo), 4000)
         # what csh and fish would read otherwise than sh
         assert not set(command) & set("\\!`\n")
-        assert command.startswith("exec sudo -n -- sh -c '" if sudo else "exec sh -c '")
+        assert (command.startswith("exec sh -c '"), "sudo -n -- " in command) == (True, sudo)
 
 
 @pytest.mark.parametrize(
@@ -96,7 +95,10 @@ def test_the_command_is_read_alike_by_every_shell() -> None:
         ("ssh: connect to host n2 port 2222: Connection refused", 255, State.UNREACHABLE, "the SSH port refuses"),
         ("ssh: connect to host n2 port 2222: Connection timed out", 255, State.TIMED_OUT, "timed out while connecting"),
         ("Connection to 10.0.0.2 port 2222 timed out", 255, State.TIMED_OUT, "timed out while connecting"),
-        ("sudo: a password is required", 1, State.UNREACHABLE, "Allow NOPASSWD for sh, or do not use --sudo"),
+        ("sudo: a password is required", 1, State.UNREACHABLE, "sudo requires a password"),
+        ("sudo: sorry, you must have a tty to run sudo", 1, State.UNREACHABLE, "!requiretty"),
+        ("op is not in the sudoers file.", 1, State.UNREACHABLE, "does not let this user run sh as root"),
+        ("sh: 1: exec: sudo: not found", 127, State.UNREACHABLE, "sudo is not installed"),
         ("sh: not found", 127, State.UNREACHABLE, "no POSIX shell"),
         ("client_loop: send disconnect: Broken pipe", 255, State.UNREACHABLE, "the connection was lost"),
         ("", None, State.UNREACHABLE, "the connection was lost. Try"),
