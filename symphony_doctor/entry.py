@@ -1,5 +1,6 @@
 """The entry point: handles signals from the start, also while the command line is imported."""
 
+import os
 import signal
 import sys
 from types import FrameType
@@ -20,8 +21,13 @@ def main() -> None:
         import gc  # noqa: PLC0415 - an interrupt is handled from here on
 
         gc.set_threshold(_GARBAGE_AFTER)
+        if "SUDO_UID" in os.environ and os.geteuid() == 0 and _is_installed_by(os.environ["SUDO_UID"]):
+            # the user could not upgrade or remove an installation with directories of root
+            sys.dont_write_bytecode = True
         from symphony_doctor.cli.main import main as run  # noqa: PLC0415 - the slow import
         from symphony_doctor.console.hangup import discard_terminal_output  # noqa: PLC0415
+        from symphony_doctor.console.launcher import HANDOVER_OPTION, find_launcher  # noqa: PLC0415
+        from symphony_doctor.model.offers import launched_by  # noqa: PLC0415
 
         def hang_up(number: int, frame: FrameType | None) -> None:
             discard_terminal_output()
@@ -30,7 +36,13 @@ def main() -> None:
         for number, handler in ((signal.SIGTERM, _terminate), (signal.SIGHUP, hang_up)):
             if signal.getsignal(number) is signal.SIG_DFL:
                 signal.signal(number, handler)
-        run()
+        launcher = find_launcher(os.environ)
+        if sys.argv[1:] and sys.argv[1].startswith(HANDOVER_OPTION):
+            from symphony_doctor.console.elevation import take_over  # noqa: PLC0415
+
+            launcher = take_over(sys.argv.pop(1), launcher)
+        with launched_by(launcher):
+            run()
     except KeyboardInterrupt:
         # during the imports, or while the command line handled an earlier interrupt
         signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -39,6 +51,11 @@ def main() -> None:
     finally:
         # what is left takes no time, and a traceback of it would help nobody
         signal.signal(signal.SIGINT, signal.SIG_IGN)
+
+
+def _is_installed_by(user_id: str) -> bool:
+    # the modules of the executable file are in an archive
+    return user_id != "0" and os.path.exists(__file__) and str(os.stat(__file__).st_uid) == user_id  # noqa: PTH110, PTH116 - no import
 
 
 def _terminate(number: int, _frame: FrameType | None) -> None:

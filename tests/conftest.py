@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,11 +22,20 @@ network_guard.install()
 
 from symphony_doctor.lab.ports import RANGE_VARIABLE  # noqa: E402 - after the tap
 from tests.support.how_to import Documented  # noqa: E402
+from tests.support.program import PROGRAM  # noqa: E402
 
 pytest_plugins = [f"tests.plugins.{name}" for name in ("live", "failures", "recording", "stages", "summary")]
 
 _STARTUP = str(Path(network_guard.__file__).parent)
 os.environ["PYTHONPATH"] = os.pathsep.join(dict.fromkeys((_STARTUP, *filter(None, [os.environ.get("PYTHONPATH")]))))
+
+# as for a user who has installed the doctor, so that it offers commands by its plain name
+_PROGRAMS = tempfile.TemporaryDirectory(prefix="doctor-")
+Path(_PROGRAMS.name, "symphony-doctor").symlink_to(PROGRAM.absolute())
+Path(_PROGRAMS.name).chmod(0o755)
+os.environ["PATH"] = f"{_PROGRAMS.name}{os.pathsep}{os.environ['PATH']}"
+for _name in ("UV", "SUDO_COMMAND", "SUDO_UID", "SUDO_USER"):
+    os.environ.pop(_name, None)
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # started in the background of a shell: every program of the tests would ignore Ctrl-C, too

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
 
@@ -12,6 +12,7 @@ import click
 from msgspec.structs import replace
 
 from symphony_doctor.cli.login import LoginOptions, log_in
+from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with_sudo, needs_root
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
@@ -35,6 +36,7 @@ def add_discovered(
     nodes = list(given)
     for option, search in _searches(local=local, docker=docker, kubernetes=kubernetes, offline=offline):
         if not search.found:
+            _offer_sudo(search.searched)
             places = "".join(f"\n  {each}" for each in search.searched)
             raise UsageError(
                 f"{option} found no node, that is, no directory with symphony.config or nats.config. Use "
@@ -67,6 +69,7 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
     else:
         for place in dict.fromkeys(each for each in searched if each.endswith(DENIED)):
             click.echo(printable(f"Cannot look for a node in {place}"), err=True)
+        _offer_sudo(searched)
         return ()
     if wanted.is_any and (servers := log_in(wanted, os.environ, named=False).servers):
         from symphony_doctor.sources.discovery.peers import is_any_of
@@ -99,6 +102,8 @@ def with_peers(
     while True:
         began = time.monotonic()
         peers = run_interruptible(find_peers(known, servers, login, dict(os.environ), timeout))
+        if ask_for_remote_sudo(peers.nodes, timeout):
+            continue
         # the directory of a host that timed out is only a guess
         searched = chain(peers.nodes, *peers.located.values())
         late = {node.place: node.failure for node in searched if node.failure}
@@ -122,6 +127,7 @@ def located(named: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDi
         return named
     from symphony_doctor.sources.discovery.peers import locate_nodes
 
+    ask_for_remote_sudo(named, seconds)
     found = run_interruptible(locate_nodes(named, dict(os.environ), seconds))
     for place, nodes in found.items():
         if len(nodes) > 1:
@@ -169,6 +175,11 @@ def _places(*, offline: bool) -> Iterator[Search]:
     yield from (search for _, search in _searches(local=True, docker=None, offline=offline))
     if any((Path.cwd() / name).is_file() for name in NAMES):
         yield from (search for _, search in _searches(local=False, docker="", offline=offline))
+
+
+def _offer_sudo(searched: Iterable[str]) -> None:
+    if any(map(needs_root, searched)) and (command := command_with_sudo()):
+        click.echo(f"To look as root: {command}", err=True)
 
 
 def _shown(node: NodeDirectory) -> str:

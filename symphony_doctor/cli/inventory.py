@@ -165,17 +165,19 @@ class LoadedInventory(Struct, frozen=True):
             yield name
 
 
-def load_inventory(inventory: Path | None, profile: str | None, *, none: bool) -> LoadedInventory | None:
+def load_inventory(
+    inventory: Path | None, profile: str | None, *, none: bool, is_quiet: bool = False
+) -> LoadedInventory | None:
     """Read the inventory that is named or found; raises ``UsageError`` or ``InputError`` with the key path."""
     if none and (inventory is not None or profile is not None):
         raise UsageError("--no-inventory cannot be used with --inventory or --profile")
     path = inventory
     if path is None and not none:
         found = find_inventory(Path.cwd(), os.environ)
-        if found is not None and found.refused:
-            click.echo(f"inventory {found.path} is ignored: {found.refused}. To use it, pass --inventory", err=True)
-        elif found is not None:
+        if found is not None and not found.refused:
             path = found.path
+        elif found is not None and not is_quiet:
+            click.echo(f"inventory {found.path} is ignored: {found.refused}. To use it, pass --inventory", err=True)
     if path is None:
         if profile is not None:
             raise UsageError(f"--profile {profile}: no inventory found. Use --inventory FILE")
@@ -227,8 +229,8 @@ def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bo
         logs += [LogFile(_log_file(loaded_inventory, each, at), name) for each, at in each_of(node.log, (*path, "log"))]
         if found is None and server is None:
             raise loaded_inventory.wrong(path, "expected dir, nats or both")
-    if sudo and not has_peers and not any(isinstance(each.host, SshHost) for each in directories):
-        raise UsageError("--sudo is only for ssh:// nodes, and the inventory has none")
+    if sudo and not has_peers and not any(isinstance(each.host, SshHost | None) for each in directories):
+        raise UsageError("--sudo is only for nodes on this machine and for ssh:// nodes. The inventory has none")
     balancers = each_of(loaded_inventory.choice.value("load_balancers"), loaded_inventory.choice.path("load_balancers"))
     urls = each_of(loaded_inventory.choice.value("url"), loaded_inventory.choice.path("url"))
     return InventoryTargets(

@@ -18,8 +18,13 @@ from symphony_doctor.sources.files.reading import directory_at
 from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node.paths import has_data
-from symphony_doctor.sources.remote.container_host import ContainerUrlError, is_container, parse_container
-from symphony_doctor.sources.remote.host import SshHost, SshUrlError, is_host_name, is_remote, parse
+from symphony_doctor.sources.remote.container_host import (
+    ContainerHost,
+    ContainerUrlError,
+    is_container,
+    parse_container,
+)
+from symphony_doctor.sources.remote.host import SshUrlError, is_host_name, is_remote, parse
 
 _MOST_NAMED: Final = 5
 
@@ -50,6 +55,11 @@ def _named(text: str) -> tuple[str | None, str]:
     """Split ``[NAME=]PATH``. The text before the first equals sign is a name only if it contains no slash."""
     name, given, path = text.partition("=")
     return (name, path) if given and name and "/" not in name else (None, text)
+
+
+def is_local_node(text: str) -> bool:
+    """Tell whether ``[NAME=]DIR`` is a directory on this machine."""
+    return not is_remote(text) and not is_remote(_named(text)[1])
 
 
 def in_full(text: str) -> str:
@@ -145,7 +155,7 @@ def node_directories(
 ) -> tuple[NodeDirectory, ...]:
     """Parse every ``--node``. Raises ``UsageError`` if a directory or a name occurs twice.
 
-    ``sudo`` needs an ssh:// node, or ``has_peers``, which is true with ``--ssh``.
+    ``sudo`` needs a node that is not in a container, or ``has_peers``, which is true with ``--ssh``.
     """
     found: list[NodeDirectory] = []
     places: dict[str, str] = {}
@@ -158,6 +168,6 @@ def node_directories(
             raise UsageError(f"--node: two directories are named {node.name}")
         places[place] = text
         found.append(node)
-    if sudo and not has_peers and not any(isinstance(node.host, SshHost) for node in found):
-        raise UsageError("--sudo is only for ssh:// nodes. Use --ssh, or --node ssh://[USER@]HOST/DIR")
+    if sudo and not has_peers and found and all(isinstance(node.host, ContainerHost) for node in found):
+        raise UsageError("--sudo is only for nodes on this machine and for ssh:// nodes")
     return tuple(found)

@@ -14,7 +14,7 @@ from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.login import exposure_warnings
 from symphony_doctor.cli.options import Option, OptionSet
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.console.invocation import Invocation
+from symphony_doctor.console.invocation import Invocation, carry
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.sources.nats.credentials import creds_file
 
@@ -89,9 +89,11 @@ def _read(
         click.echo(line, err=True)
     fields |= {"temporary_keys": True} if fields.get("lasting_keys") else {}
     fields["typed"] = click.get_current_context().ensure_object(Invocation).arguments
-    return RepairOptions(
+    options = RepairOptions(
         confirmed=frozenset(yes_destructive), credentials=credentials, services=by_name(services), **fields
     )
+    carry(journal=("--journal", str(options.journal)) if options.journal else (), services=options.service_options)
+    return options
 
 
 def by_name(options: Iterable[str]) -> dict[str, str]:

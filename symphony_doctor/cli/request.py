@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,7 @@ from symphony_doctor.cli.inventory import (
 )
 from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.paths import balancer_file, in_full, log_file, node_directories
+from symphony_doctor.cli.privileges import ask_for_remote_sudo
 from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import NoClusterError, UsageError
 from symphony_doctor.formats.printable import printable
@@ -101,6 +103,7 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
     reached = () if offline else (*taken.servers, *login.servers)
     if not (directories or reached or bundles or public or taken.urls):
         raise NoClusterError(no_cluster_error(loaded_inventory))
+    ask_for_remote_sudo(directories, target.seconds)
     if ssh is not None:
         directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=target.seconds, slow_reads=slow_reads)
     if target.debug_pods is not None and not any(each.place.startswith(KUBERNETES) for each in directories):
@@ -109,13 +112,7 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
     print_notices(
         (*inventory_lines(loaded_inventory, judging, directories, reached, wanted.said, is_named=is_named), *login.said)
     )
-    options = {
-        "node": target.nodes, "local": target.local, "docker": docker, "kubernetes": target.kubernetes, "ssh": ssh,
-        "sudo": sudo, "inventory": target.inventory, "profile": target.profile, "no-inventory": target.no_inventory,
-        "server": given.servers, "creds": given.creds, "nkey": given.nkey, "context": given.context,
-        "no-seeds": target.no_seeds, "offline": offline, "tlsca": given.tlsca, "tlscert": given.tlscert,
-        "tlskey": given.tlskey, "url": target.urls, "debug-pods": target.debug_pods,
-    }  # fmt: skip
+    options = _options(target) | {"docker": docker, "offline": offline, "ssh": ssh}
     # only existence is checked here; the report names files that cannot be read or parsed
     balancers = tuple(dict.fromkeys(map(balancer_file, target.load_balancers)))
     return Request(
@@ -152,6 +149,23 @@ def _ssh_user(target: Target, named: tuple[NodeDirectory, ...]) -> str | None:
     if target.ssh is None and any(node.is_only_host for node in named):
         return ""
     return target.ssh
+
+
+def cluster_options(target: Target) -> tuple[str, ...]:
+    """Return the options that lead every other command to the same cluster, without the logins in URLs."""
+    servers = tuple(re.sub(r"[^,/]*@", "", urls) for urls in target.login.servers)
+    return _words(_options(target) | {"server": servers, "offline": False, "url": (), "debug-pods": None})
+
+
+def _options(target: Target) -> dict[str, Any]:
+    login = target.login
+    return {
+        "node": target.nodes, "local": target.local, "docker": target.docker, "kubernetes": target.kubernetes,
+        "ssh": target.ssh, "sudo": target.sudo, "inventory": target.inventory, "profile": target.profile,
+        "no-inventory": target.no_inventory, "server": login.servers, "creds": login.creds, "nkey": login.nkey,
+        "context": login.context, "no-seeds": target.no_seeds, "offline": target.offline, "tlsca": login.tlsca,
+        "tlscert": login.tlscert, "tlskey": login.tlskey, "url": target.urls, "debug-pods": target.debug_pods,
+    }  # fmt: skip
 
 
 def _in_full(options: Mapping[str, Any], logs: tuple[str, ...]) -> dict[str, object]:

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import click
 
 from symphony_doctor.cli.completion import complete_directory, complete_file
+from symphony_doctor.cli.inventory import load_inventory
 from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.cli.options import Option, OptionSet
-from symphony_doctor.cli.request import Target
+from symphony_doctor.cli.paths import is_local_node
+from symphony_doctor.cli.privileges import has_node_here, use_local_sudo
+from symphony_doctor.cli.request import Target, cluster_options
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.console.invocation import carry
 
-SUDO: Final = Option("--sudo", is_flag=True, help="Read nodes through SSH with passwordless sudo.")
+SUDO: Final = Option("--sudo", is_flag=True, help="Become root with sudo on each node: here and through SSH.")
 NO_SEEDS: Final = Option("--no-seeds", is_flag=True, help="Do not make users from the seeds in symphony.config.")
 DEBUG_PODS: Final = Option(
     "--debug-pods",
@@ -54,6 +58,28 @@ INVENTORY: Final = (
 )
 
 
+def _read_target(**options: Any) -> Target:  # noqa: ANN401 - the fields of the target
+    """Return the target of a command, which continues under sudo if ``--sudo`` includes a node of this machine."""
+    target = Target(**options)
+    # a command without --node has its nodes as arguments
+    if target.sudo and "nodes" in options and _has_local_node(target):
+        use_local_sudo()
+    carry(cluster=cluster_options(target), reads_bundles=bool(target.bundles))
+    return target
+
+
+def _has_local_node(target: Target) -> bool:
+    if target.local or target.docker is not None or any(map(is_local_node, target.nodes)):
+        return True
+    if target.nodes or target.kubernetes is not None or target.login.servers or target.bundles:
+        return False
+    inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory, is_quiet=True)
+    nodes = inventory.choice.value("nodes").values() if inventory is not None else ()
+    if not nodes:
+        return has_node_here()
+    return any(node.dir is not None and node.ssh is None and is_local_node(node.dir) for node in nodes)
+
+
 _LOGIN: Final = OptionSet(
     "login",
     LoginOptions,
@@ -73,7 +99,7 @@ _LOGIN: Final = OptionSet(
 
 _HOSTS: Final = OptionSet(
     "target",
-    Target,
+    _read_target,
     Option(
         "--ssh",
         is_flag=False,

@@ -21,6 +21,7 @@ from symphony_doctor.cli.target_options import DEBUG_PODS, RUNNING_CLUSTER
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands import backup_restore
 from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.invocation import carry
 from symphony_doctor.console.output import print_document, write_json
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
@@ -169,6 +170,7 @@ def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_j
 
     directory = directory or _of_inventory()
     backup = open_backup(directory, at)
+    carry(backup=(str(backup.folder),))
     others = [each for each in all_folders(directory) if each != backup.folder]
     document = {**summary(backup), "others": [*map(str, others)], "manifest": msgspec.to_builtins(backup.manifest)}
     _print(document if is_json else contents_lines(backup, others, is_detailed=not is_brief))
@@ -209,6 +211,7 @@ def verify(
 
     directory = directory or _of_inventory()
     backup = open_backup(directory, at)
+    carry(backup=(str(backup.folder),))
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
     tests_identity = bool(passphrase_file or key or ask_passphrase) and not damaged

@@ -14,6 +14,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.backup_secrets import KEY_FILE, PASSPHRASE_FILE, secret_for
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import JSON, Option
+from symphony_doctor.cli.privileges import use_local_sudo
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
     DRY_RUN,
@@ -28,6 +29,7 @@ from symphony_doctor.cli.target_options import RUNNING_CLUSTER, SUDO
 from symphony_doctor.cli.time_options import TIME, last_second
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import UsageError
 
 if TYPE_CHECKING:
@@ -131,7 +133,9 @@ def _open(
     request = request_of(target, is_for_change=True)
     if (directory := directory or request.backups) is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
-    return open_frame(request, options, is_json=is_json), open_backup(directory, at)
+    frame, backup = open_frame(request, options, is_json=is_json), open_backup(directory, at)
+    carry(backup=(str(backup.folder),))
+    return frame, backup
 
 
 @click.command("restore-node")
@@ -141,7 +145,7 @@ def _open(
 @AT
 @KEY_FILE
 @PASSPHRASE_FILE.but(help="File with the passphrase.  [default: ask]")
-@SUDO.but(help="Use sudo on the host of an ssh:// target. It must not ask for a password.")
+@SUDO.but(help="Become root with sudo on the host of TARGET.")
 @change_options(DRY_RUN, YES, YES_DESTRUCTIVE.but(metavar="NODE", help="Replace files that differ, and keep copies."))
 @JSON
 def restore_node(
@@ -173,7 +177,11 @@ def restore_node(
     from symphony_doctor.workflows import backup_restore as workflow
     from symphony_doctor.workflows.frames import open_frame
 
+    if sudo and not is_remote(target):
+        use_local_sudo()
+    carry(cluster=(*(("--node", target) if is_remote(target) else ()), *(("--sudo",) if sudo else ())))
     backup = open_backup(directory, at)
+    carry(backup=(str(backup.folder),))
     try:
         host, path = parse(target, sudo=sudo) if is_remote(target) else (None, Path(target).absolute())
     except ValueError as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -19,6 +20,7 @@ from symphony_doctor.console.output import check_writable, print_document, write
 from symphony_doctor.errors import DoctorError, InputError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.reports.inventory_text import Entry, Table
 from symphony_doctor.secrets.redaction import Secrets
@@ -168,10 +170,14 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
     except UnicodeEncodeError:
         raise InputError("cannot write the inventory: a path is not valid UTF-8") from None
     write_clean(text, known, output)
+    if os.geteuid() == 0 and output.is_file():
+        # under sudo, the doctor ignores an inventory of an ordinary user
+        with suppress(OSError):
+            os.lchown(output, 0, 0)
     for table in found:
         for line in chosen(table):
             click.echo(printable(line), err=True)
-    click.echo(f"Created {output}. `symphony-doctor run` now uses it", err=True)
+    click.echo(f"Created {output}. {doctor_command('run')} now uses it", err=True)
 
 
 def _request(target: Target) -> Request:

@@ -14,6 +14,7 @@ from symphony_doctor.cli.discovery import located, with_peers
 from symphony_doctor.cli.inventory import LoadedInventory, load_inventory, login_options_from, named_node, print_notices
 from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.option_groups import GroupedCommand
+from symphony_doctor.cli.privileges import ask_for_remote_sudo, use_local_sudo
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
     ALLOW_PAUSE,
@@ -25,10 +26,11 @@ from symphony_doctor.cli.repair_options import (
     by_name,
     change_options,
 )
-from symphony_doctor.cli.request import Target
+from symphony_doctor.cli.request import Target, cluster_options
 from symphony_doctor.cli.target_options import ACCESS
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -104,6 +106,7 @@ def command(
     if "" in (hosts := by_name(addresses)):
         raise UsageError("--address: expected NAME=HOST")
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
+    _prepare_access((primary, *others), inventory, target)
     wanted = _login_options(target, inventory, primary)
     login = log_in(wanted, os.environ, named=True)
     access = Request(
@@ -137,6 +140,15 @@ def command(
     backups = tuple(filter(None, (backup, inventory.backups if inventory is not None else None)))
     request = JoinRequest(start.shells, hosts, tuple(dict.fromkeys(replaced)), mode, backups)
     return run_interruptible(join(request, frame))
+
+
+def _prepare_access(texts: tuple[str, ...], inventory: LoadedInventory | None, target: Target) -> None:
+    """Get root's rights on the nodes if they need sudo, and let offered commands find the same nodes."""
+    nodes = [named_node(inventory, text, sudo=target.sudo)[0] for text in texts]
+    if target.sudo and any(node.host is None for node in nodes):
+        use_local_sudo()
+    ask_for_remote_sudo(nodes, target.seconds)
+    carry(cluster=cluster_options(replace(target, nodes=tuple(node.place for node in nodes))))
 
 
 def _login_options(target: Target, inventory: LoadedInventory | None, primary: str) -> LoginOptions:

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from symphony_doctor.model.offers import carrying
+
 if TYPE_CHECKING:
     from symphony_doctor.secrets.redaction import Secrets
 
@@ -24,6 +26,11 @@ def is_debugging() -> bool:
     context = click.get_current_context(silent=True)
     invocation = context.find_object(Invocation) if context is not None else None
     return invocation is not None and invocation.debug
+
+
+def carry(**options: object) -> None:
+    """Let the commands that this call offers repeat some of its options: the fields of ``Carried``."""
+    click.get_current_context().with_resource(carrying(**options))
 
 
 def remember(known: Secrets) -> Secrets:

@@ -16,6 +16,7 @@ import click
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.sudo_caller import give_to_sudo_caller
 
 
 def is_screen(stream: IO[str]) -> bool:
@@ -149,12 +150,13 @@ def _umask() -> int:
 def replace_file(path: Path) -> Iterator[IO[bytes]]:
     """Give a new file that takes the place of ``path`` at the end, or is gone where anything was raised.
 
-    Nobody but its owner reads it, until it is given another mode.
+    Nobody but its owner reads it, until it is given another mode. Under sudo, the owner can be its caller.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     try:
         with os.fdopen(handle, "wb") as file:
+            give_to_sudo_caller(handle, path.parent)
             yield file
         temporary.replace(path)
     except BaseException:

@@ -15,6 +15,15 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model.offers import (
+    PROGRAM,
+    for_this_shell,
+    launcher,
+    needs_sudo_on_nodes,
+    with_carried_options,
+    without_missing_sudo,
+)
+
 EDITOR: Final = "${EDITOR:-vi}"
 """The placeholder program for a manual edit. Reports show an instruction instead of the command."""
 
@@ -25,6 +34,9 @@ EXPORT_CREDENTIALS: Final = (
 
 IN_BACKGROUND: Final = " >/dev/null & sleep 3"
 """The end of a line whose program keeps running."""
+
+NO_BREAK: Final = "\U0010ffff"
+"""A space at which no line may end. It is not a character, so no text contains it."""
 
 _LONGEST: Final = 4096
 """The maximum length of an argument, which is that of the longest path."""
@@ -137,7 +149,7 @@ def cautions(commands: Sequence[Command]) -> Iterator[str]:
     if versions := [each.nats_version for each in commands if each.nats_version]:
         yield f"Needs nats {max(versions, key=lambda each: [*map(int, re.findall('[0-9]+', each))])} or later"
     asking = next((command for command in commands if command.asks), None)
-    if asking is not None and asking.arguments[:1] == ("symphony-doctor",):
+    if asking is not None and asking.arguments[:1] == (PROGRAM,):
         yield "Paste the command alone, because it shows its plan and asks"
     elif asking is not None:
         yield "Paste the nats command alone, and answer its question with yes"
@@ -169,6 +181,51 @@ def command_of(text: str) -> Command:
 def shell_line(*arguments: str) -> str:
     """Return one command as a line to paste, or the comment that explains why it cannot be."""
     return next(iter(paste_lines((Command(arguments),), in_order=True)))
+
+
+def doctor_line(command: str, *arguments: str) -> str:
+    """Return a command of the doctor as a line to paste, with the options that lead to the cluster of this call.
+
+    ``command`` is split at its spaces, so names belong in ``arguments``.
+    """
+    return shell_line(PROGRAM, *with_carried_options((*command.split(), *arguments)))
+
+
+def doctor_command(command: str, *arguments: str) -> str:
+    """Return ``doctor_line`` between backticks, for a sentence."""
+    return f"`{doctor_line(command, *arguments)}`"
+
+
+def repair_advice() -> str:
+    """Return the sentence that sends a person to a diagnosis."""
+    return f"{doctor_command('run')} shows the repair"
+
+
+def with_own_program(examples: str) -> str:
+    """Return lines of examples with the words that start the doctor, if its plain name does not."""
+    current = launcher()
+    if current.as_now == (PROGRAM,):
+        return examples
+    starts = {PROGRAM: current.with_sudo_option, f"sudo {PROGRAM}": current.as_root}
+    return re.sub(f"(?m)^( +)((?:sudo )?{PROGRAM})(?= )", lambda found: found[1] + _join(starts[found[2]]), examples)
+
+
+def with_unbroken_commands(text: str) -> str:
+    """Replace the spaces in the quoted commands of the doctor by ``NO_BREAK``, so that wrapping keeps them whole."""
+    if "`" not in text:
+        return text
+    current = launcher()
+    starts = {(PROGRAM,), current.as_now, current.as_root, current.with_sudo_option}
+    programs = "|".join(re.escape(_join(words)) for words in starts)
+    return re.sub(f"`(?:{programs}) [^`]+`", lambda found: found[0].replace(" ", NO_BREAK), text)
+
+
+def with_doctor_commands(text: str) -> str:
+    """Return a text of the doctor's own with each quoted command as ``doctor_command`` writes it.
+
+    The text must contain nothing from a cluster.
+    """
+    return re.sub(rf"`{PROGRAM}\s+([^`]+)`", lambda found: doctor_command(found[1]), text)
 
 
 def confirmation(name: str) -> str:
@@ -270,15 +327,21 @@ def command_line(command: Command) -> str:
     """Return a command as one line for sh, bash, zsh and fish."""
     if command.is_shell_line:
         return command.arguments[0]
-    redirection = "" if command.input is None else f" < {_join((command.input,))}"
-    line = f"{_join(command.arguments)}{redirection}"
+    # a command for another machine keeps the doctor's plain name
+    typed = for_this_shell if command.node is None or command.is_here else without_missing_sudo
+    line = _join(typed(command.arguments))
+    if command.input not in {None, "/dev/null"} and command.node is not None and needs_sudo_on_nodes():
+        # the shell would open the file with the user's rights
+        line = f"{_join(('sudo', 'cat', path_argument(command.input or '')))} | {line}"
+    elif command.input is not None:
+        line += f" < {_join((command.input,))}"
     if command.in_background:
         return line + IN_BACKGROUND
     if command.pipe:
-        line += f" | {_join(command.pipe)}"
+        line += f" | {_join(typed(command.pipe))}"
     if command.checks_pipe:
         line = _join(("bash", "-o", "pipefail", "-c", line))
-    return f"{line} && {_join(command.then)}" if command.then else line
+    return f"{line} && {_join(typed(command.then))}" if command.then else line
 
 
 def _join(arguments: tuple[str, ...]) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from symphony_doctor.model.command import NO_BREAK, with_unbroken_commands
+
 
 def join_names(names: Iterable[str]) -> str:
     """Join names as a sentence does: ``a, b and c``."""
@@ -31,7 +33,8 @@ def cut_middle(text: str, most: int = 24) -> str:
 
 
 def wrap(text: str, width: int, first: str = "", indent: str = "") -> list[str]:
-    """Break a paragraph only at spaces, so that names stay whole. Lines begin with ``first``, then with ``indent``."""
+    """Break a paragraph at spaces, but not inside a command. Lines begin with ``first``, then with ``indent``."""
     import textwrap  # noqa: PLC0415 - a diagnosis does not need it
 
-    return textwrap.TextWrapper(width, first, indent, break_long_words=False, break_on_hyphens=False).wrap(text)
+    wrapper = textwrap.TextWrapper(width, first, indent, break_long_words=False, break_on_hyphens=False)
+    return [line.replace(NO_BREAK, " ") for line in wrapper.wrap(with_unbroken_commands(text))]

@@ -15,6 +15,9 @@ from msgspec import Struct
 
 NAME = "symphony-doctor.toml"
 
+TRUSTED_OWNER = "SYMPHONY_DOCTOR_TRUSTED_OWNER"
+"""The variable with the ID of the user for whom ``--sudo`` has made the doctor root."""
+
 
 class FoundInventory(Struct, frozen=True):
     """An inventory file that was found. ``refused`` is the reason not to use it, or empty."""
@@ -31,7 +34,7 @@ def find_inventory(working: Path, environment: Mapping[str, str]) -> FoundInvent
         except (OSError, ValueError):
             continue
         if stat.S_ISREG(status.st_mode):
-            return FoundInventory(path, _refusal(status))
+            return FoundInventory(path, _refusal(status, environment))
     return None
 
 
@@ -46,8 +49,8 @@ def places(working: Path, environment: Mapping[str, str]) -> Iterator[Path]:
         yield Path(base) / NAME
 
 
-def _refusal(status: os.stat_result) -> str:
-    if status.st_uid not in {0, os.geteuid()}:
+def _refusal(status: os.stat_result, environment: Mapping[str, str]) -> str:
+    if status.st_uid not in {0, os.geteuid()} and str(status.st_uid) != environment.get(TRUSTED_OWNER):
         return "it belongs to a different user"
     if status.st_mode & stat.S_IWOTH:
         return "all users can write to it"

@@ -16,6 +16,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation, path_argument, shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy
+from symphony_doctor.model.offers import needs_sudo_on_nodes
 from symphony_doctor.model.steps import (
     AnyStep,
     Argument,
@@ -332,7 +333,8 @@ class _Pass:
         paths = [word for word, each in zip(words, step.arguments, strict=True) if isinstance(each, NodePath | Aside)]
         if not step.only_reads:
             yield from self._containers.open_volumes(step.node, paths)
-        command = Command((*(("sudo",) if step.as_root else ()), *words), input=step.input, pipe=step.pipe)
+        as_root = step.as_root or (bool(paths) and needs_sudo_on_nodes())
+        command = Command((*(("sudo",) if as_root else ()), *words), input=step.input, pipe=step.pipe)
         yield self._inside(step.node, command, words) if step.is_inside or paths else command
 
     def _inside(self, node: str | None, command: Command, words: tuple[str, ...]) -> Command:
@@ -392,11 +394,12 @@ class _Pass:
     def _doctor(self, step: Doctor) -> Command:
         access, options = self._renderer.access, self._renderer.surroundings.options
         own = access.accounts.get(step.account or self._account, ())
+        sudo = ("--sudo",) if "--sudo" in options else ()
         if step.command == "join" and any(word.startswith("--replace") for word in step.arguments):
-            options = (*(word for word in options if word == "--sudo"), *access.tls, *access.credentials)
+            options = (*sudo, *access.tls, *access.credentials)
         elif step.command == "join":
             # its arguments name the nodes; an account is the system account of another identity
-            options = (*access.tls, *(own if step.account is not None else access.credentials))
+            options = (*sudo, *access.tls, *(own if step.account is not None else access.credentials))
         elif step.command == "fix" and own:
             options = (*options, "--repair-creds", own[1])
         elif step.command == "backup":

@@ -14,6 +14,7 @@ from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import push_cost, trusted_signers
+from symphony_doctor.model.offers import ssh_options
 from symphony_doctor.model.words import plural
 from symphony_doctor.safety.blind_restart import is_cut_off
 from symphony_doctor.safety.gate import Gate
@@ -23,7 +24,7 @@ from symphony_doctor.workflows.next_command import has_other_hosts
 def offer(frame: Frame, options: Iterable[str], without: str = "", purpose: str = "continue") -> str:
     """Return two lines that offer the typed command with more options. A terminal needs none that only consent."""
     typed = [each for each in frame.options.typed if each != without]
-    wanted = [each for each in options if each in {"--ssh", "--lasting-keys"} or not frame.dialogue.can_ask]
+    wanted = [each for each in options if each in {"--ssh", "--sudo", "--lasting-keys"} or not frame.dialogue.can_ask]
     wanted += [] if frame.dialogue.can_ask or "--dry-run" in typed else ["--yes"]
     at = typed.index("--") if "--" in typed else len(typed)
     typed[at:at] = (each for each in dict.fromkeys(wanted) if each not in frame.options.typed)
@@ -31,9 +32,10 @@ def offer(frame: Frame, options: Iterable[str], without: str = "", purpose: str 
 
 
 def ssh_option(frame: Frame) -> list[str]:
-    """Return ``--ssh`` if that would reach more nodes."""
+    """Return ``--ssh``, and ``--sudo`` for an ordinary user, if that would reach more nodes."""
     is_partial = "--ssh" not in frame.request.options and any(each.directory is None for each in frame.cluster.nodes)
-    return ["--ssh"] if is_partial and has_other_hosts(frame.cluster, frame.request) else []
+    helps = is_partial and has_other_hosts(frame.cluster, frame.request)
+    return [*ssh_options(frame.request.options)] if helps else []
 
 
 def diagnosis(frame: Frame) -> str:
@@ -46,7 +48,7 @@ def with_ssh(frame: Frame, refusal: Refusal, options: Iterable[str] = ()) -> str
     is_faulty = any(each.is_down or is_cut_off(frame.cluster, each) for each in frame.cluster.nodes)
     more = f". To find the cause, run:\n  {diagnosis(frame)}" if is_faulty else ""
     helps = ssh_option(frame) and unread_takers(frame.cluster, frame.access)
-    return f"{refusal.reason}. {offer(frame, ('--ssh', *options))}" if helps else f"{refusal.reason}{more}"
+    return f"{refusal.reason}. {offer(frame, (*ssh_option(frame), *options))}" if helps else f"{refusal.reason}{more}"
 
 
 def needing_keys(frame: Frame, accounts: Iterable[str]) -> set[str]:

@@ -181,6 +181,7 @@ def options_of(request: Request, cluster: Cluster) -> tuple[str, ...]:
     # in a form that works from any directory
     places = (str(node.directory.absolute()) if node.host is None else node.place for node in request.directories)
     nodes = [word for place in places for word in ("--node", place)]
+    nodes += ["--sudo"] if nodes and "--sudo" in request.options else []
     if not request.network:
         return tuple(nodes)
     # the first server may be down while nodes restart

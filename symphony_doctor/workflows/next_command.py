@@ -14,13 +14,15 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Gap, Severity
 from symphony_doctor.model.keys import has_seed, has_system_key, operator_keys
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
+from symphony_doctor.model.offers import PROGRAM, ssh_options
 from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report
 from symphony_doctor.safety.file_damage import is_unusable
+from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
-_RUN = ("symphony-doctor", "run")
+_RUN = (PROGRAM, "run")
 _LONGER_TIMEOUT = 60
 _OF_LOAD_BALANCER = ("--url", "--load-balancer")
 
@@ -47,20 +49,25 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
 
 def _to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
     verification, reasons = request.verification, {gap.missing.reason for gap in gaps}
-    again = (*(_RUN if verification is None else ("symphony-doctor", "verify", *verification.names)), *request.options)
-    if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0:
-        return ("sudo", *again)
+    again = (*(_RUN if verification is None else (PROGRAM, "verify", *verification.names)), *request.options)
+    if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0 and "--sudo" not in again:
+        # unlike sudo in front, the option keeps the user's settings, and sudo need not find the program
+        has_local_node = any(node.host is None for node in request.directories)
+        return (*again, "--sudo") if has_local_node else ("sudo", *again)
     if request.debug_image is None and any(map(_has_unread_volumes, cluster.nodes)):
         return (*again, "--debug-pods")
     running = {node.name for node in cluster.nodes if node.is_up}
     is_slow = any(gap.node in running and gap.missing.reason in SLOW_READS for gap in gaps)
     if is_slow and "--ssh" in request.options and request.seconds < _LONGER_TIMEOUT:
         return (*again, "--timeout", f"{_LONGER_TIMEOUT}s")
+    has_ssh_node = "--ssh" in again or any(isinstance(node.host, SshHost) for node in request.directories)
+    if has_ssh_node and Reason.REMOTE_PERMISSION_DENIED in reasons and "--sudo" not in again:
+        return (*again, "--sudo")
     if "--ssh" in request.options:
-        return (*again, "--sudo") if Reason.REMOTE_PERMISSION_DENIED in reasons and "--sudo" not in again else ()
+        return ()
     unread = {node.name for node in cluster.nodes if node.directory is None} & {gap.node for gap in gaps}
     has_peers = (unread and has_other_hosts(cluster, request)) or (request.network and _has_lost_routes(cluster))
-    return (*again, "--ssh") if has_peers else ()
+    return (*again, *ssh_options(again)) if has_peers else ()
 
 
 def _has_lost_routes(cluster: Cluster) -> bool:
@@ -122,11 +129,8 @@ def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
     if not request.uses_seeds or request.bundles or not has_system_key(cluster, or_operator=True):
         return ()
     # nothing else is needed where the node of this machine has the seed
-    return (
-        "symphony-doctor",
-        "credentials",
-        *(_without(request.options, _OF_LOAD_BALANCER) if request.is_named else ()),
-    )
+    sudo = ("--sudo",) if "--sudo" in request.options else ()
+    return (PROGRAM, "credentials", *(_without(request.options, _OF_LOAD_BALANCER) if request.is_named else sudo))
 
 
 def _without(options: tuple[str, ...], names: tuple[str, ...]) -> tuple[str, ...]:

@@ -70,7 +70,7 @@ def test_the_seeds_come_before_a_file():
 @pytest.mark.parametrize(
     ("reason", "options", "end"),
     [
-        (Reason.PERMISSION_DENIED, (), ": sudo symphony-doctor run"),
+        (Reason.PERMISSION_DENIED, (), ": symphony-doctor run --sudo"),
         (Reason.REMOTE_PERMISSION_DENIED, ("--ssh", "admin"), ": symphony-doctor run --ssh admin --sudo"),
         (Reason.READ_TIMED_OUT, ("--ssh",), ": symphony-doctor run --ssh --timeout 60s"),
         (Reason.NO_CONNECTION, ("--ssh",), "one restart of a node: symphony-doctor credentials"),

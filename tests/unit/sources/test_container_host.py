@@ -73,7 +73,7 @@ def test_other_urls_are_refused(text: str, words: str) -> None:
 def test_only_hosts_can_be_joined_and_read_with_sudo() -> None:
     with pytest.raises(UsageError, match="cannot join a node in a container"):
         new_node("docker://n1/opt/symphony", sudo=False)
-    with pytest.raises(UsageError, match="--sudo is only for ssh:// nodes"):
+    with pytest.raises(UsageError, match="--sudo is only for nodes on this machine and for ssh:// nodes"):
         node_directories(("docker://n1/opt/symphony",), sudo=True)
 
 

@@ -1,0 +1,61 @@
+"""What ``--sudo`` does before a command starts: become root for a local node, and get the password for other hosts."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+
+import click
+
+from symphony_doctor.cli.exit_status import redact_message
+from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.console.invocation import Invocation
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.evidence import State
+from symphony_doctor.model.offers import PROGRAM
+from symphony_doctor.sources.discovery.search import DENIED
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.remote.host import SshHost
+
+
+def use_local_sudo() -> None:
+    """Start this command again under sudo, unless the doctor is root. Return if sudo does not allow that."""
+    from symphony_doctor.console.elevation import become_root
+
+    become_root(click.get_current_context().ensure_object(Invocation).arguments)
+
+
+def command_with_sudo() -> str:
+    """Return the typed command with ``--sudo``; empty if that would change nothing."""
+    context = click.get_current_context(silent=True)
+    typed = list(context.ensure_object(Invocation).arguments) if context is not None else []
+    if os.geteuid() == 0 or not typed or "--sudo" in typed:
+        return ""
+    typed.insert(typed.index("--") if "--" in typed else len(typed), "--sudo")
+    return redact_message(shell_line(PROGRAM, *typed))
+
+
+def needs_root(place: str) -> bool:
+    """Tell whether a place of a search for nodes was closed to this user."""
+    return place.endswith((DENIED, "run as root"))
+
+
+def has_node_here() -> bool:
+    """Tell whether this machine has a node, or a place for one that only root can search."""
+    from symphony_doctor.sources.discovery.local import find_local
+
+    home = os.environ.get("HOME")
+    search = find_local(Path("/"), Path(home) if home else None, Path.cwd())
+    return bool(search.found) or any(map(needs_root, search.searched))
+
+
+def ask_for_remote_sudo(nodes: Iterable[NodeDirectory], seconds: float) -> bool:
+    """Ask for the password if the sudo of some nodes needs it. Return true if more of them can be read now."""
+    answering = [node for node in nodes if node.failure is None or node.failure.state is not State.TIMED_OUT]
+    hosts = [node.host for node in answering if isinstance(node.host, SshHost) and node.host.sudo]
+    if not hosts:
+        return False
+    from symphony_doctor.sources.remote.remote_sudo import unlock_sudo
+
+    return run_interruptible(unlock_sudo(hosts, dict(os.environ), seconds))

@@ -1,0 +1,93 @@
+"""Finds the words that start the doctor again in the shell that started it."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from symphony_doctor.model.offers import PROGRAM, Launcher
+from symphony_doctor.sources.sudo_caller import is_started_by_sudo, sudo_caller, sudo_process
+
+HANDOVER_OPTION: Final = "--handover="
+"""The first argument of a doctor that has started itself again under sudo; see ``elevation``."""
+
+_MODULE: Final = "symphony_doctor"
+
+_ON_EVERY_SECURE_PATH: Final = "/usr/bin:/bin"
+"""An ordinary user cannot read sudo's ``secure_path``, and that of Red Hat lacks /usr/local/bin."""
+
+
+def find_launcher(environment: Mapping[str, str]) -> Launcher:
+    """Return how to start the running program. Code that only imports the doctor gets its plain name."""
+    program = _own_program()
+    if not program:
+        return Launcher()
+    is_root = os.geteuid() == 0
+    # uv puts its environment on the PATH of this process, but not on that of the shell
+    path = "" if "UV" in environment else environment.get("PATH", "")
+    is_under_sudo = sudo_caller(environment) is not None
+    if is_started_by_sudo(environment):
+        # behind `sudo env` or `sudo -i`, PATH is not the one that sudo searches
+        is_direct = environment["SUDO_COMMAND"].startswith(f"{program[0]} ")
+        words = ("sudo", *_sudo_options(), *_words(program, path if is_direct else "", environment, by_sudo=True))
+        return Launcher(words, words, words, is_under_sudo, needs_sudo=is_under_sudo)
+    words = _words(program, path, environment, by_sudo=False)
+    if is_root:
+        return Launcher(words, words, words, is_under_sudo, lacks_sudo=shutil.which("sudo", path=path) is None)
+    return Launcher(words, ("sudo", *_words(program, _ON_EVERY_SECURE_PATH, environment, by_sudo=True)), words)
+
+
+def _own_program() -> tuple[str, ...]:
+    """Return the running program by its absolute path; nothing if the doctor is only a library of it."""
+    if getattr(sys, "frozen", False):
+        return (sys.executable,)
+    specification = getattr(sys.modules["__main__"], "__spec__", None)
+    if specification is not None and specification.name == f"{_MODULE}.__main__":
+        return (sys.executable, "-m", _MODULE)
+    script = Path(sys.argv[0])
+    is_program = script.suffix != ".py" and script.is_file() and os.access(script, os.X_OK)
+    return (str(script.absolute()),) if is_program else ()
+
+
+def _words(program: tuple[str, ...], path: str, environment: Mapping[str, str], *, by_sudo: bool) -> tuple[str, ...]:
+    """Return the shortest words that start ``program`` where ``path`` is searched, from any directory."""
+    if variables := _python_variables(environment, by_sudo=by_sudo):
+        return ("env", *variables, *program)
+    file, *arguments = program
+    directories = os.pathsep.join(directory for directory in path.split(os.pathsep) if directory.startswith("/"))
+    for name in (Path(file).name,) if arguments else (PROGRAM, Path(file).name):
+        found = shutil.which(name, path=directories)
+        # the Python of a virtual environment is a link to another one, which lacks its packages
+        if found is not None and (found == file if arguments else Path(found).resolve() == Path(file).resolve()):
+            return (name, *arguments)
+    return program
+
+
+def _python_variables(environment: Mapping[str, str], *, by_sudo: bool) -> tuple[str, ...]:
+    """Return the assignments without which another Python process would not find the doctor's package."""
+    folder = Path(__file__).parents[2]
+    search_path = environment.get("PYTHONPATH", "")
+    if any(Path(entry).absolute() == folder for entry in search_path.split(os.pathsep) if entry):
+        return (f"PYTHONPATH={search_path}",)
+    site = sys.modules.get("site")
+    # `pip install --user` writes there, and root has another home directory
+    if by_sudo and site is not None and str(folder) == site.USER_SITE:
+        return (f"PYTHONUSERBASE={site.USER_BASE}",)
+    return ()
+
+
+def _sudo_options() -> list[str]:
+    """Return the options of the running sudo that decide the user, and the home directory with the journal."""
+    options = [] if os.geteuid() == 0 else ["-u", pwd.getpwuid(os.geteuid()).pw_name]
+    process = sudo_process()
+    for word in process.arguments if process is not None else ():
+        if not word.startswith("-") or word == "--":
+            break
+        if word in {"-E", "-H", "-EH", "-HE"} or word.startswith("--preserve-env"):
+            options.append(word)
+    return options
