@@ -15,7 +15,7 @@ from symphony_doctor.formats.logs.messages import is_refused_login
 from symphony_doctor.model import retention, timing
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
-from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.copy_samples import CopySamples
 from symphony_doctor.model.edits import action_of_edits
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severity, Subject, with_condition
@@ -140,6 +140,7 @@ __all__ = [
     "cluster_finding",
     "covers",
     "denied_data",
+    "doctor_command",
     "edit_stream",
     "failed_path",
     "format_address",

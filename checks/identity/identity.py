@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     groups,
     plural,
 )
-from symphony_doctor.internal_api import items_of, node_finding, require
+from symphony_doctor.internal_api import doctor_command, items_of, node_finding, require
 
 from ..common.causes import anywhere, on_same_node
 from ..common.unread import find_out, if_outvoted, unread
@@ -257,7 +257,7 @@ def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
         return ()
     return (
         Remedy(
-            f"Use `symphony-doctor join` to give all nodes the identity and data of {primary}. Check its plan first",
+            f"Use {doctor_command('join')} to give all nodes the identity and data of {primary}. Check its plan first",
             (Doctor("join", (*places, "--dry-run")),),
         ),
     )

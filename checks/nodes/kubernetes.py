@@ -28,7 +28,16 @@ from symphony_doctor.api import (
     keeps_name,
     known,
 )
-from symphony_doctor.internal_api import gaps_in, gaps_of, items_of, node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import (
+    doctor_command,
+    gaps_in,
+    gaps_of,
+    items_of,
+    node_finding,
+    node_of,
+    one_sample,
+    require,
+)
 
 from ..common.causes import anywhere, on_same_node
 from ..common.failure_causes import fatal_line
@@ -89,7 +98,7 @@ def pod_restarting(
         if pod.namespace and pod.is_stopped:
             title = f"Pod {pod.name} is stopped for a repair"
             remedy = Remedy(
-                "Complete the repair, or undo it with `symphony-doctor fix undo`. Only then start the pod",
+                f"Complete the repair, or undo it with {doctor_command('fix undo')}. Only then start the pod",
                 (ByHand(heading="Complete the repair, or undo it"), Start(node=node, is_prepared=True)),
                 Risk.DISRUPTIVE,
             )

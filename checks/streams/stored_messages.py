@@ -31,7 +31,7 @@ from symphony_doctor.api import (
     known,
     plural,
 )
-from symphony_doctor.internal_api import items_of, node_finding, one_sample
+from symphony_doctor.internal_api import doctor_command, items_of, node_finding, one_sample
 
 from ..common.causes import DIVIDED, FULL_DISK, anywhere
 from ..common.unread import unread
@@ -219,12 +219,12 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
     if waiting := [each.stream for each, vote in left.items() if vote is not None and vote.kept]:
         yield Remedy(
             f"Make sure that the other nodes run, and that an intact copy of {listing(waiting)} leads. Do not start or "
-            f"restart {node.name} before that. Then run symphony-doctor verify again, with access to the servers",
+            f"restart {node.name} before that. Then run {doctor_command('verify')} again, with access to the servers",
             (),
         )
     if lost := [StreamKey(each.account, each.stream) for each, vote in left.items() if vote is None or not vote.kept]:
         yield Remedy(
-            f"No intact copy of {listing(each.name for each in lost)} is known. Run symphony-doctor verify on all "
+            f"No intact copy of {listing(each.name for each in lost)} is known. Run {doctor_command('verify')} on all "
             "nodes with a replica. If none is intact, write the affected messages again or restore a backup",
             (),
         )

@@ -17,6 +17,7 @@ from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, Archive
+from symphony_doctor.model.command import doctor_command, with_doctor_commands
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.safety.room import UNLIMITED, NodeRoom, Room, Space
 from symphony_doctor.sources.backups import Backup
@@ -53,7 +54,7 @@ def obstacle(backup: Backup, saved: SavedStream, payload: float, until: float = 
             if thread_time() > until:
                 break
         return "", warning
-    return "its archive cannot be read. Run `symphony-doctor backup verify --restore-test`", ""
+    return f"its archive cannot be read. Run {doctor_command('backup verify --restore-test')}", ""
 
 
 def _beyond_account(backup: Backup, room: Room) -> Iterator[tuple[Key, str]]:
@@ -98,7 +99,7 @@ def examined(backup: Backup, earlier: list[Backup], room: Room) -> Manifest:
         end = math.inf if is_lowered or each.key in suspects or each.method == "messages" else until
         found[each.key] = "".join(obstacle(backup, each, own if 0 < own < payload else payload, end))
         is_unread = each.config.get("sources") and each.bytes > payload and thread_time() > end
-        if text := found[each.key] or (_UNREAD if is_unread else ""):
+        if text := found[each.key] or (with_doctor_commands(_UNREAD) if is_unread else ""):
             warnings.append(f"Stream {names.get(each.account)}/{each.name}: {text}")
     for (account, name), why in _beyond_account(backup, room):
         warnings.append(f"Stream {names.get(account)}/{name}: it cannot be restored within its account's limits. {why}")

@@ -15,6 +15,7 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedNode
 from symphony_doctor.formats.nats.jwt import JwtError, decode
 from symphony_doctor.formats.nats.jwt_change import issued_at
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.sources.backups import Backup
 from symphony_doctor.sources.remote.host import split_location
 
@@ -70,7 +71,7 @@ def saved_node(backup: Backup, name: str) -> SavedNode:
         )
     if not node.files:
         others = ", ".join(each.name for each in nodes if each.files)
-        advice = f". Restore {others}, then add {name} with `symphony-doctor join`" if others else ""
+        advice = f". Restore {others}, then add {name} with {doctor_command('join')}" if others else ""
         raise InputError(f"the backup has no files of {name}{advice}")
     return node
 

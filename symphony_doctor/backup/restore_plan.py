@@ -24,6 +24,7 @@ from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import newest_token, operator_keys, system_account, trusted_signers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
@@ -171,7 +172,7 @@ def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[Sa
         ]
         if len(found) != 1:
             what = f"{len(found)} accounts named {name}. Use the public key" if found else f"no account {name}"
-            raise UsageError(f"--account: the backup has {what}. `symphony-doctor backup inspect` lists its accounts")
+            raise UsageError(f"--account: the backup has {what}. {doctor_command('backup inspect')} lists its accounts")
         keys += found
     chosen = dict.fromkeys(keys or (each.id for each in manifest.accounts))
     streams = [each for each in manifest.streams if each.account in chosen]
@@ -201,7 +202,7 @@ def require_same_installation(manifest: Manifest, cluster: Cluster) -> None:
     if not operators & set(manifest.operators) or system != manifest.system_account:
         raise InputError(
             "the backup is from another Symphony installation: the cluster has a different operator or system account. "
-            "Nothing was changed. To give new nodes its identity, run `symphony-doctor backup restore-node`"
+            f"Nothing was changed. To give new nodes its identity, run {doctor_command('backup restore-node')}"
         )
 
 

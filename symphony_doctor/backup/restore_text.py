@@ -13,7 +13,7 @@ from symphony_doctor.backup.restore_result import Result
 from symphony_doctor.backup.saved_gaps import gap_warning
 from symphony_doctor.backup.shortfall import has_expired
 from symphony_doctor.formats.backup_manifest import SavedStream
-from symphony_doctor.model.command import confirmation, shell_line
+from symphony_doctor.model.command import confirmation, doctor_command, shell_line
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, plural
@@ -59,7 +59,7 @@ def plan_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> Itera
     yield from plan.notes
     yield from (gap_warning(plan.label(key), gap) for key, gap in plan.gaps.items())
     if not backup.manifest.is_whole:
-        yield "The backup is incomplete. `symphony-doctor backup inspect` lists what it lacks."
+        yield f"The backup is incomplete. {doctor_command('backup inspect')} lists what it lacks."
     refused = [(f"account {plan.names[each.key]}", each.reason) for each in plan.accounts if each.action in _LEFT_OUT]
     refused += [(plan.label(each.saved.key), each.reason) for each in plan.streams if each.action is Action.REFUSE]
     refused += [(plan.label((it.account, it.stream or "*")), f"Not in the backup: {it.reason}") for it in plan.omitted]
@@ -136,7 +136,7 @@ def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Seque
     """Yield the lines of a result. The verdict comes last."""
     copies = [(plan.label(key), each) for key, folders in result.copies.items() for each in folders]
     yield from (f"The former stream {label} is saved in {folder}" for label, folder in copies[:2])
-    yield from [f"{len(copies) - 2} more are beside them: see `symphony-doctor fix log`."] if copies[2:] else ()
+    yield from [f"{len(copies) - 2} more are beside them: see {doctor_command('fix log')}."] if copies[2:] else ()
     for key in [each for each in result.copies if each in result.restored][:1]:
         yield f"To go back to the former {plan.label(key)}, run:"
         yield f"  {retyped(typed, backup, Path(result.copies[key][0]), '--stream', key[1])}"

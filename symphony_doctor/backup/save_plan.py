@@ -15,6 +15,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.backup_manifest import Omission, SavedStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Assignment, Stream
 from symphony_doctor.model.keys import system_account
@@ -114,7 +115,7 @@ def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, ex
     if unloaded and sees_all:
         warnings.append(
             f"Not saved, because no server has loaded them from its disk: {plural(len(unloaded), 'stream')} "
-            f"({first_few(unloaded, 3)}). Run `symphony-doctor run` for the reason"
+            f"({first_few(unloaded, 3)}). Run {doctor_command('run')} for the reason"
         )
     return SavePlan(
         accounts={key: streams for key, streams in accounts.items() if key not in locked},

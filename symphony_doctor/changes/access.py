@@ -20,6 +20,7 @@ from symphony_doctor.jetstream.resolvers import UPDATE, update_subjects
 from symphony_doctor.model.access import user_signers
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.keys import (
     has_seed,
@@ -141,7 +142,7 @@ async def log_in(
 def missing_credentials(account: str, cluster: Cluster) -> str:
     """Return the error message that names the credentials needed for an account."""
     if account == system_account(cluster) and has_seed(trusted_signers(cluster), cluster):
-        return "no access to the system account. Run `symphony-doctor credentials` once"
+        return f"no access to the system account. Run {doctor_command('credentials')} once"
     if account == system_account(cluster):
         return "no access to the system account. Use --creds FILE"
     found = cluster.account(account)

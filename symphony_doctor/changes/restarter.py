@@ -17,7 +17,7 @@ from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node, with_earlier
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.log import FatalLine
@@ -114,7 +114,7 @@ class Restarter:
             return
         self.tell(f"Waiting up to {self.within:g} s until all nodes have {plural(len(missing), 'new account')} ...")
         if not await self._frame.wait_for(lambda report: missing.isdisjoint(_missing_accounts(report)), self.within):
-            self.tell("Some nodes still lack new accounts. `symphony-doctor run` shows the repair")
+            self.tell(f"Some nodes still lack new accounts. {repair_advice()}")
 
     async def _restart(self, name: str, command: str, *, is_up_enough: bool) -> None:
         operation, shell = operation_for(node_of(self.cluster, name), command), self._shell(name)
@@ -382,7 +382,7 @@ def _causes(seen: Diagnosis, name: str) -> Iterator[str]:
             yield "  Its log has no fatal line"
     roots = [each for each in report.roots if each.severity >= Severity.ERROR and name in each.finding.nodes]
     yield from (f"  {each.code} {each.finding.title}" for each in roots[:3])
-    yield "  `symphony-doctor run` shows the repair"
+    yield f"  {repair_advice()}"
 
 
 def _unhealthy(report: Report) -> dict[str, tuple[str, ...]]:

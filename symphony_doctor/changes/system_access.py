@@ -20,7 +20,7 @@ from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, doctor_line
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, system_account, trusted_signers
@@ -307,7 +307,7 @@ class _Addition:
                 self._is_due = self._plan.spreads and len(key.endpoints) < self._key.cluster.size
                 self._record.write(journals.DONE, words)
                 if words != self._told:
-                    undo = f"symphony-doctor fix undo {self._record.template.step}"
+                    undo = doctor_line("fix undo", self._record.template.step)
                     self._frame.dialogue.tell(f"{words}. To remove it: {undo}")
                 self._told = words
                 return True
@@ -323,7 +323,7 @@ class _Addition:
             self._is_due, words = False, f"The system account did not get its key: {error}"
             if self._record is not None:
                 self._record.write(journals.FAILED, str(error))
-                words += f". To remove what was written: symphony-doctor fix undo {self._record.template.step}"
+                words += f". To remove what was written: {doctor_line('fix undo', self._record.template.step)}"
             if self._plan.is_extra:
                 raise KeyFailed(words) from None
             self._frame.dialogue.tell(words)

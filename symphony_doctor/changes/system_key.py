@@ -38,6 +38,7 @@ from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.command import doctor_command, repair_advice
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operator_keys, system_account, trusted_signers
 from symphony_doctor.polling import poll
@@ -194,7 +195,7 @@ def seed_holder(repair_access: RepairAccess, cluster: Cluster) -> Node:
     if not repair_access.uses_seeds:
         raise RepairRefused("no access to the system account. Omit --no-seeds, or use --creds FILE")
     if operator_keys(cluster) and not trusted_signers(cluster):
-        raise RepairRefused("the nodes trust different operators. `symphony-doctor run` shows the repair")
+        raise RepairRefused(f"the nodes trust different operators. {repair_advice()}")
     raise RepairRefused(
         "no symphony.config that was read has a seed of the system account or of the operator. Run this as root "
         "on a node, or use --creds FILE"
@@ -213,14 +214,14 @@ async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, na
     holder = seed_holder(repair_access, cluster)
     node = (cluster.node(name) if repair_access.has_files(name) else None) or holder
     if not has_resolver(node):
-        raise RepairRefused(f"{node.name} has no resolver directory. `symphony-doctor run` shows the repair")
+        raise RepairRefused(f"{node.name} has no resolver directory. {repair_advice()}")
     path = f"{node.account_files.where}/{account}.jwt"
     symphony = await repair_access.symphony_config(holder.name) or b""
     texts = (*await repair_access.account_files(account, cluster.nodes), symphony)
     seeds = {key: seed for key, seed in seeds_in(symphony, nkey.Kind.OPERATOR).items() if key in trusted}
     valid = list(trusted_jwts(texts, account, trusted))
     if not valid or not seeds:
-        raise RepairRefused(f"{node.name} has no valid JWT of the system account. `symphony-doctor run` shows why")
+        raise RepairRefused(f"{node.name} has no valid JWT of the system account. {doctor_command('run')} shows why")
     try:
         jwt = newest(valid)
         operator_seed(jwt, seeds, trusted)

@@ -6,6 +6,7 @@ import re
 import sys
 from typing import TYPE_CHECKING
 
+from symphony_doctor.model.command import doctor_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report, Status
 
@@ -67,7 +68,7 @@ def report_crash(error: Exception, status: int, arguments: Sequence[str], invoca
     elif invocation.debug:
         advice = "Attach the traceback above to a bug report. It contains no secrets."
     else:
-        advice = "Run symphony-doctor --debug with the same command to see the traceback."
+        advice = f"Run {doctor_line('--debug')} with the same command to see the traceback."
     return report_failure(f"{reason}\n{advice}", status, arguments, reason)
 
 

@@ -19,6 +19,8 @@ from symphony_doctor.cli.suggestions import SuggestingGroup, with_suggestion
 from symphony_doctor.cli.time_options import join_pasted_times
 from symphony_doctor.console.invocation import Invocation
 from symphony_doctor.errors import DEFERRED, Deferred, DoctorError, NotDoneError
+from symphony_doctor.model.command import shell_line, with_own_program
+from symphony_doctor.model.offers import PROGRAM
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -77,8 +79,8 @@ Diagnose and repair a Symphony cluster.
 
 def _short_help() -> str:
     commands = (f"{title + ':':<10}{', '.join(group)}" for title, group in GROUPS.items())
-    more = "`symphony-doctor COMMAND -h` shows examples. --help describes all commands."
-    return "\n".join((_EXAMPLES, *commands, "", more))
+    more = f"`{shell_line(PROGRAM, 'COMMAND', '-h')}` shows examples. --help describes all commands."
+    return "\n".join((with_own_program(_EXAMPLES), *commands, "", more))
 
 
 def _show_short_help(context: click.Context, _option: click.Parameter, is_wanted: bool) -> None:

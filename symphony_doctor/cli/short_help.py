@@ -10,6 +10,9 @@ from typing import Final
 
 import click
 
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.offers import PROGRAM
+
 WIDTH: Final = 80
 ROWS: Final = 23
 """The 24th row is for the next prompt."""
@@ -86,7 +89,7 @@ def short_help(context: click.Context, name: str) -> str:
         *_section("Commands", _subcommands(command)),
         *_section("Common options" if name in COMMON_OPTIONS else "Options", _options(context, name)),
         "",
-        f"`symphony-doctor {name} --help` has the details and all options.",
+        f"`{shell_line(PROGRAM, *name.split(), '--help')}` has the details and all options.",
     ]
     examples = ["", "Examples:"]
     for example in _examples(description):

@@ -8,6 +8,8 @@ from typing import Final
 
 import click
 
+from symphony_doctor.model.command import doctor_command
+
 SYNONYMS: Final = {
     "": {
         "run": "status check health healthcheck diagnose diagnostics doctor scan analyze analyse audit inspect info "
@@ -105,7 +107,7 @@ def with_suggestion(error: click.NoSuchOption) -> click.UsageError:
         nearest = max(error.possibilities, key=lambda flag: difflib.SequenceMatcher(None, typed, flag).ratio())
         return click.NoSuchOption(typed, possibilities=[nearest], ctx=context)
     elif context is not None and context.parent is None:
-        hint = f"Options follow the command, as in `symphony-doctor run {typed}`."
+        hint = f"Options follow the command, as in {doctor_command('run', typed)}."
     else:
         return error
     return click.UsageError(f"No such option {typed!r}. {hint}", context)

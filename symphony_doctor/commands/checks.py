@@ -11,6 +11,7 @@ from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.model.command import doctor_line
 
 CHECKS_DIR = Option(
     "--checks-dir",
@@ -73,7 +74,7 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     if (code.isdigit() or " " in code) and (error := known_error(code)):
         checks = f"Checks: {error.checks.replace('!', '').replace('?', '')}.\n" * bool(error.checks)
         click.echo(f"{click.wrap_text(f'{error.cause}. {error.fix}.')}\n{checks}To find the cause in this cluster:")
-        click.echo(f"  symphony-doctor why {code if code.isdigit() else shlex.quote(error.example)}")
+        click.echo(f"  {doctor_line('why', code if code.isdigit() else error.example)}")
         return
     loaded = load_checks(checks_directories)
     chosen = choose(Loaded(loaded.catalogue, loaded.broken), [code], [])
@@ -117,4 +118,4 @@ def new(code: str, name: str | None, directory: Path | None, built_in: bool) -> 
         option = f" --checks-dir {shlex.quote(str(directory))}"
     click.echo(f"Created {check} and {tests}.")
     click.echo(f"Test the check:  python -m pytest {shlex.quote(str(tests))}")
-    click.echo(f"Run the check:   symphony-doctor run --select {code}{option} --node DIR")
+    click.echo(f"Run the check:   {doctor_line('run --select', code)}{option} --node DIR")

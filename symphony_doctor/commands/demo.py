@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.options import NO_COLOR
 from symphony_doctor.errors import DoctorError, UsageError
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, write
 
@@ -45,7 +46,7 @@ def command(fault: str, nodes: int, no_color: bool) -> int:
     from symphony_doctor.lab.faults import FAULTS
 
     if fault not in FAULTS:
-        raise UsageError(f"unknown fault {fault!r}; `symphony-doctor lab break` lists all faults")
+        raise UsageError(f"unknown fault {fault!r}; {doctor_command('lab break')} lists all faults")
     asyncio.run(_demonstrate(fault, nodes, color=not no_color))
     return 0
 

@@ -17,7 +17,7 @@ from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.errors import UsageError
 from symphony_doctor.lab.errors import LabError
-from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.command import doctor_command, shell_line
 
 DEFAULT = Path("symphony-lab")
 
@@ -106,7 +106,7 @@ def break_(fault: str | None, directory: Path, node: str | None) -> None:
         near = difflib.get_close_matches(fault, FAULTS, 1)
         raise UsageError(
             f"unknown fault {fault!r}"
-            + (f"; did you mean {near[0]}?" if near else "; `symphony-doctor lab break` lists all faults")
+            + (f"; did you mean {near[0]}?" if near else f"; {doctor_command('lab break')} lists all faults")
         )
     broken = asyncio.run(Lab.open(directory).break_(fault, node))
     click.echo(broken.text)

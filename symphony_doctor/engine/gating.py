@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, doctor_command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.steps import AnyStep, ChangeOwner, CopyConfiguration, DeriveConfiguration, Edit, OkToStop
@@ -123,7 +123,7 @@ class Gating:
         risks = self._holdings.lost_in_turn(steps)
         lost = [each.words for each in risks if isinstance(each, OnlyCopy)]
         if len(lost) > _MOST:
-            lost[_MOST:] = [f"{len(lost) - _MOST} more (see `symphony-doctor ok-to-stop`)"]
+            lost[_MOST:] = [f"{len(lost) - _MOST} more (see {doctor_command('ok-to-stop')})"]
         # without access to a server every remedy would have the same doubt: the report lists that only once
         answering = {node.name for node in self._cluster.nodes if isinstance(node.jetstream, Seen)}
         doubts = (danger_words(each) for each in risks if isinstance(each, PossibleLoss) and each.node in answering)

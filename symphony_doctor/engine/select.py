@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from symphony_doctor.errors import UnknownCode, UsageError
 from symphony_doctor.model.check import Check, is_of_family
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.judging import Judging
 
 
@@ -52,7 +53,7 @@ def _near(text: str, checks: Iterable[Check]) -> str | None:
 
 
 def _hint(near: str | None) -> str:
-    return f"did you mean {near}?" if near else "see `symphony-doctor checks list`"
+    return f"did you mean {near}?" if near else f"see {doctor_command('checks list')}"
 
 
 def check_judging(judging: Judging, checks: Iterable[Check], *, allows_unknown: bool = False) -> None:

@@ -34,6 +34,7 @@ from symphony_doctor.join.replicas import without_room
 from symphony_doctor.join.site import find_endpoint, request_for, require_tested, with_own_data
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.server import Greeting
@@ -297,7 +298,7 @@ def _must_be_healthy(cluster: Cluster) -> None:
     for name, streams in Prediction(cluster).unassigned.items():
         raise InputError(
             f"{name} has {len(streams)} streams that its cluster does not know. Its next restart deletes them. "
-            "`symphony-doctor run` shows how to keep them (DL001)"
+            f"{doctor_command('run')} shows how to keep them (DL001)"
         )
 
 
@@ -313,7 +314,7 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
     if gone := [each.name for each in streams if each.is_file and each.key not in stored]:
         raise InputError(
             f"{primary.name} serves {len(gone)} streams that are not in {primary.before.store}, such as {gone[0]}. A "
-            "restart loses them. `symphony-doctor run` shows how to keep them"
+            f"restart loses them. {doctor_command('run')} shows how to keep them"
         )
     unknown = sorted(stored - {each.key for each in streams})
     accounts = {name.removesuffix(".jwt") for name in await primary.shell.names(primary.before.accounts)}

@@ -12,7 +12,7 @@ from symphony_doctor.jetstream.server_reports import ServerState
 from symphony_doctor.join.memory import NamedLoss
 from symphony_doctor.join.record import LostStream
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, doctor_command
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Greeting
@@ -49,7 +49,7 @@ def state_from_files(cluster: Cluster, greeting: Greeting) -> ServerState:
 
 
 def _unreadable(name: str) -> str:
-    return f"cannot read the peers of the meta group in the store of {name}. `symphony-doctor run` shows why"
+    return f"cannot read the peers of the meta group in the store of {name}. {doctor_command('run')} shows why"
 
 
 def require_lost(
@@ -140,7 +140,7 @@ def require_quorum_nodes(primary: str, cluster: Cluster, count: int, replaced: S
     if up := sorted(node.peer_name for node in voters(cluster) if peer_id(node.peer_name) in lost):
         raise UsageError(
             f"{primary} has no quorum, but {join_names(up)} is up as well, and can have newer data. join restores a "
-            "quorum only from the last node of a cluster. `symphony-doctor run --ssh` shows the repair"
+            f"quorum only from the last node of a cluster. {doctor_command('run --ssh')} shows the repair"
         )
     if {*map(peer_id, replaced)} == lost.keys():
         if count != len(lost):

@@ -20,6 +20,7 @@ from symphony_doctor.join.site import JoinFailed, Site, with_own_data
 from symphony_doctor.join.state import read_metafiles, restore_missing
 from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.model.action import RepairFailed
+from symphony_doctor.model.command import with_doctor_commands
 from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.model.words import plural
 from symphony_doctor.polling import poll
@@ -210,7 +211,7 @@ async def _dismiss(site: Site, system: JetStream, nodes: Sequence[PlannedNode]) 
 
 
 def _has_streams(node: PlannedNode, count: int) -> str:
-    return f"{node.name} has {plural(count, 'stream')} of the cluster already. {REMOVAL}"
+    return f"{node.name} has {plural(count, 'stream')} of the cluster already. {with_doctor_commands(REMOVAL)}"
 
 
 async def stop_clustered_primary(site: Site) -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.layout import write_private
 from symphony_doctor.lab.ports import HOST
+from symphony_doctor.model.command import doctor_command
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -63,7 +64,7 @@ def authority_of(root: Path) -> trustme.CA:
         certificate = (root / FOLDER / AUTHORITY).read_bytes()
         key = (root / FOLDER / _AUTHORITY_KEY).read_bytes()
     except FileNotFoundError:
-        raise LabError(f"the lab in {root} has no TLS. Create it with `symphony-doctor lab up --tls`") from None
+        raise LabError(f"the lab in {root} has no TLS. Create it with {doctor_command('lab up --tls')}") from None
     authority: trustme.CA = _library().CA.from_pem(certificate, key)
     return authority
 

@@ -32,6 +32,7 @@ from symphony_doctor.model.action import (
     Step,
 )
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
@@ -136,7 +137,7 @@ def _uncovering(steps: Sequence[Step], before: Report, former: Cluster) -> Calla
 def _way_back(planned: PlannedStep, action: Action) -> str:
     if action.undo is None:
         return f"The step cannot be rolled back: {action.why_no_undo}"
-    return f"To roll it back, run `symphony-doctor fix undo {planned.id}` with the same options for access"
+    return f"To roll it back, run {doctor_command('fix undo', planned.id)}"
 
 
 def batches(steps: Iterable[PlannedStep], scaling: Collection[str] = ()) -> list[list[PlannedStep]]:
@@ -378,7 +379,7 @@ class Executor(Struct, frozen=True):
             return _Made(planned, words, has_failed=True)
         except BaseException:
             if action_io.has_begun:
-                self.frame.dialogue.warn(f"{planned.id}: interrupted; `symphony-doctor fix log` shows the changes")
+                self.frame.dialogue.warn(f"{planned.id}: interrupted; {doctor_command('fix log')} shows the changes")
             raise
         self._note(journals.DONE, (planned, words))
         return _Made(planned, words)

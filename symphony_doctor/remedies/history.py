@@ -14,6 +14,7 @@ from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.journal import Entry, last_of_each
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import is_container, parse_container
 from symphony_doctor.sources.remote.host import SCHEME, SshHost, parse, split_location
@@ -75,11 +76,11 @@ def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, final: fr
     made = [each for each in reversed(every) if each.can_be_undone]
     plans = [plan_of(each.last.step) for each in made if each.last.action not in final]
     if wanted is None and not plans:
-        raise UsageError("the journal has no step that can be undone; see `symphony-doctor fix log`")
+        raise UsageError(f"the journal has no step that can be undone; see {doctor_command('fix log')}")
     if wanted is not None and wanted not in plans:
         is_known = any(plan_of(each.last.step) == wanted for each in every)
         reason = f"plan {wanted} has no step that can be undone" if is_known else f"the journal has no step {wanted!r}"
-        raise UsageError(f"{reason}; see `symphony-doctor fix log`")
+        raise UsageError(f"{reason}; see {doctor_command('fix log')}")
     steps = [each for each in made if plan_of(each.last.step) == (wanted or plans[0])]
     # batches do not keep the order of the plan
     return sorted(steps, key=lambda each: each.position, reverse=True)
@@ -133,7 +134,7 @@ def _is_unchanged(before: Entry | None) -> bool:
 def _file_now(before: Entry) -> str:
     path, old, new = (str(before.before.get(key)) for key in ("file", "digest", "new_digest"))
     if split_location(path)[0]:
-        return f"compare {path} with {before.before.get('kept')}, or use `fix undo {before.step}`"
+        return f"compare {path} with {before.before.get('kept')}, or use {doctor_command('fix undo', before.step)}"
     try:
         now = digest(read(Path(path)))
     except RepairRefused as refused:
@@ -145,4 +146,4 @@ def _file_now(before: Entry) -> str:
     if not isinstance(kept, str) or not os.path.lexists(kept):
         return f"{path} is {which}"
     does = "removes" if now == old else "restores"
-    return f"{path} is {which}; `fix undo {before.step}` {does} {kept}"
+    return f"{path} is {which}; {doctor_command('fix undo', before.step)} {does} {kept}"

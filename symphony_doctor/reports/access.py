@@ -8,6 +8,7 @@ from typing import Final
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
+from symphony_doctor.model.command import with_doctor_commands
 from symphony_doctor.model.evidence import Missing, State
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, Status
@@ -54,7 +55,9 @@ def access_page(cluster: Cluster, report: Report, checks: tuple[Check, ...], *, 
     lines += ["", f"{seeing} of {plural(len(report.applicable), 'check')} can run{some}"]
     for hint, codes in _blind(cluster, [check for check in checks if check.code in blind]):
         lines += _wrapped(f"skipped: {' '.join(codes)}", columns, 2)
-        lines += _wrapped(f"use {hint}" if hint.startswith(("-", "a ", "`")) else hint, columns, 4)
+        lines += _wrapped(
+            f"use {with_doctor_commands(hint)}" if hint.startswith(("-", "a ", "`")) else hint, columns, 4
+        )
     return ascii_only("\n".join(lines)) + "\n"
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.model.check import Because, Check, Same
+from symphony_doctor.model.command import doctor_line, with_doctor_commands
 from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._words import plural
 
@@ -31,14 +32,17 @@ def list_checks(checks: Iterable[Check], *, verbose: bool = False) -> str:
     widths = [max(map(len, column)) for column in zip(headers, *rows, strict=True)]
     table = [headers, ["-" * width for width in widths], *rows]
     lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in table]
-    return "\n".join([*lines, "", f"{plural(len(every), 'check')}. Show one with: symphony-doctor checks explain CODE"])
+    return "\n".join(
+        [*lines, "", f"{plural(len(every), 'check')}. Show one with: {doctor_line('checks explain CODE')}"]
+    )
 
 
 def explain_check(check: Check, *, width: int = 80) -> str:
     """Return the page of one check: its explanation wrapped to ``width``, and its metadata."""
     columns = max(width, _NARROWEST)
     head = f"{one_line(check.code)} {one_line(check.name)} ({check.severity.word})"
-    pages = [_paragraph(text, columns) for text in printable(check.explanation).strip("\n").split("\n\n")]
+    explanation = with_doctor_commands(printable(check.explanation))
+    pages = [_paragraph(text, columns) for text in explanation.strip("\n").split("\n\n")]
     facts = [("Needs", needs_words(check) or "no specific data")]
     if check.parameters:
         facts.append(("Thresholds", ", ".join(f"{each.name} = {each.default:g}" for each in check.parameters)))

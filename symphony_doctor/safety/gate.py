@@ -12,14 +12,13 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.stopping import StoppedStream, Stopping, stopping
 
-_REPAIR: Final = "`symphony-doctor run` shows the repair"
 _SCALE: Final = "Scale them to more replicas first, or wait until their replicas are in sync"
 
 _DANGERS: Final = {
@@ -184,12 +183,12 @@ def objections(found: Stopping) -> Iterator[Objection]:
     yield from _losses(found)
     for node in found.unstartable:
         text = f"{node} could not start again with its present configuration"
-        yield Objection(Ground.CONFIGURATION, text, advice=_REPAIR)
+        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
     for node in found.denied:
         text = f"{node} may not start again, because another user owns a part of its data"
-        yield Objection(Ground.CONFIGURATION, text, advice=_REPAIR)
+        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
     for node, flaw in found.refused:
-        yield Objection(Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {flaw}", advice=_REPAIR)
+        yield Objection(Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {flaw}", advice=repair_advice())
     for node in found.loading:
         yield Objection(
             Ground.LOADING, f"{node} is still loading its streams. If you stop it, the next start begins again"
@@ -212,7 +211,7 @@ def _losses(found: Stopping) -> Iterator[Objection]:
         yield Objection(Ground.VOLUME, text)
     for loss in found.dangers:
         text = _DANGERS.get(loss.danger, _DANGER).format(node=loss.node, streams=plural(len(loss.streams), "stream"))
-        yield Objection(Ground.NEXT_START, text, advice=_REPAIR)
+        yield Objection(Ground.NEXT_START, text, advice=repair_advice())
 
 
 def _outages(found: Stopping) -> Iterator[Objection]:

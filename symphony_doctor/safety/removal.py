@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, doctor_command, repair_advice
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import by_key, items_of, leader_views, reported_consumers
@@ -33,7 +33,6 @@ from symphony_doctor.safety.scaling import is_staged, stream_obstacle
 TOLERANT: Final = 3
 """The fewest nodes or replicas that keep a quorum when one of them stops."""
 
-_RUN: Final = "`symphony-doctor run` shows the repair"
 _ONLY_AT_CREATION: Final = frozenset({Shortage.ACCOUNT_STREAMS, Shortage.ACCOUNT_CONSUMERS, Shortage.MAX_BYTES})
 
 Key = tuple[str, str]
@@ -217,7 +216,7 @@ def _remainder_obstacle(name: str, others: tuple[Node, ...], peers: frozenset[st
     if shrinks and len(others) < TOLERANT:
         return Refusal(
             f"{plural(len(others), 'node')} would remain, and the cluster would stop when one of them fails. Add a "
-            f"node first with `symphony-doctor join`. To replace a node that is down, use its option --replace {name}"
+            f"node first with {doctor_command('join')}. To replace a node that is down, use its option --replace {name}"
         )
     return None
 
@@ -275,9 +274,11 @@ def _obstacle(
     absent = absent_members(cluster)
     if missing := [each.name for each in others if not each.is_up or each.name in absent]:
         kind = Refusal if any(each.is_down for each in others) else Unready
-        return kind(f"All other nodes must be up and connected. These are not: {join_names(missing)}. {_RUN}")
+        return kind(
+            f"All other nodes must be up and connected. These are not: {join_names(missing)}. {repair_advice()}"
+        )
     if node is not None and not node.is_up and not node.is_down:
-        return Unready(f"It is unknown whether {name} is running. {_RUN}")
+        return Unready(f"It is unknown whether {name} is running. {repair_advice()}")
     for each in cluster.nodes:
         if each.is_up and each.name not in absent:
             state = each.jetstream
@@ -286,7 +287,7 @@ def _obstacle(
     if has_gateways(cluster):
         return Refusal("The cluster has gateways, so its servers could move streams to another cluster")
     if not peers:
-        return Unready(f"The meta group has no leader. {_RUN}")
+        return Unready(f"The meta group has no leader. {repair_advice()}")
     differing = Prediction(cluster).obstacle(needs_quorum=False)
     return Refusal(f"The {differing}") if differing else None
 
@@ -355,7 +356,7 @@ class _Streams:
             if (each.account, each.name) not in gone and (each.state is not None or self._is_up)
         ]
         if leaderless := [each.name for each in streams if not each.by_leader]:
-            return Unready(f"No server leads these streams: {first_few(leaderless, 3)}. {_RUN}")
+            return Unready(f"No server leads these streams: {first_few(leaderless, 3)}. {repair_advice()}")
         # Symphony's own streams come first, where the room is not enough for all
         streams.sort(key=lambda each: each.account != self._cluster.symphony_account)
         plans = {(each.account, each.name): self._first_choice(each) for each in streams}

@@ -25,7 +25,7 @@ from symphony_doctor.formats.backup_manifest import (
     SavedStream,
     read_manifest,
 )
-from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.command import doctor_command, shell_line
 
 
 class Backup(Struct, frozen=True):
@@ -103,7 +103,9 @@ def _age(folder: Path) -> tuple[str, int]:
 def read_backup(folder: Path) -> Backup:
     """Open the backup in one folder; it can be incomplete. Raises ``BadBackupError``."""
     if folder.resolve().name.endswith(PARTIAL):
-        raise BadBackupError(f"{folder} is an unfinished backup. Run `symphony-doctor backup save` to continue it")
+        raise BadBackupError(
+            f"{folder} is an unfinished backup. Run {doctor_command('backup save', str(folder.parent))} to continue it"
+        )
     try:
         with open_inside(folder, MANIFEST) as file:
             content = file.read(LIMIT)

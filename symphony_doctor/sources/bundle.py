@@ -16,6 +16,7 @@ from symphony_doctor.bundles.collection import COLLECTION, MOST_BYTES, Collectio
 from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, Manifest, check_time, read_json
 from symphony_doctor.errors import InputError
 from symphony_doctor.model.cluster import BUNDLE_MARK
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.archive import Visit, open_bundle, read_small_file
 from symphony_doctor.sources.files.reading import read_failure
@@ -59,7 +60,7 @@ def read_bundle(path: Path, visit: Visit | None = None) -> Bundle:
     except (OSError, ValueError) as error:
         raise InputError(f"{read_failure(error, str(path), 'a file').why}") from None
     if not stat.S_ISREG(status.st_mode):
-        raise InputError(f"{path} is not a file. Expected a bundle from `symphony-doctor bundle collect`")
+        raise InputError(f"{path} is not a file. Expected a bundle from {doctor_command('bundle collect')}")
     try:
         manifest, snapshot = open_bundle(path, partial(_snapshot, status.st_size), visit)
     except BundleError as error:

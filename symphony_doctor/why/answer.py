@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen, State
 from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.model.report import ReportedFinding, Status
@@ -49,7 +50,7 @@ def _recent_changes(way: Way) -> Iterator[Note]:
     if state and state.led_since > state.created_at + _FIRST_ELECTION:
         changes[f"{state.leader} became the leader of {state.config.name}"] = state.led_since
     if recent := [f"{words} {duration(now - at)} ago" for words, at in changes.items() if now - at < _RECENT]:
-        fix = "Let the client retry. `symphony-doctor restart` moves the leaders away before it stops a node"
+        fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
         yield possible(join_names(recent), fix, "Requests fail until clients have reconnected and leaders are elected.")
 
 
@@ -67,7 +68,7 @@ def _logs(way: Way) -> Iterator[Note]:
                 if any(contains(each.actual, way.complaint.error) for each in it.finding.evidence)
             )
             yield from (Note(it.finding.title, "", LinkState.FAILED, it) for it in quoting)
-            fix = "See what happened at that time with `symphony-doctor timeline`"
+            fix = f"See what happened at that time with {doctor_command('timeline')}"
             yield possible(
                 f"The log of {node.name} has this text in {plural(len(lines), 'line')}", fix, f"The last: {lines[-1]}"
             )

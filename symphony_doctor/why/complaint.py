@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import with_doctor_commands
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.subjects import overlap, own_subjects
@@ -82,7 +83,8 @@ def known_error(text: str) -> KnownError | None:
     # libraries also write NoRespondersError and NO_RESPONDERS
     words = f"{text}\n{re.sub('_|(?<=[a-z])(?=[A-Z])', ' ', text)}"
     every = known_errors() if text else ()
-    return next((it for it in every if codes & {*it.codes} or re.search(f"(?im){it.text}", words)), None)
+    found = next((it for it in every if codes & {*it.codes} or re.search(f"(?im){it.text}", words)), None)
+    return found and msgspec.structs.replace(found, fix=with_doctor_commands(found.fix))
 
 
 class Complaint(Struct, frozen=True):

@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import first_few, plural
@@ -153,7 +153,7 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
     for other in filter(None, [] if verbose or is_short else others[:2]):
         page.add((cut(f"Also (-v): {other.title}", page.width), ""))
     if result.other_problems:
-        page.wrap([(f"`symphony-doctor run` reports {plural(result.other_problems, 'other problem')}.", "yellow")])
+        page.wrap([(f"{doctor_command('run')} reports {plural(result.other_problems, 'other problem')}.", "yellow")])
     if answer.failed:
         page.wrap([(f"The first link that fails: {answer.failed}.", "bold red")])
         return page

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from symphony_doctor.model import retention
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.lookup import items_of
@@ -67,7 +68,9 @@ def _absent(way: Way) -> Iterator[Note]:
         # the refused request may be the one that creates it
         yield Note(f"{title}. {detail}")
     else:
-        fix = "Check the name and the account. If the stream is lost, `symphony-doctor backup list` shows its backups"
+        fix = (
+            f"Check the name and the account. If the stream is lost, {doctor_command('backup list')} shows its backups"
+        )
         yield failed(title, fix, f"It exists in account {others}. " * bool(others) + detail)
 
 

@@ -52,7 +52,7 @@ from symphony_doctor.jetstream.server_reports import read_all_streams, read_stat
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import confirmation, shell_line
+from symphony_doctor.model.command import confirmation, doctor_command, shell_line
 from symphony_doctor.model.keys import has_seed, trusted_signers
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import plural
@@ -77,7 +77,7 @@ def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
     """Raise ``BadBackupError`` if one of the files differs from the manifest."""
     if damaged := damaged_files(backup, files):
         path, why = next(iter(damaged.items()))
-        more = f" `symphony-doctor backup verify` lists all {len(damaged)} damaged files." if len(damaged) > 1 else ""
+        more = f" {doctor_command('backup verify')} lists all {len(damaged)} damaged files." if len(damaged) > 1 else ""
         raise BadBackupError(f"{backup.folder / path} is damaged: {why}.{more} Nothing was changed")
 
 
@@ -108,7 +108,9 @@ async def restore(backup: Backup, selection: Selection, frame: Frame) -> int:
     _, cluster = await asyncio.gather(asyncio.to_thread(require_intact, backup, files), frame.observe())
     jwts = {each.id: read_jwt(backup, each.jwt) for each in accounts if each.jwt}
     if not any(node.is_up for node in cluster.nodes):
-        raise InputError("no node is up. Start Symphony. On new hosts, run `symphony-doctor backup restore-node` first")
+        raise InputError(
+            f"no node is up. Start Symphony. On new hosts, run {doctor_command('backup restore-node')} first"
+        )
     require_same_installation(backup.manifest, cluster)
     propose_keys(frame)
     try:
@@ -152,7 +154,7 @@ async def _wait_until_formed(frame: Frame) -> bool:
                 frame.dialogue.warn("Waiting for the meta group to form")
     raise RequestFailed(
         "the meta group has no leader that reaches every running node. Nothing was changed. "
-        "Run `symphony-doctor` to find the cause"
+        f"Run {doctor_command('run')} to find the cause"
     )
 
 
@@ -355,7 +357,7 @@ def _next_lines(steps: Iterable[FileStep], shell: NodeShell, folder: Path) -> It
     if outside := [each for each in steps if each.is_outside]:
         yield "These files were outside its directory. Check their paths, then copy them:"
         yield from (f"  {shell_line('cp', '-pi', '--', shell.path(each.path), each.origin)}" for each in outside)
-    yield "If any node still has its data, do not start this one: use `symphony-doctor join`."
+    yield f"If any node still has its data, do not start this one: use {doctor_command('join')}."
     yield "If all nodes are new, start Symphony on each, then run on one of them:"
     # the newest backup can be another one than that with the identity
     directory = folder.parent if WHOLE_NAME.fullmatch(folder.name) else folder

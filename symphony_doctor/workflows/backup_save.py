@@ -40,6 +40,7 @@ from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.server_reports import read_all_streams
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import doctor_command, doctor_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.sizes import size_words
@@ -105,7 +106,7 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
             # a backup must not keep the doctors of other hosts from a repair
             async with frame.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
                 if given.lasting_keys:
-                    frame.dialogue.tell(f"To remove the keys: symphony-doctor fix undo {lasting_keys.record(frame)}")
+                    frame.dialogue.tell(f"To remove the keys: {doctor_line('fix undo', lasting_keys.record(frame))}")
                 backup = await _recorded(wanted, prepared, frame, started_at)
             removal = settle_removal(prepared.removal, wanted.keep, backup) if wanted.keep else Removal()
             remove_backups(directory, removal.folders)
@@ -137,9 +138,9 @@ def _require_cluster(cluster: Cluster) -> None:
     """Raise ``RepairRefused`` unless the servers can list all accounts and their streams."""
     views = [each.jetstream.value for each in cluster.nodes if isinstance(each.jetstream, Seen)]
     if not any(each.enabled for each in views):
-        raise RepairRefused("no server reports its streams. Run `symphony-doctor run` for the reason")
+        raise RepairRefused(f"no server reports its streams. Run {doctor_command('run')} for the reason")
     if all(each.meta is not None and not each.meta.leader for each in views if each.enabled):
-        raise RepairRefused("the meta group has no leader. Run `symphony-doctor run` for the reason")
+        raise RepairRefused(f"the meta group has no leader. Run {doctor_command('run')} for the reason")
 
 
 def _require_outside(directory: Path, cluster: Cluster, access: RepairAccess) -> None:

@@ -47,6 +47,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.judging import Judging
 from symphony_doctor.model.log import Log
+from symphony_doctor.model.offers import for_another_machine, launcher
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports._summary import lacking_lines
@@ -81,15 +82,20 @@ def render_reports(
     loaded = load_checks(None, judging)
     # mutes are for who sees them every day: support is told of everything
     published = replace(judging, mutes=())
-    surroundings = surroundings_at([origin])
-    report = diagnose(loaded.checks, cluster, problems=not_loaded(loaded), judging=published, surroundings=surroundings)
-    report = with_commands_at_origin(report, cluster, [origin], published)
+    # the path of the program and the options of this call can name the user and the hosts
+    with for_another_machine():
+        surroundings = surroundings_at([origin])
+        report = diagnose(
+            loaded.checks, cluster, problems=not_loaded(loaded), judging=published, surroundings=surroundings
+        )
+        report = with_commands_at_origin(report, cluster, [origin], published)
     report, _ = known.clean_value(report)
     return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=2)
 
 
 def _report_file(name: str, format_: str, report: Report, verbosity: int = 0) -> BundleFile:
-    document = FORMATS[format_](summarise(report, format_), verbosity=verbosity)
+    with for_another_machine():
+        document = FORMATS[format_](summarise(report, format_), verbosity=verbosity)
     return BundleFile(name, document.encode("utf-8", "backslashreplace"))
 
 
@@ -171,9 +177,12 @@ def collection_of(request: Request, cluster: Cluster) -> Collection:
     has_local_service = any(
         isinstance(node.instance, Seen) and not is_remote(node.directory or "") for node in cluster.nodes
     )
-    needs_sudo = "SUDO_UID" in os.environ if os.geteuid() == 0 else has_local_service
+    if "--sudo" in request.options:
+        program = launcher().with_sudo_option
+    else:
+        program = launcher().as_root if has_local_service else launcher().as_now
     return Collection(
-        program=("sudo", "symphony-doctor") if needs_sudo else ("symphony-doctor",),
+        program=program,
         options=options_of(request, cluster),
         working_directory=str(Path.cwd())
         if any(not node.directory.is_absolute() for node in request.directories)
@@ -273,7 +282,8 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
             logs_since=options.since,
             profiles=profiles,
         )
-        snapshot = await gather(asking, known, hosts, before_retry=answers.clear)
+        with for_another_machine():
+            snapshot = await gather(asking, known, hosts, before_retry=answers.clear)
     host = socket.gethostname()
     names: Pseudonyms | None = None
     if options.anonymize:

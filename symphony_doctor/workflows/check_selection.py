@@ -10,6 +10,7 @@ from symphony_doctor.engine.providers import Provider, directory_provider, insta
 from symphony_doctor.engine.select import check_judging, select
 from symphony_doctor.errors import UnknownCode
 from symphony_doctor.model.check import Check
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 
 
@@ -38,7 +39,7 @@ def choose(loaded: Loaded, wanted: Iterable[str], ignored: Iterable[str]) -> tup
     wanted = tuple(wanted)
     for each in loaded.of_probe:
         if any(pattern.upper() in {each.code, each.code[:2]} or pattern == each.name for pattern in wanted):
-            raise UnknownCode(f"{each.code} is a check of `symphony-doctor probe`")
+            raise UnknownCode(f"{each.code} is a check of {doctor_command('probe')}")
     try:
         return select(loaded.checks, wanted, ignored)
     except UnknownCode as error:

@@ -11,6 +11,7 @@ from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, plan_ke
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.action import Access, Refusal, RepairRefused
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
 from symphony_doctor.workflows.access_step import with_ssh
@@ -45,7 +46,7 @@ async def _working_seed(frame: Frame, account: str) -> str | None:
         return seed
     is_added = any(each.key_salt for each in (found.token for found in cluster.accounts if found.key == account))
     if not is_added and not accepted:
-        raise RepairRefused("the servers reject a user from the seed in symphony.config. Run `symphony-doctor run`")
+        raise RepairRefused(f"the servers reject a user from the seed in symphony.config. Run {doctor_command('run')}")
     return None if is_added else seed
 
 

@@ -15,6 +15,7 @@ from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import shell_of
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.remedies.executor import Undone
 from symphony_doctor.remedies.history import (
     PastStep,
@@ -63,7 +64,7 @@ async def undo(frame: Frame, wanted: str | None, request_of: Callable[[], Reques
         if groups and blocks_others and results[0].has_failed:
             names = ", ".join(each.last.step for rest in groups for each in rest)
             left.append(
-                f"Earlier steps were skipped: {names}. To undo one of them, run `symphony-doctor fix undo STEP`"
+                f"Earlier steps were skipped: {names}. To undo one of them, run {doctor_command('fix undo STEP')}"
             )
             break
     if left:

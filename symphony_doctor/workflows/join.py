@@ -38,7 +38,7 @@ from symphony_doctor.join.undo import (
     withdraw,
 )
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
-from symphony_doctor.model.command import confirmation, shell_line
+from symphony_doctor.model.command import confirmation, doctor_command, shell_line, with_doctor_commands
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
@@ -336,7 +336,7 @@ async def _carry_out(site: Site) -> int:
     for each in (found := _errors(site.frame.report)):
         site.tell(f"{each.severity.name} {each.code} {each.finding.title}")
     if found:
-        site.tell("`symphony-doctor run` explains each finding.")
+        site.tell(f"{doctor_command('run')} explains each finding.")
     if work.outdated:
         _say(site, f"The new routes of {join_names(work.outdated)} take effect with the next restart.")
     site.tell("\n".join(result_lines(site.record.lost_streams)))
@@ -525,4 +525,4 @@ def _why_final(record: JoinRecord, primary: str) -> str:
     if record.replaced:
         rest = "" if record.phase is Phase.COMPLETE else ". Run the same command without --undo to complete it"
         return f"cannot undo this join: the cluster has started to use the new nodes in place of the lost ones{rest}"
-    return f"cannot undo this join: the new nodes have data of the cluster. {REMOVAL}"
+    return f"cannot undo this join: the new nodes have data of the cluster. {with_doctor_commands(REMOVAL)}"

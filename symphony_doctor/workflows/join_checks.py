@@ -15,6 +15,7 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.stops import cannot_return, stranded
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import repair_advice
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.words import join_names
@@ -92,7 +93,7 @@ async def check_stops(
     # the members of a cluster that grows keep running
     if found := cannot_return(planned, [each.name for each in nodes if not (grows and each.is_member)]):
         reasons = "; ".join(each.text for each in found)
-        raise InputError(f"{reasons}. Nothing was changed. `symphony-doctor run` shows the repair")
+        raise InputError(f"{reasons}. Nothing was changed. {repair_advice()}")
     joining = [each.before.config for each in nodes if each.before.config is not None]
     for node in nodes:
         config = node.before.config

@@ -26,7 +26,7 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation, confirmation
+from symphony_doctor.model.command import Operation, confirmation, doctor_command
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.polling import poll
@@ -123,7 +123,7 @@ class NodeRemoval:
         """Observe the cluster, and leave out the directories of nodes that were removed earlier."""
         cluster, name = await self._frame.observe(), self._name
         if not any(each.is_up for each in cluster.nodes):
-            raise NoEvidenceError("Could not connect to any node. Use `symphony-doctor run` to find out why")
+            raise NoEvidenceError(f"Could not connect to any node. Use {doctor_command('run')} to find out why")
         if lacks_system_account(cluster, self._frame.access):
             await self._get_access()
             cluster = self._cluster
@@ -307,7 +307,7 @@ class NodeRemoval:
         if differences := await self._work(removal).compare(self._records):
             self._book.update(f"{plural(len(differences), 'difference')}: {differences[0]}", records="")
             advice = (
-                "Check these streams with `symphony-doctor run` first: a further call compares with their new state."
+                f"Check these streams with {doctor_command('run')} first: a further call compares with their new state."
             )
             raise RepairFailed("\n".join((*differences, advice)))
         return removal
@@ -422,7 +422,7 @@ class NodeRemoval:
         unedited = {*removal.unread, *(name for name, _ in removal.routes)}
         gate = Gate(self._cluster, is_preview=True)
         losing = {
-            name: f"{name} was not restarted: {each.sentence}. To accept that, use `symphony-doctor restart`."
+            name: f"{name} was not restarted: {each.sentence}. To accept that, use {doctor_command('restart')}."
             for name in removal.restarts
             for each in gate.objections((name,))
             if each.ground is Ground.MEMORY

@@ -51,7 +51,7 @@ join = Action(
     title="Turn a single instance with data into a cluster",
     plan=_plan,
     apply=_apply,
-    why_no_undo="use `symphony-doctor join --undo` with the same nodes, the one with the data first",
+    why_no_undo="use `join --undo` with the same nodes, the one with the data first",
     needs_quorum=False,
     repairs_identity=True,
 )

@@ -10,7 +10,7 @@ from symphony_doctor.jetstream.responses import Confirmation, Group, Jsz
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, with_doctor_commands
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Replica
@@ -134,7 +134,7 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
         return Refusal(_NO_ACCOUNT)
     if any(view.leader for view in views.values()):
         return Refusal(f"the meta group has a leader, so a rescue is not needed. {DIAGNOSE}")
-    way_out = _REPLACE if parameters.get("lost") else "Start a majority of the nodes"
+    way_out = with_doctor_commands(_REPLACE) if parameters.get("lost") else "Start a majority of the nodes"
     unreachable = [node.name for node in alive if node.name not in views]
     if unreachable or not views:
         unread = ", ".join(unreachable) or "the servers"

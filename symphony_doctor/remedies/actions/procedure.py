@@ -30,6 +30,7 @@ from symphony_doctor.model.action import (
     Step,
 )
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.plan import UNNUMBERED
 from symphony_doctor.model.steps import (
@@ -67,9 +68,6 @@ _Executable: TypeAlias = (
 _EDITS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
 _IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:streams|_js_))(?:/|$)")
 _PARTS_AT_ONCE: Final = 200
-_STAYS_DOWN: Final = (
-    "{node} stays stopped, because its store may still be torn. `symphony-doctor run` shows the next step"
-)
 _NO_VERSION: Final = (
     f"no server responds, so the NATS version is unknown. {ONLY_TESTED}. If the log shows one of these, run the "
     "printed commands by hand"
@@ -91,6 +89,10 @@ class FormerOwners(Struct, frozen=True):
     node: str
     path: str
     kept: str
+
+
+def _stays_down(node: str) -> str:
+    return f"{node} stays stopped, because its store may still be torn. {doctor_command('run')} shows the next step"
 
 
 def is_repeatable(steps: str) -> bool:
@@ -263,11 +265,11 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
             stopped += [each.node or ""] if isinstance(each, Stop) else []
     except DoctorError as error:
         if has_started:
-            raise RepairFailed(f"{error}. `symphony-doctor fix undo {action_io.mark}` restores all files") from None
+            raise RepairFailed(f"{error}. {doctor_command('fix undo', action_io.mark)} restores all files") from None
         if isinstance(error, GateRefused):
             nodes, running = tuple(stopped), tuple(name for name in running if name in stopped)
         if stopped and _moves_torn_parts(every):
-            raise RepairFailed(f"{error}. {_STAYS_DOWN.format(node=stopped[0])}") from None
+            raise RepairFailed(f"{error}. {_stays_down(stopped[0])}") from None
         if replaced or stopped:
             await _put_back(replaced, nodes, running, action_io)
         raise RepairFailed(f"{error}; all files were restored" if replaced else str(error)) from None
@@ -434,7 +436,7 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     if is_refilled:
         results.append("the torn parts of the store stay aside, because a server could lead with them")
     if is_refilled and replaced:
-        results.append(_STAYS_DOWN.format(node=nodes[0]))
+        results.append(_stays_down(nodes[0]))
     return "; ".join(results)
 
 

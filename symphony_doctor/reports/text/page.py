@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, TypeAlias
 
 from rich.cells import cell_len
 
+from symphony_doctor.model.command import NO_BREAK, with_unbroken_commands
 from symphony_doctor.model.finding import Severity
 
 Span: TypeAlias = tuple[str, str]
@@ -78,7 +79,7 @@ class Page:
         line: list[Span] = [(" " * indent, "")] if indent else []
         used, room = indent, self.width - (cell_len(end) + 2 if end else 0)
         is_start = True
-        for word, style in ((word, style) for text, style in spans for word in _WORD.findall(text)):
+        for word, style in _words(spans):
             length = cell_len(word)
             if not is_start and used + cell_len(word.rstrip()) > room:
                 self._end(line, used, end)
@@ -94,6 +95,12 @@ class Page:
             line.append((" " * max(gap, self.width - used - cell_len(end)), ""))
             line.append((end, "dim"))
         self._lines.append(tuple(line))
+
+
+def _words(spans: Sequence[Span]) -> Iterator[Span]:
+    for text, style in spans:
+        for word in _WORD.findall(with_unbroken_commands(text)):
+            yield word.replace(NO_BREAK, " "), style
 
 
 def cut(text: str, width: int) -> str:

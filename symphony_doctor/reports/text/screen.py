@@ -11,6 +11,7 @@ from typing import Final
 from rich.cells import cell_len
 
 from symphony_doctor.formats.printable import one_line
+from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
 from symphony_doctor.reports._coverage import access_words
@@ -49,7 +50,6 @@ _STATUS_STYLES: Final = {
 }
 _CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "dim"}
 _CELL, _SHORTEST_NAME = 6, 12
-_SEE_TIMELINE: Final = (". See `symphony-doctor timeline`.", ". See `timeline`.")
 
 
 def to_screen(
@@ -131,7 +131,8 @@ def _add_end(page: ReportPage, report: Report, changes: Sequence[str], *, verbos
     if len(judged.more) <= 1 or report.findings or changes or verbose:
         end.blank()
     if words := earlier_words(report):
-        hints = (hint for hint in _SEE_TIMELINE if cell_len(words + hint) <= page.width)
+        longest_first = (f". See {doctor_command('timeline')}.", ". See `timeline`.")
+        hints = (hint for hint in longest_first if cell_len(words + hint) <= page.width)
         end.add((cut(words, page.width) + next(hints, ""), "yellow"))
     end.verdict(judged, verbose=verbose)
     if page.first_problem is not None and page.rows(page.first_problem) + end.rows() > ROWS:
