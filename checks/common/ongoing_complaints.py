@@ -181,9 +181,15 @@ def end_of(cluster: Cluster, node: Node, log: Log) -> float | None:
 
     It is that server's if it was read on its host, or if both started at the same moment.
     """
-    if log.last_at is not None and (_is_of_server(node, log) or (log.is_original and node.is_up)):
+    if log.last_at is not None and (_is_of_server(node, log) or (log.is_original and _has_running_server(node))):
         return max(log.last_at, read_at(cluster, node.log))
     return log.last_at
+
+
+def _has_running_server(node: Node) -> bool:
+    """Tell whether a node's server is up. If its ports were not tried, its process tells."""
+    has_process = isinstance(node.instance, Seen) and node.instance.value.is_running is True
+    return node.is_up or (has_process and not node.is_down)
 
 
 def _is_of_server(node: Node, log: Log) -> bool:

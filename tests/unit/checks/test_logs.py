@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.report import Status
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge, log
@@ -114,6 +115,17 @@ def test_a_log_is_of_the_server_that_started_with_it(seconds: float, same: bool)
     """Then it has been silent since; another server's log is judged by its own end."""
     quiet = logged("LG004", event("LG004", ago=400), last_at=NOW - 400, started_at=NOW - 7200 + seconds)
     assert passes("LG004", quiet) is same
+
+
+@pytest.mark.parametrize("is_running", [True, None])
+def test_without_the_network_the_process_shows_that_a_log_is_silent(is_running: bool | None) -> None:  # noqa: FBT001
+    """A peer has returned. The routes to it were the last thing that the server logged."""
+    complaint = event("LG004", ago=400, routes_since=4)
+    cluster = logged("LG004", complaint, last_at=NOW - 399, is_original=True)
+    untried = Missing(State.NOT_ASKED, "no network")
+    instance = Seen(Instance("symphony", is_running=is_running), "unit")
+    cluster = changed(cluster, "node2", server=untried, running=untried, instance=instance)
+    assert passes("LG004", cluster) is bool(is_running)
 
 
 @pytest.mark.parametrize("code", KINDS)
