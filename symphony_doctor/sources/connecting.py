@@ -68,6 +68,11 @@ def is_cut_off() -> bool:
     return _command.tunnels is not None and _command.tunnels.cut_off is not None
 
 
+def is_firewalled() -> bool:
+    """Tell whether this machine is outside the cluster, and has failed to reach its ports directly."""
+    return is_cut_off() or (_command.tunnels is not None and _command.tunnels.has_forwarded_as_fallback)
+
+
 @contextmanager
 def as_route_of(place: str) -> Iterator[None]:
     """Start the connections of this task where a node would start its routes. ``place`` is empty for any node."""
@@ -105,7 +110,7 @@ async def connect_socket(host: str, port: int) -> socket.socket | None:
 async def open_connection(
     host: str, port: int, *, limit: int = _USUAL_LIMIT
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connect as ``asyncio.open_connection`` does. A ``NotForwardedError`` is no evidence about the address."""
+    """Connect as ``asyncio.open_connection`` does. A ``NotForwardedError`` is not evidence about the address."""
     connected = await connect_socket(host, port)
     if connected is None:
         return await asyncio.open_connection(host, port, limit=limit)

@@ -90,6 +90,12 @@ class Renderer:
         # thousands of findings can have the same remedies
         self._remedies = cache(lambda every, account: tuple(self._remedy(each, account) for each in every))
 
+    @property
+    def node_for_nats(self) -> str | None:
+        """Return the node on which the nats command line runs if this machine cannot reach the ports."""
+        read = [node for node in self.cluster.nodes if isinstance(node.symphony_config, Seen)]
+        return min(read, key=lambda node: node.is_down).name if read else None
+
     def remedies(self, finding: Finding) -> tuple[Remedy, ...]:
         """Return the remedies of a finding with their commands."""
         subject = finding.subject
@@ -350,14 +356,17 @@ class _Pass:
             yield Command(("nats", *step.words, "--"), withheld="the nats command line does not accept this name")
             return
         access, account = self._renderer.access, step.account or self._account
+        node = step.node
+        if access.is_firewalled:
+            access, node = access.on_node(), step.node or self._renderer.node_for_nats
         server, forward = self._containers.forward(step.server or access.server)
         yield from forward
         login = access.credentials if step.is_system else access.accounts.get(account, ())
         if server and step.is_system and not login and access.make_credentials:
             login = ("--creds", REPAIR_FILE)
-            if step.node not in self._logins:
-                self._logins.add(step.node)
-                yield Command((*access.make_credentials, "--repair"))
+            if node not in self._logins:
+                self._logins.add(node)
+                yield Command((*access.make_credentials, "--repair"), node)
         options = (
             *self._words(step.node, step.options),
             *((*_option("--server", server), *access.tls, *login) if server else ()),
@@ -368,6 +377,7 @@ class _Pass:
         words = ("nats", *step.words, *((*options, "--", *name) if is_special else (*name, *options)))
         command = Command(
             step.feed or words,
+            node,
             input=self._input(step),
             pipe=words if step.feed else step.pipe,
             account=step.account,

@@ -26,6 +26,13 @@ class Access(Struct, frozen=True):
     has_logins: bool = True
     make_credentials: tuple[str, ...] = ()
     """the command that writes credentials of the system account, if none were given"""
+    is_firewalled: bool = False
+    """only SSH reaches the ports, which the nats command line cannot use: it must run on a node"""
+
+    def on_node(self) -> Access:
+        """Return the access of the nats command line on a node, which has none of this machine's files."""
+        making = ("sudo", *self.make_credentials[:2]) if self.make_credentials else ()
+        return Access(self.server, has_logins=self.has_logins, make_credentials=making)
 
 
 class Surroundings(Struct, frozen=True):

@@ -30,7 +30,7 @@ from symphony_doctor.polling import now
 from symphony_doctor.reports import FORMATS, FORMS
 from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.sources.connecting import is_cut_off
+from symphony_doctor.sources.connecting import is_cut_off, is_firewalled
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -206,6 +206,7 @@ def access_of(request: Request, cluster: Cluster) -> Access:
     return Access(
         server=request.servers[0].text if request.servers else "",
         make_credentials=credentials_command(cluster, request),
+        is_firewalled=is_firewalled(),
         tls=tuple(word for name, path in options if path is not None for word in (name, str(path.absolute()))),
         credentials=("--creds", str(creds.absolute())) if creds else ("--nkey", str(nkey.absolute())) if nkey else (),
         accounts={
