@@ -48,6 +48,7 @@ from symphony_doctor.sources.observation import (
     WalkedPaths,
 )
 from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.remote.host import parse
 from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.task_group import TaskGroup
 
@@ -65,6 +66,15 @@ async def query_network(
         await together.done()
         await network.walk_paths()
         return network.found
+
+
+def _with_origin(probe: RouteProbe, origin: str) -> RouteProbe:
+    """Name the node from which a route fails, if it works from another one."""
+    if isinstance(probe.answer, Seen):
+        return probe
+    detail = f"{probe.answer.detail} from {parse(origin)[0].host}".strip()
+    failure = replace(probe.answer, detail=detail)
+    return RouteProbe(probe.address, failure, failure)
 
 
 class _Network:
@@ -182,16 +192,17 @@ class _Network:
         address = format_address(host, port)
         greeting = partial(info.greet_route, *place, Deadline.after(seconds), is_plain=is_plain)
 
-        async def greet_from(origin: str) -> RouteGreeting | None:
+        async def greet_from(origin: str) -> RouteProbe | None:
             with as_route_of(origin):
                 answer = await self._do("routes", f"connecting to {address}", seconds, greeting, lambda _: None)
-            if answer is None:
-                return None
-            self.found.append(RouteProbe(address, answer.greeting, answer.certificate))
-            return answer.greeting.value if isinstance(answer.greeting, Seen) else None
+            return None if answer is None else RouteProbe(address, answer.greeting, answer.certificate)
 
-        greetings = await asyncio.gather(*map(greet_from, self._origins_of_route(host, port)))
-        return next(filter(None, greetings), None)
+        origins = self._origins_of_route(host, port)
+        results = await asyncio.gather(*map(greet_from, origins))
+        probes = {origin: probe for origin, probe in zip(origins, results, strict=True) if probe is not None}
+        greetings = [probe.answer.value for probe in probes.values() if isinstance(probe.answer, Seen)]
+        self.found += [_with_origin(probe, origin) if greetings else probe for origin, probe in probes.items()]
+        return greetings[0] if greetings else None
 
     def _origins_of_route(self, host: str, port: int) -> list[str]:
         """Return the places of the nodes from which a route is tested. An empty one is any node, or this machine."""

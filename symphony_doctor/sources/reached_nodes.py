@@ -26,7 +26,7 @@ _CERTIFICATE_LIMIT: Final = 1024 * 1024
 async def prepare_tunnels(
     nodes: Sequence[NodeDirectory], files: Sequence[NodeFiles], hosts: NodeHosts, seconds: float
 ) -> None:
-    """Tell the tunnels of this command which nodes SSH has reached. From outside the cluster, also start them."""
+    """Give the tunnels of this command the nodes that SSH has reached. From outside the cluster, also start them."""
     addresses = hosts.addresses
     ssh_hosts = {node.place: node.host for node in nodes if isinstance(node.host, SshHost)}
     elsewhere = {

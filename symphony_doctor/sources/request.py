@@ -48,7 +48,7 @@ class Request(Struct, frozen=True):
     credentials: Credentials | None = None
     network: bool = True
     opens_tunnels: bool = False
-    """Prepare the way to the nodes' ports even without ``network``, for a caller that connects by itself."""
+    """Prepare the way to the nodes' ports even without ``network``, for a caller that opens its own connection."""
     seconds: float = 5.0
     environment: Mapping[str, str] = field(default_factory=dict)
     load_balancers: tuple[Path, ...] = ()

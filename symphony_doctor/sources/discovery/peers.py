@@ -212,7 +212,7 @@ class _PeerSearch:
         return nodes
 
     def _address_of(self, node: NodeDirectory) -> str | None:
-        """Return the address at which the host of a node has accepted SSH, if it tells machines apart."""
+        """Return the address at which the host of a node has accepted SSH, unless it is on loopback."""
         address = self._addresses.get(node.place) or self._hosts.addresses.get(node.place)
         return None if address is None or address.startswith("127.") or address in LOOPBACK_HOSTS else address
 

@@ -1,6 +1,6 @@
 """The request that ``ssh -W`` sends to a control master, as OpenSSH's PROTOCOL.mux describes it.
 
-The program ``ssh -W`` does not tell when its connection is open. Without that, a server that hangs and a host that
+The program ``ssh -W`` does not report when its connection is open. Without that, a server that hangs and a host that
 drops packets would look the same.
 """
 

@@ -1,4 +1,4 @@
-"""Why a forwarded connection failed. A control master tells that only in its log."""
+"""Why a forwarded connection failed. A control master reports that only in its log."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The SSH connections through which a command reaches the nodes, and the choice of a way to each address.
 
-A port that this machine cannot reach says nothing about a node, unless this machine is a node too.
+A port that this machine cannot reach is not evidence about a node, unless this machine is a node too.
 
 =============== ============================= ==================================================
 address         on a node                     on any other machine
@@ -132,7 +132,7 @@ class Tunnels:
         return not as_client and origin is None and self._node_at(host) is not None
 
     async def connect(self, host: str, port: int, *, as_client: bool, origin: str | None) -> socket.socket:
-        """Connect to an address. Raises ``OSError``; ``NotForwardedError`` is no evidence about the address.
+        """Connect to an address. Raises ``OSError``; ``NotForwardedError`` is not evidence about the address.
 
         ``origin`` is the place of the node that has a route to the address; empty if that is unknown. ``as_client``
         prefers the way that clients take.
