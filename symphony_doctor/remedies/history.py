@@ -76,7 +76,8 @@ def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, final: fr
     made = [each for each in reversed(every) if each.can_be_undone]
     plans = [plan_of(each.last.step) for each in made if each.last.action not in final]
     if wanted is None and not plans:
-        raise UsageError(f"the journal has no step that can be undone; see {doctor_command('fix log')}")
+        hint = "" if os.geteuid() == 0 else ". If the repair ran as root on this machine, add --sudo"
+        raise UsageError(f"the journal has no step that can be undone; see {doctor_command('fix log')}{hint}")
     if wanted is not None and wanted not in plans:
         is_known = any(plan_of(each.last.step) == wanted for each in every)
         reason = f"plan {wanted} has no step that can be undone" if is_known else f"the journal has no step {wanted!r}"

@@ -11,6 +11,7 @@ from tests.support.documented import ROOT
 from tests.support.how_to import Documented
 
 from .lab import lab_of_hosts
+from .operators import user_with_sudo
 
 pytestmark = pytest.mark.cluster
 
@@ -29,6 +30,8 @@ def test_the_first_run_leads_to_the_repair(tmp_path, documented: Documented):
     assert command in finding
     with lab_of_hosts(tmp_path) as lab, lab.following():
         (holder,) = asyncio.run(lab.break_("r1-bucket")).nodes
-        assert_excerpt(finding.replace("If node2", f"If {holder}"), lab["node1"].doctor().out)
-        typed = f"echo y | NO_COLOR=1 TERM=dumb script --quiet --return --command '{command}' /dev/null"
-        assert_excerpt(repair, lab["node1"].sh(typed).out)
+        operator = user_with_sudo(lab)
+        assert_excerpt(finding.replace("If node2", f"If {holder}"), operator.type("symphony-doctor run --sudo").out)
+        done = operator.type(f"TERM=dumb {command}", answers={r"\[y/N\]": "y"})
+        assert done.status == 0, done.out
+        assert_excerpt(repair, done.out)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -18,7 +20,24 @@ PASSWORD = r"it's $1 \n"
 QUESTION = "[sudo] password for"
 ANSWERS = {"password for": PASSWORD, r"\[y/N\]": "y"}
 PATIENCE = "--timeout 30s"
-CONFIG = "/opt/symphony/symphony.config"
+
+COPY = """
+import asyncio, os, pathlib
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.remote.host import SshHost
+
+async def copy():
+    places = [NodeDirectory(pathlib.Path("/run"), host=SshHost(name, sudo=True)) for name in ("node2", "node3")]
+    source, target = (NodeShell("node", place, os.environ, "") for place in places)
+    await source.write("/run/first", b"one\\ntwo", "")
+    await source.send(("cat", "first"), target, ("dd", "of=second", "status=none"))
+    await target.run("echo 'op ALL=(ALL) NOPASSWD: ALL' >> /etc/sudoers", what="stop asking")
+    await source.send(("cat", "first"), target, ("dd", "of=third", "status=none"))
+
+asyncio.run(copy())
+"""
+"""Writes and copies a file through sudo. In between, one sudo stops reading the password."""
 
 
 @pytest.fixture(scope="module")
@@ -49,6 +68,12 @@ def read_nodes(operator: Operator, line: str) -> list[str]:
     return sorted(node["name"] for node in report["cluster"]["nodes"] if "files" in node["sources"])
 
 
+def issuer(lab: HostLab, node: str) -> str:
+    """Return the setting that the fault ``config-drift`` changes. The file must be valid JSON."""
+    document = json.loads((lab.node(node).directory / "symphony.config").read_text())
+    return str(document["oidc"]["issuer"])
+
+
 def rejections(lab: HostLab) -> list[int]:
     """Return for each node how often sudo has logged a wrong password."""
     count = "journalctl --sync; journalctl --identifier sudo | grep -c 'incorrect password' || true"
@@ -58,7 +83,7 @@ def rejections(lab: HostLab) -> list[int]:
 def test_from_the_first_run_to_a_repair_and_its_undo_each_command_asks_once(lab: HostLab) -> None:
     operator = user_with_sudo(lab, "node1", Login(sudo_password=PASSWORD, has_agent=True, installation="home"))
     (faulty,) = asyncio.run(lab.break_("config-drift")).nodes
-    drifted = lab[faulty].sh(f"cat {CONFIG}").out
+    drifted = issuer(lab, faulty)
 
     local = offered(operator.type("symphony-doctor run").out, "run")
     everywhere = offered(paste(operator, local), "run")
@@ -69,7 +94,7 @@ def test_from_the_first_run_to_a_repair_and_its_undo_each_command_asks_once(lab:
     assert (local, everywhere) == ("symphony-doctor run --sudo", "symphony-doctor run --sudo --ssh")
     assert (diagnosis.count(QUESTION), repair.count(QUESTION)) == (1, 1)
     assert "Healthy" in repair
-    assert lab[faulty].sh(f"cat {CONFIG}").out != drifted
+    assert issuer(lab, faulty) != drifted
     for machine in lab.machines.values():
         machine.write("/run/password", f"{PASSWORD}\n")
         assert machine.sh("grep -rlFf /run/password /opt/symphony /home /var/log", check=False).out == ""
@@ -78,7 +103,7 @@ def test_from_the_first_run_to_a_repair_and_its_undo_each_command_asks_once(lab:
     with lab.following():
         undone = paste(operator, "symphony-doctor fix undo --ssh --sudo")
         assert undone.count(QUESTION) == 1
-        assert lab[faulty].sh(f"cat {CONFIG}").out == drifted
+        assert issuer(lab, faulty) == drifted
         restart_all(lab)
         assert "Healthy" in paste(operator, offered(paste(operator, everywhere), "fix"))
     assert acknowledged
@@ -95,19 +120,17 @@ def test_under_sudo_ssh_has_the_agent_and_the_configuration_of_the_user(lab: Hos
 
     assert re.fullmatch(r"sudo \S*symphony-doctor run --ssh --sudo", line)
     assert read_nodes(operator, f"cd /tmp; cd; {line}") == ["node1", "node2", "node3"]
-    assert "ROOT LOGIN" not in lab["node2"].sh("journalctl --unit remote").out
+    assert "user root" not in lab["node2"].sh("journalctl --unit remote").out
 
 
 def test_under_sudo_the_keys_of_root_still_work(lab: HostLab) -> None:
     operator = root(lab)
-    as_admin = "setpriv --reuid=admin --regid=1000 --clear-groups"
+    command = "cd /; setpriv --reuid=admin --regid=1000 --clear-groups sudo /usr/local/bin/symphony-doctor run --json"
     lab["node2"].sh("mv /usr/bin/sudo /usr/bin/sudo.away")
     try:
         for options in ("--ssh", "--ssh --sudo"):
-            done = operator.type(
-                f"cd /; {as_admin} sudo /usr/local/bin/symphony-doctor run {options} --json {PATIENCE}"
-            )
-            assert ["files" in node["sources"] for node in done.report["cluster"]["nodes"]] == [True] * 3
+            nodes = operator.type(f"{command} {options} {PATIENCE} 2>/dev/null").report["cluster"]["nodes"]
+            assert ["files" in node["sources"] for node in nodes] == [True] * 3
     finally:
         lab["node2"].sh("mv /usr/bin/sudo.away /usr/bin/sudo")
 
@@ -172,9 +195,19 @@ def test_from_a_jump_host_with_mixed_rules_one_question_covers_a_repair(lab: Hos
 
     assert (diagnosis.count(QUESTION), repair.count(QUESTION)) == (1, 1)
     assert "Healthy" in repair
-    assert PASSWORD not in lab[faulty].sh(f"cat {CONFIG}").out
+    assert issuer(lab, faulty) == issuer(lab, "node1")
     assert lab.jump_host is not None
     assert "sudo" not in lab.jump_host.sh("journalctl --quiet --identifier sudo").out
+
+
+def test_the_password_never_becomes_the_content_of_a_file(lab: HostLab) -> None:
+    operator = user_with_sudo(lab, "node1", Login(sudo_password=PASSWORD))
+    lab["node1"].write("/run/copy_file.py", COPY)
+
+    done = operator.type(f"{sys.executable} /run/copy_file.py", answers=ANSWERS)
+
+    assert (done.status, done.out.count(QUESTION)) == (0, 1), done.out
+    assert lab["node3"].sh("cat /run/second /run/third").out == "one\ntwo" * 2
 
 
 def test_a_host_with_another_password_gets_its_own_question(lab: HostLab) -> None:

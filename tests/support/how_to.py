@@ -71,6 +71,7 @@ RUN_BY = {
 
 _VENV = "python3 -m venv .venv && .venv/bin/pip install"
 _LAB = f"{_VENV} --quiet --upgrade pip && .venv/bin/pip install --quiet '.[lab]'"
+_FOR_ALL_USERS = "sudo env PIPX_HOME=/opt/pipx PIPX_BIN_DIR=/usr/local/bin pipx install"
 NOT_RUN = {
     "It starts the tests. .ci/run takes it from the README": (
         f"{_LAB} --group test && .venv/bin/pytest --quiet -n 3 -m quick",
@@ -78,7 +79,8 @@ NOT_RUN = {
     "It needs a package index. .ci/run installs the wheel and runs its demo": (
         f"{_LAB} && .venv/bin/symphony-doctor demo",
         "pip install .",
-        "pipx install 'git+<REPOSITORY-URL>'",
+        f"{_FOR_ALL_USERS} 'git+<REPOSITORY-URL>'",
+        f"{_FOR_ALL_USERS} git+URL",
         "pipx install git+URL",
         "pipx install 'symphony-doctor[lab] @ git+URL'",
     ),
