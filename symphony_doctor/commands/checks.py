@@ -73,7 +73,7 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
 
     if (code.isdigit() or " " in code) and (error := known_error(code)):
         checks = f"Checks: {error.checks.replace('!', '').replace('?', '')}.\n" * bool(error.checks)
-        click.echo(f"{click.wrap_text(f'{error.cause}. {error.fix}.')}\n{checks}To find the cause in this cluster:")
+        click.echo(f"{click.wrap_text(f'{error.cause}. {error.advice}.')}\n{checks}To find the cause in this cluster:")
         click.echo(f"  {doctor_line('why', code if code.isdigit() else error.example)}")
         return
     loaded = load_checks(checks_directories)

@@ -86,7 +86,7 @@ def login(way: Way) -> Iterator[Note]:
         if step.failure is None or step.failure.reason is Reason.NOT_ALLOWED or (error and error.links == "permission"):
             yield Note(f"{live.user.name if live.user else 'a user of the account'} can log in", node)
         elif error:
-            yield failed(error.cause, error.fix, f"Reported by the server: {step.failure.detail}", node)
+            yield failed(error.cause, error.advice, f"Reported by the server: {step.failure.detail}", node)
         elif step.failure.reason is Reason.CREDENTIALS_REFUSED and live.user:
             yield from way.found("ID001 ID004 ID007 CF004")
             rights = rights_of(live.user, live.claims.get(way.complaint.account, {}))
@@ -211,7 +211,7 @@ def client(way: Way) -> Iterator[Note]:
     for node, peer, _ in _closed(way):
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
         error = known_error(peer.reason)
-        yield possible(title, error.fix, f"{error.cause}.") if error and error.fix else Note(title)
+        yield possible(title, error.advice, f"{error.cause}.") if error and error.advice else Note(title)
     yield from gaps(live.clients.items()) if live.clients else [unseen(live.lacking)] * bool(way.complaint.account)
     if answered(live.clients):
         names = dict.fromkeys(each.label for _, each in clients_in(live.clients))

@@ -92,7 +92,7 @@ def _advisories(way: Way) -> Iterator[Note]:
         known = known_error(event.error) or KnownError()
         is_sure = not known.is_routine and known == way.error
         title = f"The servers refuse {event.subject} of {event.client.label}: {event.error}"
-        yield failed(title, known.fix or "Correct this request in the client", is_sure=is_sure)
+        yield failed(title, known.advice or "Correct this request in the client", is_sure=is_sure)
     for event in [each for each in items_of(found) if each.type.endswith(("max_deliver", "terminated"))][:1]:
         fix = "Find out why its client does not acknowledge them. The server does not deliver them again"
         yield possible(f"Consumer {event.consumer} of stream {event.stream} has given up messages", fix)
@@ -171,5 +171,5 @@ def _of_error(way: Way) -> Iterator[Note]:
     yield from way.found(error.checks)
     if in_effect(way, error.needs):
         yield failed(
-            error.cause, error.fix, in_effect(way, f"{error.needs} {error.shows}"), is_sure=not error.is_transient
+            error.cause, error.advice, in_effect(way, f"{error.needs} {error.shows}"), is_sure=not error.is_transient
         )

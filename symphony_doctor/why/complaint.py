@@ -57,9 +57,14 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     is_transient: bool = False
 
     @property
+    def advice(self) -> str:
+        """Return ``fix`` with commands that can be pasted."""
+        return with_doctor_commands(self.fix)
+
+    @property
     def meaning(self) -> str:
         """Return the usual cause with its remedy; empty for an unknown error."""
-        return f"This error means: {self.cause}. {self.fix}." if self.cause else ""
+        return f"This error means: {self.cause}. {self.advice}." if self.cause else ""
 
     def concerns(self, link: str) -> bool:
         """Tell whether a link can cause the error. Every link can cause an unknown one."""
@@ -83,8 +88,7 @@ def known_error(text: str) -> KnownError | None:
     # libraries also write NoRespondersError and NO_RESPONDERS
     words = f"{text}\n{re.sub('_|(?<=[a-z])(?=[A-Z])', ' ', text)}"
     every = known_errors() if text else ()
-    found = next((it for it in every if codes & {*it.codes} or re.search(f"(?im){it.text}", words)), None)
-    return found and msgspec.structs.replace(found, fix=with_doctor_commands(found.fix))
+    return next((it for it in every if codes & {*it.codes} or re.search(f"(?im){it.text}", words)), None)
 
 
 class Complaint(Struct, frozen=True):

@@ -115,7 +115,9 @@ def _traced(way: Way, name: str) -> Iterator[Note]:
     for node, trace in way.live.traces.items():
         for event in (it for it in items_of(trace) if it.type == "js"):
             known = known_error(event.error)
-            refusal = failed(f"{name} refuses messages: {event.error}", known.fix if known and known.fix else _CHANGE)
+            refusal = failed(
+                f"{name} refuses messages: {event.error}", known.advice if known and known.advice else _CHANGE
+            )
             yield refusal if event.error else Note("it accepts a traced message", node)
         if isinstance(trace, Missing):
             yield Note(f"not traced: {trace.why}", node)
