@@ -12,7 +12,7 @@ from ..common.wording import listing, verb
 from .commands import option
 
 _NEW_HOST = "NEW-HOST"
-_USER = re.compile(r"ssh://([^/@]+@)")
+_LOGIN = re.compile(r"ssh://(?P<user>[^/@]+@)?[^/]*?(?P<port>:\d+)?/")
 
 
 def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str = "") -> tuple[Remedy, ...]:
@@ -71,9 +71,10 @@ def _is_on_host(node: Node) -> bool:
 
 
 def _on_host(host: str, model: Node) -> str:
-    """Return the directory of a node on another host, with the same SSH user."""
-    user = _USER.match(model.directory or "")
-    return f"ssh://{user[1] if user else ''}{host}{model.host_directory}"
+    """Return the directory of a node on another host, with the same SSH user and port."""
+    login = _LOGIN.match(model.directory or "")
+    user, port = login.groups("") if login else ("", "")
+    return f"ssh://{user}{host}{port}{model.host_directory}"
 
 
 def _can_be_new(node: Node, peers: Collection[str], emptied: Collection[str], *, has_gone: bool) -> bool:

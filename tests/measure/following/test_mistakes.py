@@ -48,7 +48,7 @@ LOST_MACHINES = {
 }
 
 FROM_A_JUMP_HOST = {
-    5021: "a machine is replaced through SSH alone",
+    3037: "a machine is replaced through SSH on another port",
     5053: "the one named host has lost its nats.config",
 }
 
