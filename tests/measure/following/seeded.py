@@ -176,13 +176,14 @@ def _false_alarms(operator: Operator, first: Line, *, has_single_copy: bool) -> 
     screens: list[Screen] = []
     line: Line | None = first
     while line is not None and len(screens) < _GIVES_UP_AFTER:
-        screens.append(screen := paste(operator, line, (), is_patient=False))
+        screens.append(paste(operator, line, (), is_patient=False))
         document = operator.type(f"{line} --json 2>/dev/null").out
         findings = json.loads(document)["findings"] if document else []
         titles = [f"{finding['code']} {finding['title']}" for finding in findings]
         alarms += [f"`{line.brief}` reports {title}" for title in titles if _SINGLE_COPY[1] not in title]
-        alarms += screen.flaws
         line = next_line(screens, only="run")
+    # the first command was not offered: without sudo, its refusal is right
+    alarms += [flaw for screen in screens[1:] for flaw in screen.flaws]
     if not (screens[-1].is_healthy or (has_single_copy and screens[-1].says(_SINGLE_COPY[1]))):
         alarms.append("the last screen is not healthy")
     return alarms, screens
