@@ -237,7 +237,10 @@ async def _remote_pressure(
     """Return the process statistics of remote hosts. They have arrived by now, unless a thread waits for a disk."""
     remote = [each for each in nodes if each.host is not None]
     reports = await asyncio.gather(*(hosts.server_processes(each, deadline) for each in remote))
-    return {node.place: remote_pressure(report, node) for node, report in zip(remote, reports, strict=True)}
+    return {
+        node.place: remote_pressure(report, node, hosts.server_ids.get(node.place, ()))
+        for node, report in zip(remote, reports, strict=True)
+    }
 
 
 def _no_remote_pressure(nodes: tuple[NodeDirectory, ...], missing: Missing) -> dict[str, ProcessPressure]:

@@ -15,7 +15,7 @@ from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.files.file_system import FileSystem
 from symphony_doctor.sources.files.read_ahead import FilesAhead
 from symphony_doctor.sources.files.reader_queue import QueuedFiles, ReaderQueue
-from symphony_doctor.sources.host.instance import environment_of, instance_of
+from symphony_doctor.sources.host.instance import environment_of, instance_of, servers_of
 from symphony_doctor.sources.host.machine import LocalMachine, RemoteMachine
 from symphony_doctor.sources.host.reported_processes import container_instance
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -47,6 +47,8 @@ class NodeHosts:
         self._pods: dict[str, PodFiles] = {}
         self._debug_pods: dict[str, DebugPod] = {}
         self._ended: list[RemoteFiles] = []
+        self.server_ids: dict[str, list[int]] = {}
+        """the PIDs that ``instance`` has found behind SSH, by the place of the node"""
         self._runs = 0
         self._readers: tuple[TokenReader, StreamConfigReader] | None = None
 
@@ -101,7 +103,9 @@ class NodeHosts:
         files = self.remote(node, node.host)
         if isinstance(node.host, ContainerHost):
             return container_instance(node, files.processes())
-        return instance_of(node, RemoteMachine(files))
+        machine = RemoteMachine(files)
+        self.server_ids[node.place] = [int(process.folder.name) for process in servers_of(node, machine)]
+        return instance_of(node, machine)
 
     def server_environment(self, node: NodeDirectory, here: LocalMachine, files: FileSystem) -> Mapping[str, str]:
         """Return the variables of a node's server. Call it in ``settle`` of ``files``, which are those of its host."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -68,13 +68,17 @@ def local_pressure(nodes: Iterable[NodeDirectory], machine: LocalMachine) -> dic
     }
 
 
-def remote_pressure(report: Evidence[bytes], node: NodeDirectory) -> ProcessPressure:
-    """Return the pressure on a remote node, from the host's report of its server processes."""
+def remote_pressure(report: Evidence[bytes], node: NodeDirectory, known: Collection[int] = ()) -> ProcessPressure:
+    """Return the pressure on a remote node, from the host's report of its server processes.
+
+    ``known`` are the PIDs of the node, if its files could be read.
+    """
     from symphony_doctor.sources.remote import script  # noqa: PLC0415 - only where there is a host
 
     if isinstance(report, Missing):
         return unknown_pressure(report)
-    own = processes_of(node, script.server_processes(report.value))
+    reported = script.server_processes(report.value)
+    own = [process for process in reported if process.number in known] or processes_of(node, reported)
     if not own:
         return unknown_pressure(NO_PROCESS)
     waiting, threads = sum(each.waiting for each in own), sum(each.threads for each in own)

@@ -50,6 +50,10 @@ def test_the_server_of_a_node(report: bytes, expected: tuple[int, int] | None) -
         assert found.value == DiskWaits(*expected, 2.0)
 
 
+def test_a_process_that_does_not_name_its_directory_counts_by_its_pid() -> None:
+    assert remote_pressure(Seen(OTHER, "ssh://n1/opt/symphony"), NODE, [40]).disk.get() == DiskWaits(1, 7, 2.0)
+
+
 def test_a_host_without_a_report() -> None:
     late = Missing(State.TIMED_OUT, "late")
     waits = remote_pressure(late, NODE)
