@@ -13,11 +13,11 @@ import msgspec
 from msgspec import Struct
 
 from symphony_doctor.bundles.manifest import Manifest
+from symphony_doctor.model.offers import PROGRAM
 
 COLLECTION: Final = "collection.json"
 MOST_BYTES: Final = 256 * 1024
 
-_PROGRAM: Final = "symphony-doctor"
 _PROGRAM_PATH: Final = re.compile(r"(?:/[^\0]*/)?symphony-doctor[\w.-]*")
 _OF_SUDO: Final = re.compile(r"-[EH]{1,2}|--preserve-env(?:=[\w,]+)?")
 _PSEUDONYM: Final = re.compile(r"(?<![a-z\d])(?:[a-z]\d){4}[a-z]\d{0,3}(?![a-z\d])", re.IGNORECASE)
@@ -32,7 +32,7 @@ _ACCESS_OPTION: Final = re.compile(
 class Collection(Struct, frozen=True):
     """The call that made a bundle. ``program`` starts the doctor there, and ``options`` lead it to the cluster."""
 
-    program: tuple[str, ...] = (_PROGRAM,)
+    program: tuple[str, ...] = (PROGRAM,)
     options: tuple[str, ...] = ()
     working_directory: str = ""
     places: tuple[str, ...] = ()
@@ -47,7 +47,7 @@ class Collection(Struct, frozen=True):
         """Return it with a pseudonym for each name. The program gets its plain name: a path cannot be translated."""
         sudo = ("sudo",) if self.program[0] == "sudo" else ()
         return Collection(
-            program=(*sudo, _PROGRAM),
+            program=(*sudo, PROGRAM),
             options=tuple(word if _ACCESS_OPTION.fullmatch(word) else name(word) for word in self.options),
             working_directory=name(self.working_directory),
             places=tuple(map(name, self.places)),
@@ -70,22 +70,22 @@ def read_collection(content: bytes | None, manifest: Manifest) -> Collection:
         return _concluded(manifest)
     if not all(_ACCESS_OPTION.fullmatch(word) for word in found.options if word.startswith("-")):
         return _concluded(manifest)
-    return msgspec.structs.replace(found, program=_trusted(found.program))
+    return msgspec.structs.replace(found, program=trusted_program(found.program))
 
 
-def _trusted(program: tuple[str, ...]) -> tuple[str, ...]:
+def trusted_program(program: tuple[str, ...]) -> tuple[str, ...]:
     """Return words that start the doctor and no other program."""
     has_sudo = program[:1] == ("sudo",)
     *options, path = program[has_sudo:] or ("",)
     if _PROGRAM_PATH.fullmatch(path) and all(has_sudo and _OF_SUDO.fullmatch(option) for option in options):
         return program
-    return ("sudo", _PROGRAM) if has_sudo else (_PROGRAM,)
+    return ("sudo", PROGRAM) if has_sudo else (PROGRAM,)
 
 
 def _concluded(manifest: Manifest) -> Collection:
     places = tuple(place for place in manifest.directories if not place.startswith("-"))
     has_local_node = any("://" not in place for place in places)
-    program = ("sudo", _PROGRAM) if has_local_node or not places else (_PROGRAM,)
+    program = ("sudo", PROGRAM) if has_local_node or not places else (PROGRAM,)
     has_pseudonyms = any(map(_PSEUDONYM.search, (manifest.host, *manifest.nodes, *places)))
     return Collection(program, tuple(_options_for(places)), places=places, has_pseudonyms=has_pseudonyms)
 

@@ -48,7 +48,8 @@ def repair_access_of(request: Request, repair_options: RepairOptions, cluster: C
     shells = stoppable if repair_options.restart else {}
     named = {node.name for node in cluster.nodes if any(node.client_url == each.text for each in request.servers)}
     pods = {name: each for name, each in reachable.items() if each.pod is not None and name not in named}
-    own = [node for node in cluster.nodes if node.name in directories]
+    # the TLS files that a bundle names are not those of this machine
+    own = [node for node in cluster.nodes if node.name in directories and not request.bundles]
     return RepairAccess(
         by_account(given),
         directories,

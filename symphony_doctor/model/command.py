@@ -149,7 +149,7 @@ def cautions(commands: Sequence[Command]) -> Iterator[str]:
     if versions := [each.nats_version for each in commands if each.nats_version]:
         yield f"Needs nats {max(versions, key=lambda each: [*map(int, re.findall('[0-9]+', each))])} or later"
     asking = next((command for command in commands if command.asks), None)
-    if asking is not None and asking.arguments[:1] == (PROGRAM,):
+    if asking is not None and asking.arguments[:1] != ("nats",) and not asking.pipe:
         yield "Paste the command alone, because it shows its plan and asks"
     elif asking is not None:
         yield "Paste the nats command alone, and answer its question with yes"

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from symphony_doctor import __version__
 from symphony_doctor.bundles.answers import Answers
-from symphony_doctor.bundles.collection import COLLECTION, Collection
+from symphony_doctor.bundles.collection import COLLECTION, Collection, trusted_program
 from symphony_doctor.bundles.files import BundleFile, BundleText
 from symphony_doctor.bundles.key import bundle_key, key_name
 from symphony_doctor.bundles.manifest import (
@@ -174,19 +174,20 @@ def register(request: Request, known: Secrets) -> None:
 
 def collection_of(request: Request, cluster: Cluster) -> Collection:
     """Return how a command on this machine reaches the same cluster, with the rights that a repair needs."""
-    has_local_service = any(
-        isinstance(node.instance, Seen) and not is_remote(node.directory or "") for node in cluster.nodes
-    )
-    if "--sudo" in request.options:
-        program = launcher().with_sudo_option
+    options, called = options_of(request, cluster), launcher()
+    installed = [node for node in cluster.nodes if isinstance(node.instance, Seen)]
+    has_local_service = any(not is_remote(node.directory or "") for node in installed)
+    if "--sudo" in options:
+        program = called.with_sudo_option
+    elif has_local_service:
+        program = called.as_root
     else:
-        program = launcher().as_root if has_local_service else launcher().as_now
+        program = called.as_now
+    has_relative_path = any(not node.directory.is_absolute() for node in request.directories)
     return Collection(
-        program=program,
-        options=options_of(request, cluster),
-        working_directory=str(Path.cwd())
-        if any(not node.directory.is_absolute() for node in request.directories)
-        else "",
+        program=trusted_program(program),
+        options=options,
+        working_directory=str(Path.cwd()) if has_relative_path else "",
         places=tuple(node.place for node in request.directories),
         controlled=tuple(node.place for node in request.directories if node.service),
         accounts=tuple(by_account(filter(None, (request.credentials, *request.further_credentials)))),

@@ -24,6 +24,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import CommandHost, Remedy
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.judging import Judging
+from symphony_doctor.model.offers import PROGRAM
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.sources.bundle import Origin, read_bundle
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -37,13 +38,13 @@ from symphony_doctor.workflows.fix_directions import with_direction_commands
 from symphony_doctor.workflows.fix_offers import with_fix_commands
 from symphony_doctor.workflows.gather import cluster_of
 
-_PROGRAM: Final = "symphony-doctor"
 _HASH_OF_ID: Final = re.compile(r"(?<=\d{3})-[0-9a-f]{10}[^,]*")
 
 
 class _Place(Struct, frozen=True):
     """A machine where commands are pasted. ``nodes`` are those whose files it reaches, by their names."""
 
+    bundle: Path
     host: CommandHost
     collection: Collection
     nodes: dict[str, NodeDirectory]
@@ -111,7 +112,7 @@ def _place_of(origin: Origin, cluster: Cluster, *, is_alone: bool) -> _Place:
         if node.name in nodes and nodes[node.name].host is None and isinstance(node.instance, Seen)
     ]
     name = installed[0] if len(installed) == 1 else origin.host
-    return _Place(CommandHost(name, has_pseudonyms=collection.has_pseudonyms), collection, nodes)
+    return _Place(origin.path, CommandHost(name, has_pseudonyms=collection.has_pseudonyms), collection, nodes)
 
 
 def _directory_at(place: str, node: Node, collection: Collection) -> NodeDirectory | None:
@@ -139,7 +140,7 @@ def _with_ssh(places: Sequence[_Place]) -> _Place:
             nodes.setdefault(name, replace(directory, host=directory.host or SshHost(name)))
     added = tuple(option for option in ("--ssh", "--sudo") if option not in first.collection.options)
     collection = replace(first.collection, options=(*first.collection.options, *added))
-    return _Place(replace(first.host, needs_ssh=True), collection, nodes)
+    return _Place(first.bundle, replace(first.host, needs_ssh=True), collection, nodes)
 
 
 def _planned(report: Report, cluster: Cluster, place: _Place) -> Report:
@@ -151,7 +152,12 @@ def _planned(report: Report, cluster: Cluster, place: _Place) -> Report:
     cluster, options = replace(cluster, nodes=tuple(nodes)), place.collection.options
     logins = tuple(map(_login_to, place.collection.accounts))
     # without an environment, no program of this machine is asked about a container
-    request = Request(tuple(place.nodes.values()), further_credentials=logins, uses_seeds="--no-seeds" not in options)
+    request = Request(
+        directories=tuple(place.nodes.values()),
+        further_credentials=logins,
+        bundles=(place.bundle,),
+        uses_seeds="--no-seeds" not in options,
+    )
     services = services_in(cluster, request)
     report = with_fix_commands(report, cluster, request, options, services)
     return with_direction_commands(report, cluster, request, options, services)
@@ -174,7 +180,7 @@ def _typed_at(place: _Place, found: ReportedFinding, cluster: Cluster) -> Report
 def _remedy_at(place: _Place, remedy: Remedy, code: str, cluster: Cluster) -> Remedy:
     typed = partial(_typed, place, cluster)
     if remedy.action is not None and not remedy.commands:
-        command = Command(typed((_PROGRAM, "fix", "--select", code, *place.collection.options)), node=place.host.name)
+        command = Command(typed((PROGRAM, "fix", "--select", code, *place.collection.options)), node=place.host.name)
         return replace(remedy, title=f"{remedy.title}. The command shows the plan or the obstacle", commands=(command,))
     printed = [command for command in remedy.commands if isinstance(command, Command)]
     # beside commands for named nodes, one for any machine would be shown as for "this machine"
@@ -192,7 +198,7 @@ def _remedy_at(place: _Place, remedy: Remedy, code: str, cluster: Cluster) -> Re
 
 def _typed(place: _Place, cluster: Cluster, words: tuple[str, ...]) -> tuple[str, ...]:
     """Return a command of the doctor as it must be typed at a place. Other commands stay the same."""
-    if words[:1] != (_PROGRAM,):
+    if words[:1] != (PROGRAM,):
         return words
     arguments = [_with_real_directory(word, place, cluster.nodes) for word in words[1:]]
     if place.collection.has_pseudonyms and arguments[:2] == ["fix", "--select"]:

@@ -130,6 +130,7 @@ def test_the_keys_and_their_order_are_the_contract() -> None:
                     ],
                     "blocks": [{"text": "", "lines": list(builder.account_missing().finding.remedies[0].lines)}],
                     "fix_command": None,
+                    "fix_host": None,
                 }
             ],
             "docs": "docs/rules.md#ac001",
