@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any, Final
 
 import click
@@ -73,6 +74,8 @@ def _has_local_node(target: Target) -> bool:
         return True
     if target.nodes or target.kubernetes is not None or target.login.servers or target.bundles:
         return False
+    if target.inventory is not None and not os.access(target.inventory, os.R_OK):
+        return has_node_here()
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory, is_quiet=True)
     nodes = inventory.choice.value("nodes").values() if inventory is not None else ()
     if not nodes:

@@ -8,6 +8,8 @@ from typing import Any
 
 import click
 
+from symphony_doctor.console.invocation import Invocation
+
 
 def expanded(text: str) -> str:
     """Return a path with the home directory in the place of ``~`` or ``~USER``, unless it exists as it is written."""
@@ -22,4 +24,22 @@ class UserPath(click.Path):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:  # noqa: ANN401
         """Expand ``~``, then check the path."""
-        return super().convert(expanded(value) if isinstance(value, str) else value, param, ctx)
+        path = expanded(value) if isinstance(value, str) else value
+        # the doctor may still become root, and then checks the path again
+        if _has_sudo_option(ctx) and _is_closed(path):
+            return Path(path)
+        return super().convert(path, param, ctx)
+
+
+def _has_sudo_option(context: click.Context | None) -> bool:
+    invocation = context.find_object(Invocation) if context is not None else None
+    return invocation is not None and "--sudo" in invocation.arguments
+
+
+def _is_closed(path: str | Path) -> bool:
+    """Tell whether this user may not read a path, or the directory that contains it."""
+    try:
+        Path(path).stat()
+    except (OSError, ValueError) as error:
+        return isinstance(error, PermissionError)
+    return not os.access(path, os.R_OK)

@@ -144,6 +144,14 @@ def test_a_shell_of_root_is_offered_no_sudo_and_has_the_agent_of_the_user(lab: H
     assert "To see the rest" not in operator.type(f"echo {line} {PATIENCE} | sudo -s").out
 
 
+@pytest.mark.extended
+def test_the_option_reads_files_that_only_root_may_read(lab: HostLab) -> None:
+    operator = user_with_sudo(lab, "node1", Login(has_agent=True, installation="home"))
+    lab["node1"].sh("install -m 600 /dev/null /run/empty.toml")
+
+    assert read_nodes(operator, "symphony-doctor run --ssh --sudo --inventory /run/empty.toml") == [*lab.machines]
+
+
 def test_files_that_root_writes_for_the_user_are_the_users(lab: HostLab) -> None:
     operator = user_with_sudo(lab)
     operator.type("symphony-doctor credentials --sudo; sudo symphony-doctor bundle collect --output /tmp/b.tar.gz")
@@ -174,6 +182,26 @@ def test_a_wrong_password_is_tried_once_on_one_host(lab: HostLab) -> None:
     assert [after - earlier for after, earlier in zip(rejections(lab), before, strict=True)] == [1, 0, 0]
 
 
+def test_a_password_that_this_machine_rejects_reaches_no_other(lab: HostLab) -> None:
+    operator = user_with_sudo(lab, "node1", Login(sudo_password=PASSWORD))
+    before = rejections(lab)
+
+    screen = paste(operator, "symphony-doctor run --ssh --sudo", "mistyped")
+
+    assert (screen.count(QUESTION), "sudo rejected the password" in screen) == (1, True)
+    assert [after - earlier for after, earlier in zip(rejections(lab), before, strict=True)] == [1, 0, 0]
+
+
+@pytest.mark.parametrize("options", ["--ssh", "--node ssh://node2"])
+def test_an_interrupt_at_the_question_restores_the_echo(lab: HostLab, options: str) -> None:
+    operator = user_with_sudo(lab, "node1", Login(sudo_password=PASSWORD))
+    line = f"trap : INT; symphony-doctor run {options} --sudo {PATIENCE}; echo status $?; stty -a"
+
+    screen = operator.type(line, answers={"password for": "\x03"}).out
+
+    assert ("status 130" in screen, " echo " in screen) == (True, True), screen
+
+
 def test_without_a_terminal_the_messages_say_what_to_do(lab: HostLab) -> None:
     operator = user_with_sudo(lab, "node1", Login(sudo_password=PASSWORD))
 
@@ -200,6 +228,7 @@ def test_from_a_jump_host_with_mixed_rules_one_question_covers_a_repair(lab: Hos
     assert "sudo" not in lab.jump_host.sh("journalctl --quiet --identifier sudo").out
 
 
+@pytest.mark.extended
 def test_the_password_never_becomes_the_content_of_a_file(lab: HostLab) -> None:
     operator = user_with_sudo(lab, "node1", Login(sudo_password=PASSWORD))
     lab["node1"].write("/run/copy_file.py", COPY)
