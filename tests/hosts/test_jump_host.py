@@ -8,7 +8,7 @@ import pytest
 
 from symphony_doctor.lab.faults import FAULTS
 
-from .clients import writing
+from .clients import restart_all, writing
 from .lab import lab_of_hosts, roots
 from .operators import Login, root, user_on_jump_host, user_with_sudo
 from .repairing import assert_whole_after_restarts
@@ -43,6 +43,10 @@ def assert_healthy_and_seen(done):
     assert sources(done) == {"node1": True, "node2": True, "node3": True}
 
 
+def has_server_name(machine):
+    return machine.sh("grep server_name /opt/symphony/nats.config", check=False).status == 0
+
+
 def firewall(lab, node, rules):
     """Replace the rules of a second chain on a node; the first has those for the jump host."""
     chain = "add table ip test; add chain ip test in { type filter hook input priority 1; }; flush chain ip test in"
@@ -63,8 +67,17 @@ def test_peers_inherit_from_an_alias_and_need_no_name_on_the_jump_host(lab):
     alias = f"Host prod\n HostName {lab.network.address('node1')}\n User deploy\n Port 2222\n"
     operator.type(f"printf '{alias}' > .ssh/config")
     names = operator.machine.sh("cat /etc/hosts; sed -i /node/d /etc/hosts").out
+    cluster = "--node ssh://prod --sudo --timeout 15s"
     try:
-        assert_healthy_and_seen(diagnosis(operator, "--node ssh://prod --sudo --timeout 15s"))
+        assert_healthy_and_seen(diagnosis(operator, cluster))
+
+        lab["node2"].sh("sed -i /^server_name/d /opt/symphony/nats.config")
+        fix = f"symphony-doctor fix {cluster} --restart --yes"
+        repaired = operator.type(fix)
+        assert has_server_name(lab["node2"]), repaired.out
+        undone = operator.type(f"symphony-doctor fix undo {cluster} --yes")
+        assert not has_server_name(lab["node2"]), undone.out
+        assert operator.type(fix).status == 0
     finally:
         operator.machine.write("/etc/hosts", names)
 
@@ -97,7 +110,7 @@ def test_commands_of_the_nats_program_are_for_a_node(lab):
     asyncio.run(FAULTS["missing-jwt"].make(lab))
 
     screen = operator.type(f"symphony-doctor run {CLUSTER} -v").out
-    assert re.search(r"On node\d:\n +sudo symphony-doctor credentials --repair\n.* nats ", screen), screen
+    assert re.search(r"On node\d:.*\n +sudo symphony-doctor credentials --repair &&\n.* nats ", screen), screen
 
     repaired = operator.type(re.findall("symphony-doctor fix .*", screen)[0] + " --yes")
     assert repaired.status == 0, repaired.out
@@ -120,7 +133,7 @@ def test_without_forwarding_the_screen_leads_to_a_node(lab):
     lab["node2"].sh("systemctl stop symphony")
     stopped = diagnosis(operator)
     lab["node2"].sh("systemctl start symphony")
-    assert [nodes for _, nodes in roots(stopped)] == [["node2"]], stopped.out
+    assert [nodes for _, nodes in roots(stopped)] == [["node2"]]
     assert roots(root(lab).machine.doctor("run --ssh --json --wait 90s")) == []
 
 
@@ -136,7 +149,7 @@ def test_on_a_node_ssh_reaches_client_ports_that_are_closed_between_the_nodes(la
         for node in ("node2", "node3"):
             firewall(lab, node, [])
 
-    assert [nodes for _, nodes in roots(done)] == [["node1"]], done.out
+    assert [nodes for _, nodes in roots(done)] == [["node1"]]
     assert sources(done) == {"node1": False, "node2": True, "node3": True}
     assert_healthy_and_seen(diagnosis(operator, "--ssh --sudo --timeout 15s --wait 90s"))
 
@@ -162,6 +175,17 @@ def test_a_backup_is_saved(lab):
 
     assert saved.status == 0, saved.out
     assert operator.type("symphony-doctor backup verify saved").status == 0
+
+
+def test_monitoring_ports_on_loopback_are_reached(lab):
+    for machine in lab.machines.values():
+        machine.sh("echo 'http: 127.0.0.1:8222' >> /opt/symphony/nats.config")
+    restart_all(lab)
+
+    done = diagnosis(user_on_jump_host(lab, "drop"), f"{CLUSTER} --no-seeds --wait 90s")
+
+    assert_healthy_and_seen(done)
+    assert "monitoring port" in [access["means"] for access in done.report["access"]]
 
 
 def test_a_hung_server_is_told_from_a_stopped_one(lab):
