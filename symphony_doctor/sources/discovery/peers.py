@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
-import socket
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
@@ -14,33 +12,33 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT, route_address
+from symphony_doctor.formats.nats.addresses import DEFAULT_ROUTE_PORT
 from symphony_doctor.model.configuration import NatsConfig
-from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.names import is_address
-from symphony_doctor.model.raft import name_of_peer
-from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
+from symphony_doctor.sources.deadline import Deadline, use_daemon_threads
+from symphony_doctor.sources.discovery.host_names import THIS_MACHINE, names_and_addresses
 from symphony_doctor.sources.discovery.on_machine import node_directories_on
 from symphony_doctor.sources.discovery.peer_login import inherited_login, with_configured_login
-from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
-from symphony_doctor.sources.host.machine import LocalMachine, RemoteMachine
-from symphony_doctor.sources.nats.finder import brief
-from symphony_doctor.sources.nats.info import greet
-from symphony_doctor.sources.node.directory import CONFIG_LIMIT, USUAL_DIRECTORIES, NodeDirectory, NodeReader
-from symphony_doctor.sources.node.store_state import read_meta_head
+from symphony_doctor.sources.discovery.routes import (
+    advertised_addresses,
+    configured_routes,
+    former_routes,
+    read_nats_config,
+    route_port,
+)
+from symphony_doctor.sources.files.file_system import UnreachedError
+from symphony_doctor.sources.host.machine import RemoteMachine
+from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
-from symphony_doctor.sources.observation import Address, NodeFiles
-from symphony_doctor.sources.reached_nodes import prepare_tunnels
+from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import NO_DIRECTORY, SshHost, is_host_name
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.remote.files import RemoteFiles
 
-_HERE: Final = "this machine"
-
-_ROUTE_URL: Final = re.compile(r"""^[^#\n]*?(nats-route://[^\s,"'\]]+:\d+)[\s,"'\]]""", re.MULTILINE)
 _FAILURE_LASTS: Final = 2.0
 """Seconds for which a host that could not be read is not tried again: the diagnosis follows at once."""
 
@@ -70,9 +68,11 @@ async def find_peers(
         located = await search.locate(known)
         nodes = [found for node in known for found in located.get(node.place, (node,))]
         configs = await asyncio.gather(*(search.config_of(node) for node in nodes))
-        routes = [route for config in configs for route in _routes(config)] or await _advertised(servers, seconds)
+        routes = [route for config in configs for route in configured_routes(config)] or await advertised_addresses(
+            servers, seconds
+        )
         for node in nodes if not routes else ():
-            routes += await _former_routes(node, hosts, seconds)
+            routes += await former_routes(node, hosts, seconds)
         if not routes and not known:
             # a firewall may block the client ports, and not SSH
             routes = [(server.host, DEFAULT_ROUTE_PORT) for server in servers]
@@ -101,11 +101,15 @@ async def is_any_of(servers: Iterable[Address], nodes: Iterable[NodeDirectory], 
     """Tell whether one of some addresses is the client port of one of these nodes of this machine, or of a peer."""
     use_daemon_threads()
     async with node_hosts((), {}) as hosts:
-        configs = [await _config(each, hosts.files(each), hosts, seconds) for each in nodes]
+        configs = [await read_nats_config(each, hosts.files(each), hosts, seconds) for each in nodes]
     for config in filter(None, configs):
-        near = {_HERE, *(host.lower() for host, _ in _routes(config))}
+        near = {THIS_MACHINE, *(host.lower() for host, _ in configured_routes(config))}
         for each in servers:
-            if config.client and each.port == config.client.port and near & await _identities(each.host, seconds):
+            if (
+                config.client
+                and each.port == config.client.port
+                and near & await names_and_addresses(each.host, seconds)
+            ):
                 return True
     return False
 
@@ -144,7 +148,9 @@ class _PeerSearch:
     async def config_of(self, node: NodeDirectory) -> NatsConfig | None:
         """Return the nats.config of a node, if it can be read."""
         if node.failure is None and node.place not in self._configs:
-            self._configs[node.place] = await _config(node, self._hosts.files(node), self._hosts, self._seconds)
+            self._configs[node.place] = await read_nats_config(
+                node, self._hosts.files(node), self._hosts, self._seconds
+            )
         return self._configs.get(node.place)
 
     async def note_known(self, node: NodeDirectory) -> None:
@@ -156,7 +162,7 @@ class _PeerSearch:
 
     async def is_new(self, host: str) -> bool:
         """Tell whether a host is seen for the first time, under any of its names."""
-        found = await _identities(host, self._seconds)
+        found = await names_and_addresses(host, self._seconds)
         is_new = self._visited.isdisjoint(found)
         self._visited |= found
         return is_new
@@ -185,12 +191,12 @@ class _PeerSearch:
                 # a name in ssh_config has led to the same machine
                 return
             self._machines.add(address)
-        on_port = [node for node in found if _route_port(await self.config_of(node)) in ports]
+        on_port = [node for node in found if route_port(await self.config_of(node)) in ports]
         # a host can have instances of other clusters, too
         nodes = on_port or found[:1]
         self.nodes += nodes
         self.empty += () if nodes else (name,)
-        await self.follow([route for node in nodes for route in _routes(await self.config_of(node))])
+        await self.follow([route for node in nodes for route in configured_routes(await self.config_of(node))])
 
     async def _search_host(self, host: NodeDirectory) -> list[NodeDirectory]:
         """Return the nodes on a host. If it cannot be read, return one in the likeliest directory, with the reason."""
@@ -207,7 +213,7 @@ class _PeerSearch:
         nodes = [replace(host, directory=path) for path in paths]
         for node in nodes:
             # the open connection saves a login
-            self._configs[node.place] = await _config(node, files, self._hosts, self._seconds)
+            self._configs[node.place] = await read_nats_config(node, files, self._hosts, self._seconds)
             self._addresses[node.place] = self._hosts.addresses.get(host.place)
         return nodes
 
@@ -217,96 +223,8 @@ class _PeerSearch:
         return None if address is None or address.startswith("127.") or address in LOOPBACK_HOSTS else address
 
     async def _resolves(self, name: str) -> bool:
-        return is_address(name) or await _identities(name, self._seconds) != {name.lower()}
+        return is_address(name) or await names_and_addresses(name, self._seconds) != {name.lower()}
 
     def _directories(self, files: RemoteFiles) -> list[Path]:
         """Return the directories of the nodes on a host."""
         return node_directories_on(RemoteMachine(files), self._likely)
-
-
-async def _config(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seconds: float) -> NatsConfig | None:
-    found = (await _reader(node, files, hosts, read_data=False).collect(Deadline.after(seconds))).nats_config
-    return found.value if isinstance(found, Seen) else None
-
-
-def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_data: bool) -> NodeReader:
-    here = LocalMachine()
-    environment = partial(hosts.server_environment, node, here, files)
-    # the data can be in the working directory of the instance
-    instance = partial(hosts.instance, node, here) if read_data else lambda: None
-    readers = hosts.readers(lambda _: "")
-    return NodeReader(node, *readers, lambda _: "", environment, files, instance, read_data=read_data)
-
-
-async def _former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -> list[tuple[str, int]]:
-    """Return the peers of a node, here or behind SSH, whose nats.config has lost its routes.
-
-    They are in the remains of the file, in the store by their names, or in the greeting of a server that still runs.
-    """
-    if node.failure is not None or node.container is not None or not isinstance(node.host, SshHost | None):
-        return []
-    files = hosts.files(node)
-    try:
-        if written := await files.settle(partial(_routes_in_remains, node, files), Deadline.after(seconds)):
-            return written
-        found = await _reader(node, files, hosts, read_data=True).collect(Deadline.after(seconds))
-        host_name = node.host.host if node.host else socket.gethostname()
-        names = await files.settle(partial(_stored_peers, found, host_name, files), Deadline.after(seconds))
-    except (UnreachedError, TimeoutError):
-        return []
-    # a server name need not be a host name
-    named = [name for name in names if await _identities(name, seconds) != {name.lower()}]
-    if len(named) > 1:
-        return [(name, DEFAULT_ROUTE_PORT) for name in named]
-    if not (isinstance(found.instance, Seen) and found.instance.value.is_running):
-        return []
-    await prepare_tunnels((node,), (found,), hosts, seconds)
-    return await _advertised([Address(hosts.addresses.get(node.place, "127.0.0.1"), DEFAULT_CLIENT_PORT)], seconds)
-
-
-def _routes_in_remains(node: NodeDirectory, files: FileSystem) -> list[tuple[str, int]]:
-    remains = files.read_file(node.directory / "nats.config", CONFIG_LIMIT)
-    urls = _ROUTE_URL.findall(remains.value.decode("utf-8", "replace")) if isinstance(remains, Seen) else []
-    return list(filter(None, map(route_address, urls)))
-
-
-def _stored_peers(node: NodeFiles, host_name: str, files: FileSystem) -> list[str]:
-    """Return the names of the meta group's peers that resemble the name of a node or of its host."""
-    meta = read_meta_head(node.store.value, None, files) if isinstance(node.store, Seen) else None
-    if not isinstance(meta, Seen):
-        return []
-    own_names = [*filter(None, (node.server_name,)), host_name.partition(".")[0]]
-    return sorted(filter(None, {name_of_peer(peer, own_names) for peer in meta.value.peers}))
-
-
-def _routes(config: NatsConfig | None) -> list[tuple[str, int]]:
-    return [(each.host, each.port) for each in config.cluster.routes] if config and config.cluster else []
-
-
-def _route_port(config: NatsConfig | None) -> int | None:
-    return config.cluster.listen.port if config and config.cluster and config.cluster.listen else None
-
-
-async def _advertised(servers: Iterable[Address], seconds: float) -> list[tuple[str, int]]:
-    answers = await asyncio.gather(*(greet(each.host, each.port, Deadline.after(seconds)) for each in servers))
-    urls = (url for each in answers if isinstance(each.greeting, Seen) for url in each.greeting.value.connect_urls)
-    return list(filter(None, map(route_address, urls)))
-
-
-async def _identities(host: str, seconds: float) -> set[str]:
-    """Return a host's name and addresses. A name that does not resolve may be in the user's SSH configuration."""
-    try:
-        return {host.lower(), *await run_in_thread(partial(_addresses, host), Deadline.after(brief(seconds)))}
-    except (OSError, UnicodeError):
-        return {host.lower()}
-
-
-def _addresses(host: str) -> set[str]:
-    found = set()
-    for family, kind, _, _, address in socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM):
-        found.add(text := str(address[0]))
-        # this sends nothing. Unlike bind, it is not misled by ip_nonlocal_bind, which hosts of load balancers set
-        with socket.socket(family, kind) as probe:
-            if text.startswith("127.") or (probe.connect_ex(address) == 0 and probe.getsockname()[0] == text):
-                found.add(_HERE)
-    return found

@@ -1,0 +1,31 @@
+"""The names and addresses of a host, by which two names are recognized as one machine."""
+
+from __future__ import annotations
+
+import socket
+from functools import partial
+from typing import Final
+
+from symphony_doctor.sources.deadline import Deadline, run_in_thread
+from symphony_doctor.sources.nats.finder import brief
+
+THIS_MACHINE: Final = "this machine"
+
+
+async def names_and_addresses(host: str, seconds: float) -> set[str]:
+    """Return a host's name and addresses. A name that does not resolve may be in the user's SSH configuration."""
+    try:
+        return {host.lower(), *await run_in_thread(partial(_addresses, host), Deadline.after(brief(seconds)))}
+    except (OSError, UnicodeError):
+        return {host.lower()}
+
+
+def _addresses(host: str) -> set[str]:
+    found = set()
+    for family, kind, _, _, address in socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM):
+        found.add(text := str(address[0]))
+        # this sends nothing. Unlike bind, it is not misled by ip_nonlocal_bind, which hosts of load balancers set
+        with socket.socket(family, kind) as probe:
+            if text.startswith("127.") or (probe.connect_ex(address) == 0 and probe.getsockname()[0] == text):
+                found.add(THIS_MACHINE)
+    return found

@@ -1,0 +1,105 @@
+"""The addresses that lead from a node to its peers: in its nats.config, or else in its store or its greeting."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT, route_address
+from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.raft import name_of_peer
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.discovery.host_names import names_and_addresses
+from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
+from symphony_doctor.sources.host.machine import LocalMachine
+from symphony_doctor.sources.nats.info import greet
+from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory, NodeReader
+from symphony_doctor.sources.node.store_state import read_meta_head
+from symphony_doctor.sources.node_hosts import NodeHosts
+from symphony_doctor.sources.observation import Address, NodeFiles
+from symphony_doctor.sources.reached_nodes import prepare_tunnels
+from symphony_doctor.sources.remote.host import SshHost
+
+_ROUTE_URL: Final = re.compile(r"""^[^#\n]*?(nats-route://[^\s,"'\]]+:\d+)[\s,"'\]]""", re.MULTILINE)
+
+
+async def read_nats_config(
+    node: NodeDirectory, files: FileSystem, hosts: NodeHosts, seconds: float
+) -> NatsConfig | None:
+    """Return the nats.config of a node, if it can be read."""
+    found = (await _reader(node, files, hosts, read_data=False).collect(Deadline.after(seconds))).nats_config
+    return found.value if isinstance(found, Seen) else None
+
+
+def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_data: bool) -> NodeReader:
+    here = LocalMachine()
+    environment = partial(hosts.server_environment, node, here, files)
+    # the data can be in the working directory of the instance
+    instance = partial(hosts.instance, node, here) if read_data else lambda: None
+    readers = hosts.readers(lambda _: "")
+    return NodeReader(node, *readers, lambda _: "", environment, files, instance, read_data=read_data)
+
+
+async def former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -> list[tuple[str, int]]:
+    """Return the peers of a node, here or behind SSH, whose nats.config has lost its routes.
+
+    They are in the remains of the file, in the store by their names, or in the greeting of a server that still runs.
+    """
+    if node.failure is not None or node.container is not None or not isinstance(node.host, SshHost | None):
+        return []
+    files = hosts.files(node)
+    try:
+        if written := await files.settle(partial(_routes_in_remains, node, files), Deadline.after(seconds)):
+            return written
+        found = await _reader(node, files, hosts, read_data=True).collect(Deadline.after(seconds))
+        host_name = node.host.host if node.host else socket.gethostname()
+        names = await files.settle(partial(_stored_peers, found, host_name, files), Deadline.after(seconds))
+    except (UnreachedError, TimeoutError):
+        return []
+    # a server name need not be a host name
+    named = [name for name in names if await names_and_addresses(name, seconds) != {name.lower()}]
+    if len(named) > 1:
+        return [(name, DEFAULT_ROUTE_PORT) for name in named]
+    if not (isinstance(found.instance, Seen) and found.instance.value.is_running):
+        return []
+    await prepare_tunnels((node,), (found,), hosts, seconds)
+    return await advertised_addresses(
+        [Address(hosts.addresses.get(node.place, "127.0.0.1"), DEFAULT_CLIENT_PORT)], seconds
+    )
+
+
+def _routes_in_remains(node: NodeDirectory, files: FileSystem) -> list[tuple[str, int]]:
+    remains = files.read_file(node.directory / "nats.config", CONFIG_LIMIT)
+    urls = _ROUTE_URL.findall(remains.value.decode("utf-8", "replace")) if isinstance(remains, Seen) else []
+    return list(filter(None, map(route_address, urls)))
+
+
+def _stored_peers(node: NodeFiles, host_name: str, files: FileSystem) -> list[str]:
+    """Return the names of the meta group's peers that resemble the name of a node or of its host."""
+    meta = read_meta_head(node.store.value, None, files) if isinstance(node.store, Seen) else None
+    if not isinstance(meta, Seen):
+        return []
+    own_names = [*filter(None, (node.server_name,)), host_name.partition(".")[0]]
+    return sorted(filter(None, {name_of_peer(peer, own_names) for peer in meta.value.peers}))
+
+
+def configured_routes(config: NatsConfig | None) -> list[tuple[str, int]]:
+    """Return the host and the port of each route."""
+    return [(each.host, each.port) for each in config.cluster.routes] if config and config.cluster else []
+
+
+def route_port(config: NatsConfig | None) -> int | None:
+    """Return the port on which a node accepts routes."""
+    return config.cluster.listen.port if config and config.cluster and config.cluster.listen else None
+
+
+async def advertised_addresses(servers: Iterable[Address], seconds: float) -> list[tuple[str, int]]:
+    """Return the addresses that some servers give to their clients."""
+    answers = await asyncio.gather(*(greet(each.host, each.port, Deadline.after(seconds)) for each in servers))
+    urls = (url for each in answers if isinstance(each.greeting, Seen) for url in each.greeting.value.connect_urls)
+    return list(filter(None, map(route_address, urls)))
