@@ -9,21 +9,38 @@ from pathlib import Path
 import click
 
 from symphony_doctor.cli.exit_status import redact_message
+from symphony_doctor.cli.paths import is_local_node, new_node
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.invocation import Invocation
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import State
 from symphony_doctor.model.offers import PROGRAM
-from symphony_doctor.sources.discovery.search import DENIED
+from symphony_doctor.sources.discovery.search import DENIED, Search
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 
 
-def use_local_sudo() -> None:
-    """Start this command again under sudo, unless the doctor is root. Return if sudo does not allow that."""
+def use_local_sudo(named: Iterable[str] = ()) -> None:
+    """Start this command again under sudo, unless the doctor is root. Return if sudo does not allow that.
+
+    ``named`` are the nodes of the command line, as ``[NAME=]DIR``.
+    """
+    if os.geteuid() == 0 or _repairs_without_root(named):
+        return
     from symphony_doctor.console.elevation import become_root
 
     become_root(click.get_current_context().ensure_object(Invocation).arguments)
+
+
+def _repairs_without_root(named: Iterable[str]) -> bool:
+    """Tell whether this user has a journal and can change the local nodes. Root would not continue that journal."""
+    from symphony_doctor.changes import journal
+
+    if not os.path.exists(journal.default_directory(os.environ) / journal.NAME):  # noqa: PTH110 - it does not raise
+        return False
+    nodes = [new_node(text, sudo=False) for text in named if is_local_node(text)]
+    nodes = nodes or [found.node for found in _search_here().found]
+    return bool(nodes) and all(os.access(node.directory, os.R_OK | os.W_OK | os.X_OK) for node in nodes)
 
 
 def command_with_sudo() -> str:
@@ -43,11 +60,15 @@ def needs_root(place: str) -> bool:
 
 def has_node_here() -> bool:
     """Tell whether this machine has a node, or a place for one that only root can search."""
+    search = _search_here()
+    return bool(search.found) or any(map(needs_root, search.searched))
+
+
+def _search_here() -> Search:
     from symphony_doctor.sources.discovery.local import find_local
 
     home = os.environ.get("HOME")
-    search = find_local(Path("/"), Path(home) if home else None, Path.cwd())
-    return bool(search.found) or any(map(needs_root, search.searched))
+    return find_local(Path("/"), Path(home) if home else None, Path.cwd())
 
 
 def ask_for_remote_sudo(nodes: Iterable[NodeDirectory], seconds: float) -> bool:

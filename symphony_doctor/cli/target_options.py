@@ -64,7 +64,7 @@ def _read_target(**options: Any) -> Target:  # noqa: ANN401 - the fields of the 
     target = Target(**options)
     # a command without --node has its nodes as arguments
     if target.sudo and "nodes" in options and _has_local_node(target):
-        use_local_sudo()
+        use_local_sudo(target.nodes)
     carry(cluster=cluster_options(target), reads_bundles=bool(target.bundles))
     return target
 

@@ -146,7 +146,7 @@ def _prepare_access(texts: tuple[str, ...], inventory: LoadedInventory | None, t
     """Get root's rights on the nodes if they need sudo, and let offered commands find the same nodes."""
     nodes = [named_node(inventory, text, sudo=target.sudo)[0] for text in texts]
     if target.sudo and any(node.host is None for node in nodes):
-        use_local_sudo()
+        use_local_sudo(node.place for node in nodes)
     ask_for_remote_sudo(nodes, target.seconds)
     carry(cluster=cluster_options(replace(target, nodes=tuple(node.place for node in nodes))))
 

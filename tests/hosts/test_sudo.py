@@ -247,3 +247,17 @@ def test_a_host_with_another_password_gets_its_own_question(lab: HostLab) -> Non
     screen = operator.type(f"symphony-doctor run --ssh --sudo {PATIENCE}", answers=answers).out
 
     assert (screen.count(QUESTION), "Healthy" in screen) == (2, True), screen
+
+
+def test_a_user_who_has_repaired_without_root_keeps_that_journal(lab: HostLab) -> None:
+    operator = user_with_sudo(lab)
+    mode = lab["node1"].sh("stat -c %a /opt/symphony; chmod 777 /opt/symphony").out.strip()
+    runs_sudo = "printf '#!/bin/sh\\necho sudo was run >&2; exit 1\\n' > sudo; chmod +x sudo; PATH=$PWD:$PATH"
+    line = f"{runs_sudo} symphony-doctor run --sudo --offline"
+    try:
+        assert "sudo was run" in operator.type(line).out
+        operator.type("mkdir -p .local/state/symphony-doctor; touch .local/state/symphony-doctor/journal.jsonl")
+        assert "sudo was run" not in operator.type(line).out
+    finally:
+        lab["node1"].sh(f"chmod {mode} /opt/symphony")
+        operator.type("rm -r sudo .local/state")
