@@ -92,6 +92,29 @@ def test_of_several_bundles_the_node_with_the_fault_gets_the_command(tmp_path: P
     assert "tar.gz" not in call("run", "--bundle", other, "--bundle", faulty).stdout
 
 
+def one_for_each_node(folder: Path, fault: str) -> list[Path]:
+    """Split a view through SSH into the bundles that each node would collect alone."""
+    whole = read_bundle(recording(f"hosts/{fault}").bundle("symphony-seed-ssh"))
+    every, paths = whole.snapshot.observations, []
+    for files in (found for found in every if isinstance(found, NodeFiles)):
+        own = [found for found in every if getattr(found, "directory", None) == files.directory]
+        shared = [found for found in every if not getattr(found, "directory", None)]
+        observations = (*(replace(found, directory="/opt/symphony") for found in own), *shared)
+        content = to_json(Snapshot, replace(whole.snapshot, observations=observations, earlier=None))
+        manifest = replace(whole.manifest, host=str(files.server_name), directories=("/opt/symphony",))
+        paths.append(folder / f"{files.server_name}.tar.gz")
+        write_bundle(paths[-1], manifest, [BundleFile(SNAPSHOT, content)], Secrets(bytes(32)))
+    return paths
+
+
+def test_a_fault_that_no_node_sees_alone_gets_a_command_with_ssh(tmp_path: Path) -> None:
+    bundles = one_for_each_node(tmp_path, "config-drift")
+    assert first_remedy("CF008", *bundles)["fix_command"].endswith("--node /opt/symphony --ssh --sudo")
+    screen = call("run", "-v", *(word for bundle in bundles for word in ("--bundle", bundle))).stdout
+    assert "On node1, which needs SSH to the other nodes:" in screen
+    assert "tar.gz" not in screen
+
+
 MANIFEST = Manifest("", 6, "", 0.0, "node1", "", (), (), directories=("/opt/symphony",))
 
 
