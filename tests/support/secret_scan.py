@@ -21,7 +21,8 @@ class Suspect(Struct, frozen=True, order=True):
 
 def scan(content: bytes) -> Iterator[Suspect]:
     """Yield what looks like a secret in a file: as it stands, in base64 and in URL encoding, in this order."""
-    text = content.decode("utf-8", "replace")
+    # the tag after a command that ends with `--creds FILE` is not a part of that value
+    text = content.decode("utf-8", "replace").replace("</code>", " </code>")
     line, at = 1, 0
     for span in secret_values.find(text):
         line, at = line + text.count("\n", at, span.start), span.start
