@@ -18,6 +18,7 @@ from symphony_doctor.model.identity import Located
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources import load_balancer
 from symphony_doctor.sources.authorities import with_trust
+from symphony_doctor.sources.connecting import current_tunnels
 from symphony_doctor.sources.content.verification import with_stored_copies
 from symphony_doctor.sources.deadline import Deadline, run_in_thread, use_daemon_threads
 from symphony_doctor.sources.discovery.container import address_map_of
@@ -205,6 +206,8 @@ async def _prepare_tunnels(
 
         preparing = partial(prepare_tunnels, nodes, files, hosts, request.seconds)
         await request.control.do("hosts", "connecting for the ports", request.seconds, preparing, lambda _: None)
+        if (tunnels := current_tunnels()) is not None:
+            tunnels.prefers_direct |= bool(request.credentials or request.repair_credentials)
 
 
 async def _pods(nodes: tuple[NodeDirectory, ...], request: Request) -> dict[str, Evidence[Pod]]:

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from symphony_doctor.lab.faults import FAULTS
+from tests.support.namespaces import JUMP_HOST
 
 from .clients import restart_all, writing
 from .lab import lab_of_hosts, roots
@@ -51,7 +52,12 @@ def firewall(lab, node, rules):
     """Replace the rules of a second chain on a node; the first has those for the jump host."""
     chain = "add table ip test; add chain ip test in { type filter hook input priority 1; }; flush chain ip test in"
     added = "".join(f"; add rule ip test in {rule}" for rule in rules)
-    subprocess.run(["ip", "netns", "exec", lab.network.namespace(node), "nft", chain + added], check=True)
+    nft(lab, node, chain + added)
+
+
+def nft(lab, node, command):
+    words = ["ip", "netns", "exec", lab.network.namespace(node), "nft", command]
+    return subprocess.run(words, check=True, capture_output=True, text=True).stdout
 
 
 @pytest.mark.extended
@@ -91,6 +97,20 @@ def test_each_command_reaches_the_servers(lab, command):
 
     assert done.status == 0, done.out
     assert not re.search("refuses|unreachable|cannot reach|not trusted", done.out), done.out
+
+
+def test_given_credentials_work_behind_the_firewall_and_are_used_directly_without_one(lab):
+    operator = user_on_jump_host(lab, "drop")
+    assert operator.type(f"symphony-doctor credentials {CLUSTER} --yes").status == 0
+    with_credentials = f"{CLUSTER} --creds system.creds"
+    assert_healthy_and_seen(diagnosis(operator, with_credentials))
+
+    from_jump_host = f"ip saddr {lab.network.address(JUMP_HOST)} tcp dport 4222 tcp flags psh counter"
+    for node in lab.machines:
+        nft(lab, node, "flush chain ip wall in")
+        firewall(lab, node, [from_jump_host])
+    assert_healthy_and_seen(diagnosis(operator, with_credentials))
+    assert any("packets 0 " not in nft(lab, node, "list chain ip test in") for node in lab.machines)
 
 
 def test_a_route_is_tested_from_the_node_that_has_it(lab):

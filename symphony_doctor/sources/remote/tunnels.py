@@ -61,6 +61,8 @@ class Tunnels:
         self.is_outside = is_outside
         self.certificates: dict[str, bytes] = {}
         """what each node has in the certificate and the ``ca_file`` of its client port, by its place"""
+        self.prefers_direct = False
+        """the operator has given credentials, whose JWT may allow only this machine's address"""
         self.has_begun_change = False
         """a command that changes the cluster has passed its first diagnosis"""
         self._environment = environment
@@ -152,10 +154,10 @@ class Tunnels:
         owner = self._node_at(host)
         first = self._nodes.get(origin) if origin is not None else owner
         nodes = sorted(self._nodes.values(), key=lambda node: node is not first)
-        if origin is None and (as_client or owner is None):
-            return await self._directly_first(host, port, nodes)
-        if origin is None and owner is not None and port in owner.loopback_ports:
+        if origin is None and not as_client and owner is not None and port in owner.loopback_ports:
             return await self._from_nodes(owner.loopback_ports[port], port, [owner])
+        if origin is None and (as_client or owner is None or self.prefers_direct):
+            return await self._directly_first(host, port, nodes)
         try:
             return await self._from_nodes(host, port, nodes)
         except NotForwardedError as not_forwarded:
