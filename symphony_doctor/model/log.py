@@ -131,7 +131,7 @@ class FatalLine(Struct, frozen=True):
     @property
     def is_about_listening(self) -> bool:
         """Whether the server failed to open a port."""
-        return "istening on" in self.text
+        return "istening on" in self.text or "Unable to listen for " in self.text
 
     @property
     def may_be_read_only(self) -> bool:

@@ -46,6 +46,10 @@ REASONS = {
         FatalReason.PERMISSION,
         "nats.config",
     ),
+    "Unable to listen for websocket connections: listen tcp 0.0.0.0:222: bind: permission denied": (
+        FatalReason.PERMISSION,
+        "nats.config",
+    ),
     'Error listening on port: 10.9.9.9:4222, "listen tcp 10.9.9.9:4222: bind: cannot assign requested address"': (
         FatalReason.FOREIGN_ADDRESS,
         "ip -brief address",
