@@ -20,18 +20,18 @@ from .losses import FIRST_SEED, draw_losses, lost_nodes
 from .screens import Screen, asked_confirmations, next_line, next_offer
 from .seeded import follow_seed
 from .symphony import stored
-from .workplaces import JUMP, ROLES, ROOT, draw_workplace
+from .workplaces import JUMP, ROLES, ROOT, SUDO, draw_workplace
 
 IDENTITY = create_identity()
 NODES = tuple(NodeAddress(f"node{number}", 4222, 9222, 6222, 8080, host=f"10.0.0.{number}") for number in (1, 2, 3))
 OWN, PEER = (NatsConfig(layout.nats_config(node, NODES, IDENTITY)) for node in NODES[:2])
 
 REPAIRED = {
-    7: "one node lacks a key, and another has the name of a peer",
-    22: "two nodes are stopped, and one lacks a JWT",
-    53: "the file of a JWT is misspelt",
+    (7, ROOT): "one node lacks a key, and another has the name of a peer",
+    (22, SUDO): "two nodes are stopped, and one lacks a JWT",
+    (53, JUMP): "the file of a JWT is misspelt",
 }
-"""Seeds that each commit runs."""
+"""Seeds that each commit runs, with their operators."""
 
 
 @pytest.mark.cluster
@@ -57,7 +57,7 @@ FROM_A_JUMP_HOST = {
 @pytest.mark.parametrize(
     ("seed", "role"),
     [
-        *(pytest.param(seed, ROOT, id=words, marks=pytest.mark.extended) for seed, words in REPAIRED.items()),
+        *(pytest.param(*trial, id=words, marks=pytest.mark.extended) for trial, words in REPAIRED.items()),
         *(pytest.param(seed, ROOT, id=words) for seed, words in LOST_MACHINES.items()),
         *(pytest.param(seed, JUMP, id=words) for seed, words in FROM_A_JUMP_HOST.items()),
     ],
