@@ -113,23 +113,26 @@ def _is_unread(planned: PlannedStep, report: Report) -> bool:
     return any(gap.node in nodes and gap.missing.reason in SLOW_READS for gap in gaps)
 
 
-def _uncovering(steps: Sequence[Step], before: Report, former: Cluster) -> Callable[[ReportedFinding], bool]:
-    """Return a test for the faults that a procedure has only made visible.
+def _uncovering(steps: Sequence[Step], before: Report, former: Cluster) -> Callable[[ReportedFinding, Cluster], bool]:
+    """Return a test for the faults that a procedure has only made visible. It takes a finding with its cluster.
 
     They concern a stream that no server had before, or only nodes that had an error and that it did not touch. Or
     their check lacked the access that the start of a node has brought.
     """
     if any(step.action != PROCEDURE for step in steps):
-        return lambda _: False
+        return lambda *_: False
     faulty = {name for found in before.findings if found.severity >= Severity.ERROR for name in found.finding.nodes}
     untouched = faulty.difference(name for step in steps for name in step.stops)
     skipped = {result.code for result in before.results_of(Status.SKIPPED)}
+    directories = {node.directory for node in former.nodes if node.name in untouched} - {None}
 
-    def is_uncovered(found: ReportedFinding) -> bool:
+    def is_uncovered(found: ReportedFinding, cluster: Cluster) -> bool:
         subject, nodes = found.finding.subject, found.finding.nodes
         if subject.kind == "stream" and former.stream(subject.account or "", subject.name) is None:
             return True
-        return found.code in skipped or (bool(nodes) and untouched.issuperset(nodes))
+        # a node without files is named after its host, until a peer that has started reports its server name
+        names = untouched | {node.name for node in cluster.nodes if node.directory in directories}
+        return found.code in skipped or (bool(nodes) and names.issuperset(nodes))
 
     return is_uncovered
 
@@ -433,7 +436,7 @@ class Executor(Struct, frozen=True):
         def is_new(found: ReportedFinding) -> bool:
             if found.finding.nodes and pending.issuperset(found.finding.nodes):
                 return False
-            if is_uncovered(found):
+            if is_uncovered(found, self.frame.cluster):
                 return False
             # a finding that an earlier fault explains can appear late; the step did not cause it
             return found.severity >= Severity.ERROR and found.id not in known and found.cause not in known

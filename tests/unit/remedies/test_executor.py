@@ -209,4 +209,14 @@ def test_a_procedure_is_not_blamed_for_a_fault_that_it_uncovers(subject: Subject
     before = report(replace(old, finding=replace(old.finding, nodes=("node2", "node3"))))
     step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, subject=subject, nodes=(node,)))
-    assert _uncovering([step], before, CLUSTER)(after) is is_uncovered
+    assert _uncovering([step], before, CLUSTER)(after, CLUSTER) is is_uncovered
+
+
+def test_a_node_that_gets_its_server_name_back_keeps_its_earlier_fault() -> None:
+    *others, blank = CLUSTER.nodes
+    former = replace(CLUSTER, nodes=(*others, replace(blank, name="host.example.com")))
+    old, new = found("old"), found("new")
+    before = report(replace(old, finding=replace(old.finding, nodes=("host.example.com",))))
+    step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
+    after = replace(new, finding=replace(new.finding, nodes=(blank.name,)))
+    assert _uncovering([step], before, former)(after, CLUSTER)
