@@ -213,10 +213,11 @@ def test_a_procedure_is_not_blamed_for_a_fault_that_it_uncovers(subject: Subject
 
 
 def test_a_node_that_gets_its_server_name_back_keeps_its_earlier_fault() -> None:
-    *others, blank = CLUSTER.nodes
+    *others, last = CLUSTER.nodes
+    blank = replace(last, directory="ssh://host.example.com/opt/symphony")
     former = replace(CLUSTER, nodes=(*others, replace(blank, name="host.example.com")))
     old, new = found("old"), found("new")
     before = report(replace(old, finding=replace(old.finding, nodes=("host.example.com",))))
     step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, nodes=(blank.name,)))
-    assert _uncovering([step], before, former)(after, CLUSTER)
+    assert _uncovering([step], before, former)(after, replace(CLUSTER, nodes=(*others, blank)))
