@@ -69,7 +69,6 @@ def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[No
     else:
         for place in dict.fromkeys(each for each in searched if each.endswith(DENIED)):
             click.echo(printable(f"Cannot look for a node in {place}"), err=True)
-        _offer_sudo(searched)
         return ()
     if wanted.is_any and (servers := log_in(wanted, os.environ, named=False).servers):
         from symphony_doctor.sources.discovery.peers import is_any_of

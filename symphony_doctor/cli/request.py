@@ -13,6 +13,7 @@ from msgspec import Struct
 from symphony_doctor.cli.discovery import add_discovered, discover, labelled_in, with_peers
 from symphony_doctor.cli.inventory import (
     InventoryTargets,
+    LoadedInventory,
     inventory_lines,
     load_inventory,
     login_options_from,
@@ -22,7 +23,7 @@ from symphony_doctor.cli.inventory import (
 )
 from symphony_doctor.cli.login import LoginOptions, log_in
 from symphony_doctor.cli.paths import balancer_file, in_full, log_file, node_directories
-from symphony_doctor.cli.privileges import ask_for_remote_sudo
+from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with_sudo, has_node_here
 from symphony_doctor.cli.user_path import expanded
 from symphony_doctor.errors import NoClusterError, UsageError
 from symphony_doctor.formats.printable import printable
@@ -102,7 +103,7 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
     login = log_in(wanted, {} if offline else os.environ, named=bool(directories or bundles or taken.servers))
     reached = () if offline else (*taken.servers, *login.servers)
     if not (directories or reached or bundles or public or taken.urls):
-        raise NoClusterError(no_cluster_error(loaded_inventory))
+        raise NoClusterError(_without_cluster(loaded_inventory))
     ask_for_remote_sudo(directories, target.seconds)
     if ssh is not None:
         directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=target.seconds, slow_reads=slow_reads)
@@ -142,6 +143,14 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
         repeated=None if given.servers or bundles else _words(options | _in_full(options, target.logs)),
         is_named=is_named or target.inventory is not None or target.profile is not None,
     )
+
+
+def _without_cluster(loaded_inventory: LoadedInventory | None) -> str:
+    """Return the error of a command without a cluster. It ends with the way on, if only root can see a node here."""
+    command = command_with_sudo()
+    if command and has_node_here():
+        return f"No cluster specified, and only root can look for a node here. Run:\n  {command}"
+    return no_cluster_error(loaded_inventory)
 
 
 def _ssh_user(target: Target, named: tuple[NodeDirectory, ...]) -> str | None:

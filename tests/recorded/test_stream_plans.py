@@ -151,5 +151,4 @@ def test_the_report_of_a_bundle_names_the_command_that_scales() -> None:
     bundle = recording("lab/r1-bucket").bundle("files")
     report = doctor("run", "--no-inventory", "--bundle", str(bundle), "--select", "JS001", "--json").report
     (remedy,) = report["findings"][0]["remedies"]
-    assert remedy["commands"] == []
-    assert "On a node, `symphony-doctor fix --select JS001`" in remedy["title"]
+    assert remedy["commands"] == ["sudo symphony-doctor fix --select JS001"]
