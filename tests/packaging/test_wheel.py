@@ -170,7 +170,11 @@ def test_the_installed_wheel_has_every_check(installed: Path) -> None:
         timeout=300,
     )
 
-    assert run(installed, "symphony-doctor", "checks", "list", "-v") == here.stdout
+    listed = run(installed, "symphony-doctor", "checks", "list", "-v")
+
+    # the last line offers a command, with the path of each installation
+    assert listed.splitlines()[:-1] == here.stdout.splitlines()[:-1]
+    assert listed.splitlines()[-1].endswith("symphony-doctor checks explain CODE")
     assert int(here.stdout.rstrip().rpartition("\n")[2].partition(" ")[0]) >= 31
 
 
