@@ -32,6 +32,8 @@ def test_an_upgrade_runs_on_each_host_while_its_service_is_stopped(lab: HostLab,
         machine.write("/run/upgrade", 'systemctl is-active --quiet symphony || echo "$1" >> /run/upgraded\n')
 
     assert "3. " in here.sh(f"{documented.take('--dry-run')} --timeout 30s").out
+    one_node = documented.take("NODE$", {"NODE": "node1"})
+    assert "node1" in here.sh(f"{one_node} --dry-run --timeout 30s").out
     assert processes(lab) == before
     upgrade = documented.take("--run").replace("apt-get install -y symphony", "sh /run/upgrade {node}")
     print(here.sh(f"{upgrade} --yes --timeout 30s").out)  # noqa: T201

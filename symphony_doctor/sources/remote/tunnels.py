@@ -9,6 +9,8 @@ port of a node  directly, else from that node from that node, else from another,
 route           directly                      from the nodes that have the route, else directly
 any other       directly                      directly, or from a node
 =============== ============================= ==================================================
+
+With given credentials, a node's port is tried directly first from everywhere.
 """
 
 from __future__ import annotations
