@@ -126,7 +126,6 @@ def located(named: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDi
         return named
     from symphony_doctor.sources.discovery.peers import locate_nodes
 
-    ask_for_remote_sudo(named, seconds)
     found = run_interruptible(locate_nodes(named, dict(os.environ), seconds))
     for place, nodes in found.items():
         if len(nodes) > 1:
