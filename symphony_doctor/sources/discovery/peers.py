@@ -68,11 +68,12 @@ async def find_peers(
         located = await search.locate(known)
         nodes = [found for node in known for found in located.get(node.place, (node,))]
         configs = await asyncio.gather(*(search.config_of(node) for node in nodes))
-        routes = [route for config in configs for route in configured_routes(config)] or await advertised_addresses(
-            servers, seconds
-        )
-        for node in nodes if not routes else ():
-            routes += await former_routes(node, hosts, seconds)
+        routes = [route for config in configs for route in configured_routes(config)]
+        if not routes:
+            routes = await advertised_addresses(servers, seconds)
+        if not routes:
+            for node in nodes:
+                routes += await former_routes(node, hosts, seconds)
         if not routes and not known:
             # a firewall may block the client ports, and not SSH
             routes = [(server.host, DEFAULT_ROUTE_PORT) for server in servers]

@@ -145,15 +145,16 @@ class Tunnels:
         if not self.is_outside:
             return await self._directly_first(host, port, [owner] if owner else [])
         try:
-            connected = await self._from_outside(host, port, as_client=as_client, origin=origin)
+            connected = await self._from_outside(host, port, owner, as_client=as_client, origin=origin)
         except NotForwardedError as refusal:
             self._refusal = refusal if owner is not None else self._refusal
             raise
         self._has_reached_node |= owner is not None or not as_client
         return connected
 
-    async def _from_outside(self, host: str, port: int, *, as_client: bool, origin: str | None) -> socket.socket:
-        owner = self._node_at(host)
+    async def _from_outside(
+        self, host: str, port: int, owner: ReachedNode | None, *, as_client: bool, origin: str | None
+    ) -> socket.socket:
         first = self._nodes.get(origin) if origin is not None else owner
         nodes = sorted(self._nodes.values(), key=lambda node: node is not first)
         if origin is None and not as_client and owner is not None and port in owner.loopback_ports:
