@@ -187,7 +187,7 @@ def end_of(cluster: Cluster, node: Node, log: Log) -> float | None:
 
 
 def _has_running_server(node: Node) -> bool:
-    """Tell whether a node's server is up. If its ports were not tried, its process tells."""
+    """Tell whether a node's server is up. If its ports were not tested, a running process counts as up."""
     has_process = isinstance(node.instance, Seen) and node.instance.value.is_running is True
     return node.is_up or (has_process and not node.is_down)
 

@@ -1,4 +1,4 @@
-"""The way on where this machine reaches the nodes by SSH, but not their ports: the same command on a node."""
+"""The command to run on a node if this machine reaches the nodes through SSH, but not their ports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``--sudo`` does before a command starts: become root for a local node, and get the password for other hosts."""
+"""Preparation for ``--sudo``: root privileges for a local node, and the password for other hosts."""
 
 from __future__ import annotations
 

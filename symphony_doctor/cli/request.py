@@ -146,7 +146,7 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
 
 
 def _without_cluster(loaded_inventory: LoadedInventory | None) -> str:
-    """Return the error of a command without a cluster. It ends with the way on, if only root can see a node here."""
+    """Return the error of a command without a cluster. If only root can find a node here, it offers ``--sudo``."""
     command = command_with_sudo()
     if command and has_node_here():
         return f"No cluster specified, and only root can look for a node here. Run:\n  {command}"

@@ -45,7 +45,7 @@ _KEPT_VARIABLES: Final = (
 
 
 class _Handover(Struct, frozen=True):
-    """What the process under sudo needs to act as the user's command. Texts are bytes, because they can be any."""
+    """The user's settings and password for the process under sudo. Values are bytes, as they may not be UTF-8."""
 
     program: list[bytes]
     variables: dict[str, bytes]

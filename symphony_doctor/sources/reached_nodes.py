@@ -1,4 +1,4 @@
-"""What the tunnels need to know of the nodes behind SSH: their names, their loopback ports and their certificates."""
+"""Setup of the tunnels from the names, loopback ports and certificates of the nodes behind SSH."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ import re
 from typing import Final
 
 _IS_REQUIRED: Final = r"password is required|authentication is required"
-"""What ``sudo -n`` prints in the C locale; the second is the wording of sudo-rs."""
+"""The error messages of ``sudo -n`` in the C locale. The second is from sudo-rs."""
 
 accepted_passwords: Final[dict[str, str]] = {}
 """The password that a sudo has last accepted, by the name of the user."""
