@@ -67,8 +67,8 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     import shutil
 
     from symphony_doctor.engine.load import Loaded
+    from symphony_doctor.formats.nats.known_errors import known_error
     from symphony_doctor.reports.check_list import explain_check
-    from symphony_doctor.why.complaint import known_error
     from symphony_doctor.workflows.check_selection import choose, load_checks
 
     if (code.isdigit() or " " in code) and (error := known_error(code)):

@@ -26,13 +26,14 @@ from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, is_ascii, is_colored, write_clean
 from symphony_doctor.errors import NoClusterError, UsageError
 from symphony_doctor.formats.encodings import as_utf8
+from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.reports import FORMS, WIDTH
 from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import creds_file
-from symphony_doctor.why.complaint import LONGEST, Complaint, KnownError, known_error
+from symphony_doctor.why.complaint import LONGEST, Complaint
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.diagnose import new_secrets
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from symphony_doctor.formats.nats.jwt import Jwt
+from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.jetstream import own_name
@@ -20,7 +21,6 @@ from symphony_doctor.model.subjects import overlap
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.probe.client import is_limit_of_user
 from symphony_doctor.sources.nats.connection import OWN_NAME
-from symphony_doctor.why.complaint import known_error
 from symphony_doctor.why.inquiry import NO_USER
 from symphony_doctor.why.responses import Peer, answered, clients_in, subscriptions_in
 from symphony_doctor.why.settings import consumers_of

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen, State
 from symphony_doctor.model.lookup import by_key, items_of
@@ -15,7 +16,6 @@ from symphony_doctor.model.report import ReportedFinding, Status
 from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why import access_links, stream_links, subject_links
-from symphony_doctor.why.complaint import KnownError, known_error
 from symphony_doctor.why.log_search import contains
 from symphony_doctor.why.settings import in_effect
 from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible, unseen

@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import re
-import tomllib
-from functools import cache
-from importlib.resources import files
 from typing import Final
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import with_doctor_commands
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.subjects import overlap, own_subjects
@@ -39,56 +34,6 @@ _NAMES: Final = (
     ),
 )
 """How servers and client libraries write names. The first match of each kind counts."""
-
-
-class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
-    """An entry of errors.toml, which describes the fields."""
-
-    example: str = ""
-    text: str = ""
-    codes: tuple[int, ...] = ()
-    links: str = ""
-    checks: str = ""
-    cause: str = ""
-    fix: str = ""
-    needs: str = ""
-    shows: str = ""
-    is_routine: bool = False
-    is_transient: bool = False
-
-    @property
-    def advice(self) -> str:
-        """Return ``fix`` with commands that can be pasted."""
-        return with_doctor_commands(self.fix)
-
-    @property
-    def meaning(self) -> str:
-        """Return the usual cause with its remedy; empty for an unknown error."""
-        return f"This error means: {self.cause}. {self.advice}." if self.cause else ""
-
-    def concerns(self, link: str) -> bool:
-        """Tell whether a link can cause the error. Every link can cause an unknown one."""
-        return not self.links or link in {*self.links.split(), "account", "servers", "logs", "advisories"}
-
-
-@cache
-def known_errors() -> tuple[KnownError, ...]:
-    """Return the errors of servers and client libraries, the most specific first."""
-    text = files(__package__).joinpath("errors.toml").read_text("utf-8")
-    return msgspec.convert(tomllib.loads(text)["error"], tuple[KnownError, ...])
-
-
-def known_error(text: str) -> KnownError | None:
-    """Return the first entry whose words or code the text contains. A port or a process ID is not a code."""
-    codes = {
-        int(each) for each in re.findall(r"(?i)(?:^|code\W{0,4}|error |(?<=\s)[(\[])(10\d{3})\b(?!\] [\d\[])", text)
-    }
-    # a name can contain any word
-    text = re.sub(r"""["'][^\s"']+\.[^\s"']+["']|(?<= )[a-z_-]+(\.[a-z_-]+)+(?=:? )|(?<=bucket )\S+:""", "", text)
-    # libraries also write NoRespondersError and NO_RESPONDERS
-    words = f"{text}\n{re.sub('_|(?<=[a-z])(?=[A-Z])', ' ', text)}"
-    every = known_errors() if text else ()
-    return next((it for it in every if codes & {*it.codes} or re.search(f"(?im){it.text}", words)), None)
 
 
 class Complaint(Struct, frozen=True):

@@ -9,8 +9,9 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
+from symphony_doctor.formats.nats.known_errors import known_error, known_errors
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.why.complaint import LONGEST, Complaint, known_error, known_errors
+from symphony_doctor.why.complaint import LONGEST, Complaint
 
 _MOST_COMPARED: Final = 250_000
 """Characters of distinct exceptions, and then of messages, that are compared with the known errors."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.model import retention
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing, Seen
@@ -12,7 +13,7 @@ from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._words import duration
-from symphony_doctor.why.complaint import Complaint, known_error
+from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.responses import ConsumerState, clients_in
 from symphony_doctor.why.settings import consumers_of, in_effect
 from symphony_doctor.why.subject_links import DOMAIN, imports_of

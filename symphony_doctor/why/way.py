@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
@@ -17,7 +18,7 @@ from symphony_doctor.model.lookup import account_name, items_of
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import cut_middle
 from symphony_doctor.sources.node.tokens import token_of
-from symphony_doctor.why.complaint import Complaint, KnownError
+from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.responses import LiveEvidence, clients_in
 from symphony_doctor.why.users import user_in
 

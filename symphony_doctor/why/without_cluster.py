@@ -7,9 +7,10 @@ from typing import Final
 
 from msgspec.structs import asdict
 
+from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.reports.text.page import Page, cut
-from symphony_doctor.why.complaint import Complaint, KnownError
+from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.report import SCHEMA
 from symphony_doctor.why.way import LinkState
 

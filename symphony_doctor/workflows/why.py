@@ -12,6 +12,7 @@ from msgspec.structs import asdict, replace
 
 from symphony_doctor.engine.mute import has_mute
 from symphony_doctor.errors import UsageError
+from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -25,7 +26,7 @@ from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
 from symphony_doctor.why.answer import answer_to
-from symphony_doctor.why.complaint import Complaint, KnownError, known_error
+from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.inquiry import Inquiry
 from symphony_doctor.why.log_search import search
 from symphony_doctor.why.report import Result

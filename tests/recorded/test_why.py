@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from symphony_doctor.why.complaint import known_errors
+from symphony_doctor.formats.nats.known_errors import known_errors
 from tests.support.program import call
 from tests.support.recordings import recording, recordings
 

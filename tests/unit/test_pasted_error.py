@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.why.answer import LINKS
-from symphony_doctor.why.complaint import LONGEST, Complaint, known_error
+from symphony_doctor.why.complaint import LONGEST, Complaint
 from symphony_doctor.why.pasted_error import complaint_of
 from symphony_doctor.why.without_cluster import QUESTIONS
 from tests.support.program import call
