@@ -8,14 +8,13 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen, State
-from symphony_doctor.model.lookup import by_key, items_of
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding, Status
 from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.reports._words import duration
-from symphony_doctor.why import access_links, stream_links, subject_links
+from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
 from symphony_doctor.why.log_search import contains
 from symphony_doctor.why.settings import in_effect
 from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible, unseen
@@ -76,28 +75,6 @@ def _logs(way: Way) -> Iterator[Note]:
             yield Note("the end of the log does not contain this text", node.name)
 
 
-def _advisories(way: Way) -> Iterator[Note]:
-    """Yield the refused requests with their clients, and the other advisories."""
-    if (found := way.live.advisories) is None:
-        return
-    lines = Counter(
-        f"{it.client.label}: {it.subject.removeprefix('$JS.API.')}: {it.error}"
-        if it.error
-        else f"{it.stream} {it.consumer}: {it.action or it.type.rpartition('.')[2]}"
-        for it in items_of(found)
-    )
-    notes = [*(Note(f"{count} of {line}") for line, count in lines.items()), *gaps([("", found)])]
-    yield from notes or [Note("no JetStream request was refused meanwhile")]
-    for event in [each for each in items_of(found) if each.error][:1]:
-        known = known_error(event.error) or KnownError()
-        is_sure = not known.is_routine and known == way.error
-        title = f"The servers refuse {event.subject} of {event.client.label}: {event.error}"
-        yield failed(title, known.advice or "Correct this request in the client", is_sure=is_sure)
-    for event in [each for each in items_of(found) if each.type.endswith(("max_deliver", "terminated"))][:1]:
-        fix = "Find out why its client does not acknowledge them. The server does not deliver them again"
-        yield possible(f"Consumer {event.consumer} of stream {event.stream} has given up messages", fix)
-
-
 LINKS: Final[dict[str, Callable[[Way], Iterator[Note]]]] = {
     "account": access_links.account,
     "login": access_links.login,
@@ -110,7 +87,7 @@ LINKS: Final[dict[str, Callable[[Way], Iterator[Note]]]] = {
     "client": access_links.client,
     "servers": _servers,
     "logs": _logs,
-    "advisories": _advisories,
+    "advisories": listened_link.advisories,
 }
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, suppress
 from itertools import islice
 from typing import Final, TypeVar
@@ -52,10 +52,8 @@ from symphony_doctor.why.users import permissions_in, rights_of, user_in
 T = TypeVar("T")
 
 NO_USER: Final = Missing.of(Reason.NOT_GIVEN, detail="credentials of the user; use --as CREDS")
-_ADVISORIES: Final = "$JS.EVENT.ADVISORY.>"
-_LOSSES: Final = ("max_deliver", "terminated", "quorum_lost")
 _LOADING: Final = 1.0
-_MOST_HOPS, _MOST_CLIENTS, _MOST_ADVISORIES = 8, 200, 10_000
+_MOST_HOPS, _MOST_CLIENTS = 8, 200
 
 
 class Inquiry:
@@ -68,11 +66,21 @@ class Inquiry:
         self._system: dict[str, Client] = {}
         self._timed_out: dict[str, Missing] = {}
 
+    @property
+    def live(self) -> LiveEvidence:
+        """Return the responses so far."""
+        return self._live
+
+    @property
+    def cluster(self) -> Cluster:
+        """Return the cluster as it was observed before the requests."""
+        return self._cluster
+
     async def follow(self, complaint: Complaint, given: Credentials | None) -> None:
         """Read the state of the account and the way of the subject. Then act as the ``given`` user, or an own one."""
         live, account = self._live, complaint.account
-        if system := await self._user(system_account(self._cluster) or "", READ_SUBJECTS):
-            _, self._system = await self._log_in(system, (it for it in self._nodes if isinstance(it.server, Seen)))
+        if system := await self.user_of(system_account(self._cluster) or "", READ_SUBJECTS):
+            _, self._system = await self.log_in(system, (it for it in self._nodes if isinstance(it.server, Seen)))
         closed = self._ask("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
         live.closed, _ = await asyncio.gather(closed, self._account(account))
         if account:
@@ -101,47 +109,22 @@ class Inquiry:
             if isinstance(every, tuple) and not found.value.error and len(every) == found.value.total:
                 live.consumers = Seen(list(every), "CONSUMER.LIST")
 
-    async def listen(self, account: str, given: Credentials | None, seconds: float, say: Callable[[str], None]) -> None:
-        """Keep the advisories about refused requests and lost messages. Without a user, only wait."""
-        found: list[Event] = []
-
-        def receive(data: bytes) -> None:
-            event = parsed(data, Event) or Event()
-            error = (parsed(event.response, Response) or Response()).error
-            if (error or event.type.endswith(_LOSSES) or event.action == "delete") and len(found) < _MOST_ADVISORIES:
-                words = f"{error.get('description')} ({error.get('err_code')})" if error else ""
-                found.append(replace(event, error=words, response=""))
-
-        user, client, why = await self._user(account, (USER_INFO,), seconds) or given, None, NO_USER
-        for node in self._nodes:
-            if user is not None and client is None:
-                logins, clients = await self._log_in(user, (node,))
-                client, why = clients.get(node.name), logins[node.name].failure or why
-        self._live.advisories = Seen(found, "advisories") if client else why
-        limit = "" if client else "\nRefused JetStream requests are not seen: that needs a login with --as CREDS."
-        say(f"Listening for {seconds:g} s. Let the user try again now.{limit}")
-        until = time.monotonic() + seconds
-        try:
-            if client is not None:
-                await client.listen(_ADVISORIES, seconds, receive)
-        except StepError as error:
-            self._live.advisories = Seen(found, "advisories", error.failure)
-        # the logs and the closed connections record an attempt too
-        await asyncio.sleep(until - time.monotonic())
-
-    async def _user(self, account: str, publish: Iterable[str], seconds: float = 0.0) -> Credentials | None:
+    async def user_of(
+        self, account: str, publish: Iterable[str], subscribe: Iterable[str] = (), seconds: float = 0.0
+    ) -> Credentials | None:
         """Return the credentials that were given for an account, else a user that is made from a seed."""
         refused = {each.source for each in self._cluster.access if each.failure}
         if (given := self._access.given.get(account)) and given.label not in refused:
             return given
         with suppress(RepairRefused):
             seed, inbox = await self._access.signer(account, self._cluster), new_inbox()
-            rights = (*publish, f"{inbox}.>"), (f"{inbox}.>", _ADVISORIES)
+            rights = (*publish, f"{inbox}.>"), (f"{inbox}.>", *subscribe)
             made = make_user(account, seed, *rights, time.time(), LIFETIME + seconds)
             return Credentials(made=made, label="symphony.config", inbox_prefix=inbox)
         return None
 
-    async def _log_in(self, user: Credentials, nodes: Iterable[Node]) -> tuple[dict[str, ProbeStep], dict[str, Client]]:
+    async def log_in(self, user: Credentials, nodes: Iterable[Node]) -> tuple[dict[str, ProbeStep], dict[str, Client]]:
+        """Return the result of a login to each node, and the clients that are logged in."""
         logins = Logins(self._cluster, user, self._access.tls, self._access.pods, self._request.seconds, self._stack)
         found = await asyncio.gather(*map(logins.to_node, nodes))
         return {it.name: it.login for it, _ in found}, {it.name: client for it, client in found if client}
@@ -151,17 +134,17 @@ class Inquiry:
         if given is not None and (user := user_in(sign_in(given)["user_jwt_cb"]().decode())):
             live.user, live.permissions = user, permissions_in(rights_of(user, live.claims.get(account, {})))
             given = replace(given, permissions=live.permissions or Permissions())
-        if (acting := given or await self._user(account, (USER_INFO, *subjects))) is None:
+        if (acting := given or await self.user_of(account, (USER_INFO, *subjects))) is None:
             return {}
         # near the limit, simultaneous logins would make the servers disconnect clients
         used = sum(each.client_connections for each in live.in_effect(account).values())
         limit = owner.token.max_connections if owner else 0
         has_room = limit < 0 or (bool(self._system) and used + len(self._nodes) < limit)
-        live.logins, clients = await self._log_in(acting, self._nodes if has_room else self._nodes[:1])
+        live.logins, clients = await self.log_in(acting, self._nodes if has_room else self._nodes[:1])
         if clients and (refusing := [it for it in self._nodes if live.logins.get(it.name, NOT_TRIED).is_fault]):
             # a server can refuse a valid user while it first loads the account
             await asyncio.sleep(_LOADING)
-            logins, more = await self._log_in(acting, refusing)
+            logins, more = await self.log_in(acting, refusing)
             live.logins, clients = live.logins | logins, clients | more
         if given is not None and clients:
             live.permissions = next(iter(clients.values())).permissions

@@ -15,7 +15,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import Threshold
 from symphony_doctor.model.log import Log
@@ -28,6 +28,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.why.answer import answer_to
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.inquiry import Inquiry
+from symphony_doctor.why.listening import listen_to, with_refusal
 from symphony_doctor.why.log_search import search
 from symphony_doctor.why.report import Result
 from symphony_doctor.why.responses import LiveEvidence
@@ -80,8 +81,8 @@ async def find_cause(
         if listen:
             cluster = await observe(replace(request, read_logs=False), known, hosts)
             about = _resolved(about, user, cluster)
-            await inquire(cluster, lambda it: it.listen(about.account, user, listen, partial(click.echo, err=True)))
-            about = _with_refusal(about, live)
+            await inquire(cluster, lambda it: listen_to(it, about, user, listen, partial(click.echo, err=True)))
+            about = with_refusal(about, live)
         error = known_error(about.error) or KnownError()
         asking = replace(asking, walks_paths="LB" in error.checks, account=about.account)
         report, cluster = await diagnose_with_snapshot(
@@ -110,29 +111,6 @@ def _resolved(complaint: Complaint, user: Credentials | None, cluster: Cluster) 
             f"--account: several accounts have the name {complaint.account}. Use a key: {' '.join(keys[:5])}"
         )
     return replace(complaint, account=keys[0] if keys else complaint.account).resolved(cluster)
-
-
-def _with_refusal(about: Complaint, live: LiveEvidence) -> Complaint:
-    """Keep the advisories about the request, and take the error and the names from the most telling refusal."""
-    if not isinstance(live.advisories, Seen):
-        return about
-    wanted, events = known_error(about.error), live.advisories.value
-    errors = {each: known_error(each) or KnownError() for each in {it.error for it in events}}
-    events[:] = (
-        it
-        for it in events
-        if not about.stream or Complaint(stream=it.stream).with_names_in(it.subject).stream in {"", about.stream}
-    )
-    # clients ask whether a stream exists before they create it
-    events.sort(key=lambda it: (not it.error, errors[it.error] != wanted, errors[it.error].is_routine))
-    first, is_publish = next(iter(events), None), about.subject and not about.subject.startswith("$")
-    if (
-        not first
-        or not first.error
-        or (errors[first.error] != wanted and (errors[first.error].is_routine or is_publish))
-    ):
-        return about
-    return replace(about, error=about.error if wanted and wanted.needs else first.error).with_names_in(first.subject)
 
 
 def _result(way: Way, request: Request, given: Complaint, user: Credentials | None) -> Result:
