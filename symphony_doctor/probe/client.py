@@ -70,7 +70,7 @@ class Client:
         self._numbers = itertools.count(1)
         self._inboxes: dict[str, asyncio.Queue[Message | None]] = {}
         self._received = bytearray()
-        self._listener: Callable[[bytes], None] | None = None
+        self._listeners: dict[str, Callable[[bytes, str], None]] = {}
         self._reader = asyncio.create_task(self._read())
 
     async def start(self) -> None:
@@ -149,10 +149,22 @@ class Client:
                 pause *= 2
         raise StepError(self._timeout("without a message"), is_fault=True)
 
-    async def listen(self, subject: str, seconds: float, receive: Callable[[bytes], None]) -> None:
-        """Pass on the messages of a subject for some seconds. Afterwards the connection must be closed."""
-        self._listener = receive
-        await self._subscribe(subject)
+    async def listen(self, subject: str, receive: Callable[[bytes, str], None], most: int | None = None) -> str:
+        """Pass on the body and the reply subject of each message, and never reply. Return the subscription's ID.
+
+        With ``most``, the server ends the subscription after so many messages, even if this process is suspended.
+        """
+        subscription = await self._subscribe(subject, receive)
+        if most is not None:
+            await self._write(f"UNSUB {subscription} {most}\r\n".encode())
+        return subscription
+
+    async def unsubscribe(self, subscription: str) -> None:
+        """End a subscription of ``listen``. Its listener still gets the messages that are on their way."""
+        await self._write(f"UNSUB {subscription}\r\n".encode())
+
+    async def stay(self, seconds: float) -> None:
+        """Wait for some seconds, and raise as soon as the connection is lost."""
         with self._inbox() as (_, losses):
             await self._next(losses, seconds)
 
@@ -195,11 +207,15 @@ class Client:
             raise self.lost
         return message
 
-    async def _subscribe(self, subject: str) -> None:
+    async def _subscribe(self, subject: str, listener: Callable[[bytes, str], None] | None = None) -> str:
         if not self.permissions.subscribe.permits(subject):
             denied = Missing.of(Reason.NOT_ALLOWED, f"subscription to {subject.partition('.')[0]}.>")
             raise StepError(denied, is_fault=False)
-        await self._write(f"SUB {subject} {next(self._numbers)}\r\n".encode())
+        subscription = str(next(self._numbers))
+        if listener is not None:
+            self._listeners[subscription] = listener
+        await self._write(f"SUB {subject} {subscription}\r\n".encode())
+        return subscription
 
     async def _publish(self, subject: str, body: bytes, reply: str = "") -> None:
         words = filter(None, ("PUB", subject, reply, str(len(body))))
@@ -243,11 +259,11 @@ class Client:
                 raise ValueError(size)
             content = await self._take(size + 2)
             status = content[:header_size].partition(b"\r\n")[0].split()[1:2]
-            subject, _, *reply = words
+            subject, subscription, *reply = words
             if subject in self._inboxes:
                 self._inboxes[subject].put_nowait(Message(content[header_size:size], int(status[0]) if status else 0))
-            elif self._listener is not None:
-                self._listener(content[header_size:size])
+            elif subscription in self._listeners:
+                self._listeners[subscription](content[header_size:size], reply[0] if reply else "")
             elif reply and reply[0].startswith("_INBOX.") and not subject.startswith(self.inbox_prefix):
                 await self._publish(reply[0], b"")
 

@@ -79,8 +79,7 @@ class Inquiry:
     async def follow(self, complaint: Complaint, given: Credentials | None) -> None:
         """Read the state of the account and the way of the subject. Then act as the ``given`` user, or an own one."""
         live, account = self._live, complaint.account
-        if system := await self.user_of(system_account(self._cluster) or "", READ_SUBJECTS):
-            _, self._system = await self.log_in(system, (it for it in self._nodes if isinstance(it.server, Seen)))
+        await self.log_in_to_system()
         closed = self._ask("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
         live.closed, _ = await asyncio.gather(closed, self._account(account))
         if account:
@@ -108,6 +107,15 @@ class Inquiry:
             every = found.value.consumers
             if isinstance(every, tuple) and not found.value.error and len(every) == found.value.total:
                 live.consumers = Seen(list(every), "CONSUMER.LIST")
+
+    async def log_in_to_system(self, seconds: float = 0.0) -> None:
+        """Log in to the system account on each node, if that is possible. ``seconds`` extend the login."""
+        if system := await self.user_of(system_account(self._cluster) or "", READ_SUBJECTS, (), seconds):
+            _, self._system = await self.log_in(system, (it for it in self._nodes if isinstance(it.server, Seen)))
+
+    async def ask_each_server(self, endpoint: str, **options: object) -> ByNode:
+        """Return the response of each server to a request of the system account, such as SUBSZ."""
+        return await self._ask(endpoint, **options)
 
     async def user_of(
         self, account: str, publish: Iterable[str], subscribe: Iterable[str] = (), seconds: float = 0.0

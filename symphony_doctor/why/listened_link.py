@@ -1,4 +1,4 @@
-"""The link that shows what `--listen` has seen."""
+"""The link "advisories": what `--listen` has seen, and what it cannot see."""
 
 from __future__ import annotations
 
@@ -6,27 +6,107 @@ from collections import Counter
 from collections.abc import Iterator
 
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
+from symphony_doctor.model import retention
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.why.way import Note, Way, failed, gaps, possible
+from symphony_doctor.model.words import plural
+from symphony_doctor.why.pull_notes import count_of_pulls
+from symphony_doctor.why.responses import Event, Listened
+from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible
+
+_NOT_REPORTED = "a refused publish or an unanswered request causes no advisory"
 
 
 def advisories(way: Way) -> Iterator[Note]:
-    """Yield the refused requests with their clients, and the other advisories."""
-    if (found := way.live.advisories) is None:
+    """Yield the refused requests with their clients, the other advisories, the pulls, and the counters."""
+    found, listened = way.live.advisories, way.live.listened
+    if found is None or listened is None:
         return
-    lines = Counter(
-        f"{it.client.label}: {it.subject.removeprefix('$JS.API.')}: {it.error}"
-        if it.error
-        else f"{it.stream} {it.consumer}: {it.action or it.type.rpartition('.')[2]}"
-        for it in items_of(found)
-    )
-    notes = [*(Note(f"{count} of {line}") for line, count in lines.items()), *gaps([("", found)])]
-    yield from notes or [Note("no JetStream request was refused meanwhile")]
-    for event in [each for each in items_of(found) if each.error][:1]:
-        known = known_error(event.error) or KnownError()
+    events = items_of(found)
+    for line, count in Counter(map(_line_of, events)).items():
+        yield Note(f"{count} of {line}")
+    yield from gaps([("", found)])
+    yield from _pulls(way, listened)
+    if summary := "; ".join(_summary(way, found, listened)):
+        yield Note(f"in {listened.seconds:g} s: {summary}")
+    yield from _causes(way, found)
+    yield from _unreceived(way, listened)
+    if isinstance(found, Seen) and not found.lacking and not any(event.error for event in events):
+        yield Note(_NOT_REPORTED, state=LinkState.NOT_SEEN)
+
+
+def _line_of(event: Event) -> str:
+    if event.error:
+        return f"{event.client.label}: {event.subject.removeprefix('$JS.API.')}: {event.error}"
+    return f"{event.stream} {event.consumer}: {event.action or event.type.rpartition('.')[2]}"
+
+
+def _causes(way: Way, found: Evidence[list[Event]]) -> Iterator[Note]:
+    events = items_of(found)
+    if refused := next((event for event in events if event.error), None):
+        known = known_error(refused.error) or KnownError()
         is_sure = not known.is_routine and known == way.error
-        title = f"The servers refuse {event.subject} of {event.client.label}: {event.error}"
+        title = f"The servers refuse {refused.subject} of {refused.client.label}: {refused.error}"
         yield failed(title, known.advice or "Correct this request in the client", is_sure=is_sure)
-    for event in [each for each in items_of(found) if each.type.endswith(("max_deliver", "terminated"))][:1]:
+    if lost := next((event for event in events if event.type.endswith(("max_deliver", "terminated"))), None):
         fix = "Find out why its client does not acknowledge them. The server does not deliver them again"
-        yield possible(f"Consumer {event.consumer} of stream {event.stream} has given up messages", fix)
+        yield possible(f"Consumer {lost.consumer} of stream {lost.stream} has given up messages", fix)
+
+
+def _pulls(way: Way, listened: Listened) -> Iterator[Note]:
+    """Yield the reasons why pulls were not seen, each once."""
+    reasons = [listened.pulls_lacking, *(watched.lacking for watched in listened.consumers.values())]
+    for reason in dict.fromkeys(filter(None, reasons)):
+        yield Note(f"pulls for {way.complaint.stream}: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
+
+
+def _summary(way: Way, found: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
+    """Yield what the subscriptions and the counters show of the whole time."""
+    named = way.complaint.consumer
+    names = [named] if named else dict.fromkeys([*listened.consumers, *listened.counted_pulls])
+    counts = {name: count for name in names if (count := count_of_pulls(way, name)) is not None}
+    for name in sorted(counts, key=counts.__getitem__, reverse=True)[:3]:
+        yield f"{plural(counts[name], 'pull') if counts[name] else 'no pull'} seen for {name}"
+    if (stored := _stored_messages(way, listened.before)) is not None:
+        yield f"{way.complaint.stream} stored {plural(stored, 'message') if stored else 'no message'}"
+    if isinstance(found, Seen) and not found.lacking:
+        if not any(event.error for event in found.value):
+            yield "no API error was reported" + (f" about {way.complaint.stream}" if way.complaint.stream else "")
+    elif not listened.has_own_errors:
+        before, after = (_api_errors(cluster, way.complaint.account) for cluster in (listened.before, way.cluster))
+        if before is not None and after is not None and after > before:
+            yield f"the servers counted {plural(after - before, 'API error')} of the account"
+
+
+def _stored_messages(way: Way, before: Cluster) -> int | None:
+    """Return the increase of the last sequence, if a leader has reported both values."""
+    streams = before.stream(way.complaint.account, way.complaint.stream), way.stream
+    first, last = (retention.led_state(stream) if stream else None for stream in streams)
+    if first is None or last is None or last.last_sequence < first.last_sequence:
+        return None
+    return last.last_sequence - first.last_sequence if first.created_at == last.created_at else None
+
+
+def _api_errors(cluster: Cluster, account: str) -> int | None:
+    """Return the refused requests of an account. Each server reports the sum of all, with some delay."""
+    counts = [0]
+    for node in cluster.nodes:
+        if not isinstance(node.jetstream, Seen) or node.jetstream.lacking:
+            return None
+        counts += [counter.errors for counter in node.jetstream.value.account_api if counter.account == account]
+    return max(counts)
+
+
+def _unreceived(way: Way, listened: Listened) -> Iterator[Note]:
+    about = way.complaint
+    is_publish = about.subject and not about.subject.startswith("$")
+    if not listened.unreceived or is_publish or (about.consumer and count_of_pulls(way, about.consumer)):
+        return
+    title = f"Clients of account {way.name()} pull from a consumer that is missing, or read a missing stream"
+    detail = (
+        f"No consumer or stream of this cluster received {listened.unreceived:,} or more of their pulls and direct "
+        "gets. A consumer without a leader and a stream without allow_direct have the same effect."
+    )
+    fix = "Check the names of the stream and the consumer in the client. If the consumer was deleted, create it again"
+    yield possible(title, fix, detail)

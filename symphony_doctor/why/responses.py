@@ -12,6 +12,7 @@ from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.formats.secrets.find import mask
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing
 from symphony_doctor.model.probe import ProbeStep
 from symphony_doctor.sources.nats.connection import OWN_NAME
@@ -61,6 +62,7 @@ class Subscription(Struct, frozen=True):
     account: str = ""
     qgroup: str = ""
     cid: int = 0
+    sid: str = ""
     msgs: int = 0
 
 
@@ -144,6 +146,47 @@ class Hop(Struct, frozen=True):
     clients: ByNode
 
 
+class PullRefusal(Struct, frozen=True):
+    """The reason why a consumer refuses a pull. ``rule`` is the same for all pulls that are refused for it."""
+
+    rule: str
+    reason: str
+    fix: str
+
+
+class WatchedConsumer(Struct):
+    """The pulls for one consumer during `--listen`. ``lacking`` is the reason why some may have been missed."""
+
+    state: ConsumerState | None = None
+    lacking: Missing | None = None
+    pulls: int = 0
+    refusals: dict[str, PullRefusal] = {}
+    refused: dict[str, int] = {}
+    """the number of refused pulls for each rule"""
+    refused_reply: str = ""
+    """the reply subject of the last refused pull"""
+    receivers: ByNode = {}
+    """the clients that subscribe to that subject"""
+    was_full: bool = False
+    """as many pulls have waited as max_waiting allows"""
+
+
+class Listened(Struct):
+    """The evidence of `--listen` besides the advisories."""
+
+    seconds: float
+    before: Cluster
+    consumers: dict[str, WatchedConsumer] = {}
+    pulls_lacking: Missing | None = None
+    """the reason why further consumers of the stream were not watched"""
+    counted_pulls: dict[str, int] = {}
+    """the number of pulls that the server of each consumer has counted"""
+    unreceived: int = 0
+    """the least number of pulls and direct gets in the account that no consumer or stream has received"""
+    has_own_errors: bool = False
+    """a request of the doctor may be among the API errors of the account"""
+
+
 class LiveEvidence(Struct):
     """The evidence that a diagnosis lacks. ``lacking`` is the reason for everything that was not requested."""
 
@@ -166,6 +209,7 @@ class LiveEvidence(Struct):
     consumers: Evidence[list[ConsumerState]] | None = None
     traces: dict[str, Evidence[list[Event]]] = {}
     advisories: Evidence[list[Event]] | None = None
+    listened: Listened | None = None
     log_lines: dict[str, list[str]] | None = None
 
     def declared(self, account: str) -> AccountState | None:

@@ -13,6 +13,7 @@ from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._words import duration
+from symphony_doctor.why import pull_notes
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.responses import ConsumerState, clients_in
 from symphony_doctor.why.settings import consumers_of, in_effect
@@ -179,6 +180,7 @@ def consumer(way: Way) -> Iterator[Note]:
     found = [each for each in items_of(every) if about.consumer in {"", each.name}]
     # a consumer works without the replica on a node that is down
     is_led = found and all(it.cluster.get("leader") for it in found) and any(it.is_down for it in way.cluster.nodes)
+    yield from pull_notes.refused_pulls(way, is_sure=is_sure)
     yield from way.found(f"CO002{'?' if is_led else ''} {_CONSUMER}", is_sure=is_sure)
     if not about.consumer and (way.stream is None or not items_of(every)):
         return
@@ -198,6 +200,7 @@ def _delivers(way: Way, found: ConsumerState) -> Iterator[Note]:
     yield Note(f"{found.name}: {found.num_pending:,} waiting, {found.num_ack_pending:,} unacknowledged{readers}")
     if found.paused:
         yield failed(f"{name} is paused", "Resume it (`nats consumer resume`)", is_sure=is_named)
+    yield from pull_notes.without_delivery(way, found)
     if not is_named:
         return
     timing = in_effect(way, "consumer.ack_wait consumer.backoff consumer.max_deliver consumer.max_ack_pending")
@@ -207,7 +210,8 @@ def _delivers(way: Way, found: ConsumerState) -> Iterator[Note]:
     if found.num_redelivered:
         fix = "Acknowledge in time, fetch fewer messages at once, or raise ack_wait. After max_deliver, delivery ends"
         yield possible(f"{name} has redelivered {plural(found.num_redelivered, 'message')}", fix, timing)
-    if found.num_pending and not (found.num_waiting or found.push_bound or found.num_ack_pending):
+    has_client = found.num_waiting or found.push_bound or found.num_ack_pending
+    if found.num_pending and not (has_client or pull_notes.count_of_pulls(way, found.name)):
         detail = in_effect(way, "consumer.deliver_subject consumer.deliver_group consumer.max_batch consumer.priority*")
         fix = "Start or reconnect its client" + ". Its queue must be the deliver_group" * ("deliver_group" in config)
         yield possible(f"{name} has messages, but no client waits for them", fix, detail)

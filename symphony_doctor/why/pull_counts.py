@@ -1,0 +1,107 @@
+"""Counts pulls through the message counters of the servers' own subscriptions (SUBSZ). Clients notice nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.subjects import overlap
+from symphony_doctor.why.inquiry import Inquiry
+from symphony_doctor.why.pull_watch import PULLS
+from symphony_doctor.why.responses import ByNode, subscriptions_in
+
+_API: Final = "$JS.API.>"
+"""Each account imports these subjects on each server. The import counts every request, and passes on all but pulls
+and direct gets to the subscription of the system account on each server."""
+_MOST_SUBSCRIPTIONS: Final = 10_000
+
+
+class _Subscription(NamedTuple):
+    node: str
+    client: int
+    sid: str
+    subject: str
+
+
+class Counters(Struct, frozen=True):
+    """The number of messages of each subscription to subjects of the JetStream API."""
+
+    of_account: dict[_Subscription, int]
+    of_system: dict[_Subscription, int]
+
+
+async def read_counters(inquiry: Inquiry, account: str) -> Counters | None:
+    """Return the counters of all servers; ``None`` if any is unknown."""
+    system = system_account(inquiry.cluster)
+    if not account or not system or any(node.is_down for node in inquiry.cluster.nodes):
+        return None
+    responses = await asyncio.gather(
+        inquiry.ask_each_server("SUBSZ", subscriptions=True, account=account, limit=_MOST_SUBSCRIPTIONS),
+        inquiry.ask_each_server("SUBSZ", subscriptions=True, account=system, test="$JS.API.INFO"),
+    )
+    if not all(map(_is_complete, responses)):
+        return None
+    return Counters(*map(_counters_in, responses))
+
+
+def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, int]:
+    """Return the number of pulls for each consumer of a stream that has kept its leader."""
+    prefix = f"{PULLS}.{stream}."
+    subscribers = Counter(subscription.subject for subscription in after.of_account)
+    counts = {}
+    for subscription, messages in after.of_account.items():
+        subject, earlier = subscription.subject, before.of_account.get(subscription)
+        is_consumer = subject.startswith(prefix) and not subject.endswith((".*", ".>")) and subscribers[subject] == 1
+        if is_consumer and earlier is not None and earlier <= messages:
+            counts[subject.removeprefix(prefix)] = messages - earlier
+    return counts
+
+
+def unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Counters], *, is_steady: bool) -> int:
+    """Return the least number of pulls and direct gets that had no subscriber.
+
+    These are the requests that the import has counted, less those that somebody has received. Servers are not read at
+    the same moment, so the former are counted in the ``inner`` period, and the latter in the longer ``outer`` one.
+    A consumer that comes and goes takes its counter with it. ``is_steady`` tells that none did.
+    """
+    api_requests = _increases(outer[0].of_system, outer[1].of_system)
+    received = _increases(outer[0].of_account, outer[1].of_account)
+    sent = _increases(inner[0].of_account, inner[1].of_account)
+    if not api_requests or received is None or sent is None:
+        return 0
+    most_api_requests = max(api_requests.values())
+    imports = [subscription for subscription in sent if subscription.subject == _API]
+    has_other_subscriber = len(imports) > len({subscription.node for subscription in imports})
+    if has_other_subscriber or (most_api_requests and not is_steady):
+        return 0
+    # a request that has a subscriber passes the import of each server that it is routed to
+    servers = len({subscription.node for subscription in api_requests})
+    deliveries = sum(count for subscription, count in received.items() if subscription.subject != _API)
+    return max(0, sum(sent[subscription] for subscription in imports) - most_api_requests - servers * deliveries)
+
+
+def _increases(before: dict[_Subscription, int], after: dict[_Subscription, int]) -> dict[_Subscription, int] | None:
+    """Return the increase of each counter; ``None`` if one has gone or has started again."""
+    if any(after.get(subscription, -1) < count for subscription, count in before.items()):
+        return None
+    return {subscription: count - before.get(subscription, 0) for subscription, count in after.items()}
+
+
+def _is_complete(responses: ByNode) -> bool:
+    return bool(responses) and all(
+        isinstance(response, Seen) and len(response.value.subscriptions_list) < _MOST_SUBSCRIPTIONS
+        for response in responses.values()
+    )
+
+
+def _counters_in(responses: ByNode) -> dict[_Subscription, int]:
+    return {
+        _Subscription(node, found.cid, found.sid, found.subject): found.msgs
+        for node, found in subscriptions_in(responses)
+        if overlap(found.subject, _API)
+    }

@@ -1,0 +1,98 @@
+"""The notes of the link "consumer" about pulls: those that `--listen` has seen, else the limits that they may break."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from symphony_doctor.model.lookup import reported_consumers
+from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.why.pull_rules import limits_in
+from symphony_doctor.why.responses import ConsumerState, WatchedConsumer, clients_in
+from symphony_doctor.why.way import Note, Way, failed, possible
+
+_HIDDEN: Final = "Some client libraries report that as a timeout."
+_KEEP_LIMIT: Final = "Let the client's fetch keep to these settings, or raise the limit"
+
+
+def refused_pulls(way: Way, *, is_sure: bool) -> Iterator[Note]:
+    """Yield the rules that the pulls of clients have broken during `--listen`."""
+    consumers = way.live.listened.consumers if way.live.listened else {}
+    for name, watched in consumers.items():
+        for rule, refusal in watched.refusals.items():
+            title = f"Consumer {name} refuses pulls: {refusal.reason}"
+            detail = (
+                f"It refused {watched.refused[rule]:,} of {plural(watched.pulls, 'pull')}. "
+                f"{_HIDDEN}{_receivers(watched)}"
+            )
+            yield failed(title, refusal.fix, detail, is_sure=is_sure)
+    for name, watched in consumers.items():
+        if watched.was_full and watched.pulls and watched.state is not None:
+            yield _full(name, watched.state)
+
+
+def without_delivery(way: Way, consumer: ConsumerState) -> Iterator[Note]:
+    """Yield what can explain why a pull consumer delivers nothing, if no pull was seen to break a rule."""
+    about, listened = way.complaint, way.live.listened
+    is_publish = about.subject and not about.subject.startswith("$JS.") and not about.consumer
+    watched = listened.consumers.get(consumer.name) if listened else None
+    if is_publish or consumer.paused or consumer.config.get("deliver_subject") or (watched and watched.refusals):
+        return
+    # a single client fills a queue of one
+    if 1 < consumer.config.get("max_waiting", 0) <= consumer.num_waiting:
+        yield _full(consumer.name, consumer)
+    pulls = count_of_pulls(way, consumer.name)
+    if pulls == 0 or not consumer.num_pending or consumer.num_waiting:
+        return
+    is_compared = watched is not None and watched.pulls > 0
+    limits = [] if is_compared else limits_in(consumer.config)
+    if pulls is None and limits:
+        title = f"Consumer {consumer.name} has messages and no waiting pull, and limits pulls: {join_names(limits)}"
+        detail = f"It refuses a pull that breaks such a limit. {_HIDDEN} Its client may also be stopped or busy."
+        yield possible(title, f"{_KEEP_LIMIT}. {_how_to_compare(way)}", detail)
+    elif pulls and _has_delivered_nothing(way, consumer.name):
+        title = f"Consumer {consumer.name} has messages, and delivered none for {plural(pulls, 'pull')}"
+        if limits:
+            detail = f"It refuses a pull that breaks its limits: {join_names(limits)}. {_HIDDEN}"
+            yield possible(title, f"{_KEEP_LIMIT}. {_how_to_compare(way)}", detail)
+        else:
+            fix = "Check the options of the client's fetch, and that the client may subscribe to its inbox"
+            yield possible(title, fix if is_compared else f"{fix}. {_how_to_compare(way)}")
+
+
+def _how_to_compare(way: Way) -> str:
+    if way.live.listened is not None:
+        return "To see its pulls, add --as with a user that may subscribe to $JS.API.>"
+    return "To see its pulls, add --listen 30s" + ("" if way.live.logins else " and --as CREDS")
+
+
+def _has_delivered_nothing(way: Way, name: str) -> bool:
+    """Tell whether the leader has reported the same time of the last delivery before and after `--listen`."""
+    wanted = (way.complaint.account, way.complaint.stream, name)
+    clusters = (way.live.listened.before, way.cluster) if way.live.listened else ()
+    times = []
+    for cluster in clusters:
+        consumers = reported_consumers(*cluster.nodes)
+        times += [found.active_at for found in consumers if (found.account, found.stream, found.name) == wanted]
+    return len(times) == len(clusters) and len(set(times)) == 1
+
+
+def count_of_pulls(way: Way, consumer: str) -> int | None:
+    """Return the number of pulls for a consumer during `--listen`; ``None`` if none was seen and some may be missed."""
+    if (listened := way.live.listened) is None:
+        return None
+    watched = listened.consumers.get(consumer)
+    if watched is not None and (watched.pulls or not watched.lacking):
+        return watched.pulls
+    return listened.counted_pulls.get(consumer)
+
+
+def _full(name: str, consumer: ConsumerState) -> Note:
+    title = f"Consumer {name} had as many waiting pulls as it allows: max_waiting = {consumer.config['max_waiting']}"
+    fix = "Use fewer simultaneous fetches, or create the consumer again with a higher max_waiting"
+    return possible(title, fix, f"It refuses further pulls. {_HIDDEN}")
+
+
+def _receivers(watched: WatchedConsumer) -> str:
+    labels = dict.fromkeys(client.label for _, client in clients_in(watched.receivers))
+    return f" The last refusal went to {first_few(labels, 2)}." if labels else ""

@@ -1,0 +1,143 @@
+"""A pull request, and the rules by which a server refuses it (``processNextMsgRequest`` of nats-server)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec import Struct, ValidationError, convert
+
+from symphony_doctor.model.timing import NANOSECONDS
+from symphony_doctor.model.words import first_few
+from symphony_doctor.safety.scaling import version_numbers
+from symphony_doctor.why.responses import PullRefusal, parsed
+
+_HIGHEST_PRIORITY: Final = 9
+_PUSH: Final = PullRefusal(
+    "push",
+    "it is a push consumer",
+    "Subscribe to its deliver_subject, or use a pull consumer of another name",
+)
+_INVALID: Final = PullRefusal(
+    "json",
+    "their JSON is not valid",
+    "Correct the pull request in the client. Durations are whole numbers of nanoseconds",
+)
+
+
+class Pull(Struct, frozen=True):
+    """The body of a pull request. Durations are in nanoseconds, and 0 means that a field is not set."""
+
+    batch: int = 0
+    expires: int = 0
+    max_bytes: int = 0
+    no_wait: bool = False
+    idle_heartbeat: int = 0
+    group: str = ""
+    min_pending: int = 0
+    min_ack_pending: int = 0
+    id: str = ""
+    priority: int = 0
+    is_json: bool = True
+
+
+def pull_in(body: bytes) -> Pull | None:
+    """Read a pull as a server does: JSON, else the size of the batch, else one message. ``None`` if it is invalid."""
+    text = body.strip()
+    if not text.startswith(b"{"):
+        is_number = re.fullmatch(rb"[+-]?[0-9]{1,18}", text)
+        return Pull(batch=int(text) if is_number else 1, is_json=False)
+    fields = parsed(text, dict[str, Any])
+    if fields is None:
+        return None
+    # Go ignores null, and the case of keys
+    values = {key.lower(): value for key, value in fields.items() if value is not None}
+    try:
+        return convert(values | {"is_json": True}, Pull)
+    except ValidationError:
+        return None
+
+
+def refusal_of(pull: Pull | None, config: Mapping[str, Any]) -> PullRefusal | None:
+    """Return the first rule that a pull breaks, in the order of the server."""
+    if config.get("deliver_subject"):
+        return _PUSH
+    if pull is None:
+        return _INVALID
+    return _heartbeat(pull) or _limits(pull, config) or _priority(pull, config)
+
+
+def limits_in(config: Mapping[str, Any]) -> list[str]:
+    """Return the settings by which a consumer can refuse a pull, such as ``max_batch = 5``."""
+    limits = []
+    if batch := config.get("max_batch"):
+        limits.append(f"max_batch = {batch}")
+    if expires := config.get("max_expires"):
+        limits.append(f"max_expires = {_seconds(expires)}")
+    if size := config.get("max_bytes"):
+        limits.append(f"max_bytes = {size}")
+    if _policy(config) != "none":
+        limits.append(f"priority_groups = {_groups(config)}")
+    return limits
+
+
+def _heartbeat(pull: Pull) -> PullRefusal | None:
+    if pull.idle_heartbeat <= 0 or 2 * pull.idle_heartbeat <= pull.expires:
+        return None
+    reason = f"their heartbeat of {_seconds(pull.idle_heartbeat)} exceeds half their expiry of {_seconds(pull.expires)}"
+    return PullRefusal("heartbeat", reason, "Let the client set an expiry of at least twice its idle heartbeat")
+
+
+def _limits(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
+    if 0 < (batch := config.get("max_batch", 0)) < pull.batch:
+        return PullRefusal(
+            "max_batch",
+            f"they ask for {pull.batch} messages, and its max_batch is {batch}",
+            f"Let the client fetch a batch of at most {batch}, or raise max_batch of the consumer",
+        )
+    if 0 < (expires := config.get("max_expires", 0)) < pull.expires:
+        return PullRefusal(
+            "max_expires",
+            f"they wait {_seconds(pull.expires)}, and its max_expires is {_seconds(expires)}",
+            f"Let the client wait at most {_seconds(expires)} in a fetch, or raise max_expires of the consumer",
+        )
+    if 0 < (size := config.get("max_bytes", 0)) < pull.max_bytes:
+        return PullRefusal(
+            "max_bytes",
+            f"they ask for {pull.max_bytes} bytes, and its max_bytes is {size}",
+            f"Let the client fetch at most {size} bytes, or raise max_bytes of the consumer",
+        )
+    return None
+
+
+def _priority(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
+    # from 2.11, which has introduced priorities, the leader adds its version
+    version = version_numbers(config.get("metadata", {}).get("_nats.ver", "2.10.0"))
+    if not pull.is_json or version < (2, 11):
+        return None
+    policy = _policy(config)
+    if (pull.min_pending or pull.min_ack_pending) and policy != "overflow":
+        reason = "they set min_pending or min_ack_pending, and its priority_policy is not overflow"
+        return PullRefusal("overflow", reason, "Remove these options from the client, or use an overflow consumer")
+    if pull.id and policy != "pinned_client":
+        reason = "they have a pin ID, and its priority_policy is not pinned_client"
+        return PullRefusal("pinned", reason, "Restart the client, or use a consumer with that policy")
+    if version >= (2, 12) and not 0 <= pull.priority <= _HIGHEST_PRIORITY:
+        return PullRefusal("priority", f"their priority is {pull.priority}", "Use a priority from 0 to 9 in the client")
+    if policy != "none" and pull.group not in config.get("priority_groups", ()):
+        reason = "their priority group is not one of its own" if pull.group else "they name no priority group"
+        return PullRefusal("group", reason, f"Let the client name one of its priority_groups: {_groups(config)}")
+    return None
+
+
+def _policy(config: Mapping[str, Any]) -> str:
+    return config.get("priority_policy") or "none"
+
+
+def _groups(config: Mapping[str, Any]) -> str:
+    return first_few(config.get("priority_groups", ()), 3)
+
+
+def _seconds(nanoseconds: int) -> str:
+    return f"{nanoseconds / NANOSECONDS:.9g} s"

@@ -1,0 +1,292 @@
+"""Watches the pulls for the consumers of one stream, without a change in what their clients receive.
+
+A server returns "no responders" only if a request has no subscriber at all. A subscription to the pulls of a missing
+consumer would turn that error into a timeout. So each subscription here is to the exact subject of one consumer, is in
+no queue group, and lasts only while the leader of that consumer responds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+
+from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.probe.client import NO_RESPONDERS, Client, StepError
+from symphony_doctor.why.pull_rules import pull_in, refusal_of
+from symphony_doctor.why.responses import ConsumerState, Event, Listened, PullRefusal, WatchedConsumer, parsed
+
+PULLS: Final = "$JS.API.CONSUMER.MSG.NEXT"
+
+_MOST_CONSUMERS: Final = 10
+_MOST_PULLS: Final = 1000
+"""A server delays the publishers of a subscriber that is far behind. So many pulls fit into every buffer."""
+_CHECK_EVERY, _LEADER_TIMEOUT = 0.5, 1.0
+_NOT_FOUND: Final = frozenset({10014, 10059})
+"""The error codes for a missing consumer and a missing stream."""
+_SHORTEST_ACK: Final = len("$JS.ACK...1.1.1.1700000000000000000.0")
+"""The reply subject of a message without the two names. It counts for max_bytes."""
+_NO_REPLY: Final = PullRefusal("reply", "they have no reply subject", "Let the client send each pull as a request")
+
+
+class _Message(Struct, frozen=True):
+    seq: int
+    subject: str = ""
+    hdrs: bytes = b""
+    data: bytes = b""
+
+
+class _Reply(Struct, frozen=True):
+    """The fields that are read of CONSUMER.NAMES and STREAM.MSG.GET, and the error of any request."""
+
+    error: dict[str, Any] = {}
+    consumers: tuple[str, ...] | None = None
+    message: _Message | None = None
+
+
+def requests_about(stream: str) -> tuple[str, ...]:
+    """Return the subjects of the requests that watching a stream needs. None of them changes anything."""
+    return (
+        f"$JS.API.CONSUMER.NAMES.{stream}",
+        f"$JS.API.CONSUMER.INFO.{stream}.*",
+        f"$JS.API.STREAM.MSG.GET.{stream}",
+    )
+
+
+class StreamWatch:
+    """Watches the ``named`` consumer, else the first consumers of a stream. The results are added to ``listened``."""
+
+    def __init__(self, client: Client, stream: str, named: str, listened: Listened) -> None:
+        self._client, self._stream, self._named, self._listened = client, stream, named, listened
+        self._watches: dict[str, _ConsumerWatch] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_stopped = False
+
+    async def start(self) -> None:
+        """Subscribe to the pulls of the consumers that exist now."""
+        names = [self._named] if self._named else await self._consumer_names()
+        for name in names:
+            self._add(name, None)
+        for watch in list(self._watches.values()):
+            await watch.started.wait()
+
+    def notice(self, advisory: Event) -> None:
+        """React to a consumer that is created or deleted, or that loses or elects its leader."""
+        if advisory.stream != self._stream or self._is_stopped:
+            return
+        if advisory.action == "create" and advisory.consumer and self._named in {"", advisory.consumer}:
+            self._add(
+                advisory.consumer, Missing.of(Reason.NOT_READ, "the first pulls of a new consumer", "can be missed")
+            )
+        is_gone = advisory.action == "delete" or advisory.type.endswith("consumer_quorum_lost")
+        if is_gone or advisory.action == "create" or advisory.type.endswith("consumer_leader_elected"):
+            for name, watch in self._watches.items():
+                if advisory.consumer in {"", name}:
+                    watch.check_now(is_gone=is_gone)
+
+    async def stop(self) -> None:
+        """End the subscriptions."""
+        self._is_stopped = True
+        for watch in self._watches.values():
+            watch.stop()
+        await asyncio.gather(*self._tasks)
+
+    def cancel(self) -> None:
+        """Give up after an interrupt. The connection must be closed."""
+        self._is_stopped = True
+        for task in self._tasks:
+            task.cancel()
+
+    async def _consumer_names(self) -> tuple[str, ...]:
+        try:
+            reply = await _request(self._client, f"$JS.API.CONSUMER.NAMES.{self._stream}")
+        except StepError as error:
+            self._listened.pulls_lacking = error.failure
+            self._listened.has_own_errors = True
+            return ()
+        names = parsed(reply, _Reply) or _Reply(error={"description": "an unexpected response"})
+        if names.error:
+            self._listened.pulls_lacking = _refused("CONSUMER.NAMES", names.error)
+            self._listened.has_own_errors = True
+        return names.consumers or ()
+
+    def _add(self, name: str, lacking: Missing | None) -> None:
+        # any client of the account can publish an advisory
+        if name in self._watches or not re.fullmatch(r"[^\s.*>]{1,255}", name) or not name.isprintable():
+            return
+        if len(self._watches) == _MOST_CONSUMERS:
+            limit = f"are watched for only {_MOST_CONSUMERS} consumers; use --consumer"
+            self._listened.pulls_lacking = Missing.of(Reason.NOT_READ, "pulls", limit)
+            return
+        self._listened.consumers[name] = WatchedConsumer(lacking=lacking)
+        self._watches[name] = _ConsumerWatch(self._client, self._stream, name, self._listened)
+        self._tasks.append(asyncio.create_task(self._watches[name].run()))
+
+
+class _ConsumerWatch:
+    def __init__(self, client: Client, stream: str, name: str, listened: Listened) -> None:
+        self.started = asyncio.Event()
+        self._client, self._stream, self._name, self._listened = client, stream, name, listened
+        self._seen = listened.consumers[name]
+        self._subject = f"{PULLS}.{stream}.{name}"
+        self._subscription = ""
+        self._wake = asyncio.Event()
+        self._is_gone = self._is_stopped = False
+        self._byte_limits: list[int] = []
+        """max_bytes of each valid pull since the last delivery"""
+        self._reply = ""
+
+    def check_now(self, *, is_gone: bool) -> None:
+        self._is_gone |= is_gone
+        self._wake.set()
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._wake.set()
+
+    async def run(self) -> None:
+        try:
+            if not self._client.permissions.subscribe.permits(self._subject):
+                self._seen.lacking = Missing.of(Reason.NOT_ALLOWED, "subscription to pulls")
+                return
+            while not self._is_stopped:
+                exists = await self._check()
+                self.started.set()
+                # each request about a missing consumer would count as an error of the account
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._wake.wait(), _CHECK_EVERY if exists else None)
+                self._wake.clear()
+            await self._finish()
+        except StepError as error:
+            self._seen.lacking = error.failure
+        finally:
+            self.started.set()
+
+    async def _check(self) -> bool:
+        """Subscribe if the leader of the consumer responds, else unsubscribe. Tell whether the consumer may exist."""
+        if self._is_gone:
+            self._is_gone = False
+            await self._unsubscribe(Missing.of(Reason.NOT_READ, "the consumer", "was deleted or lost its leader"))
+        state, exists = await self._read_state()
+        if isinstance(state, Missing):
+            await self._unsubscribe(state)
+            return exists
+        self._keep(state)
+        if not (self._subscription or self._is_gone) and self._seen.pulls < _MOST_PULLS:
+            self._subscription = await self._client.listen(self._subject, self._receive, _MOST_PULLS - self._seen.pulls)
+        return True
+
+    async def _read_state(self) -> tuple[ConsumerState | Missing, bool]:
+        """Return the state that the leader reports, and whether the consumer may exist."""
+        subject = f"$JS.API.CONSUMER.INFO.{self._stream}.{self._name}"
+        self._client.require(subject)
+        no_leader = Missing.of(Reason.REQUEST_TIMED_OUT, "the leader of the consumer")
+        try:
+            reply = await asyncio.wait_for(_request(self._client, subject), _LEADER_TIMEOUT)
+        except (TimeoutError, StepError):
+            if self._client.lost is not None:
+                raise self._client.lost from None
+            self._listened.has_own_errors = True
+            return no_leader, True
+        if error := (parsed(reply, _Reply) or _Reply()).error:
+            self._listened.has_own_errors = True
+            return _refused("CONSUMER.INFO", error), error.get("err_code") not in _NOT_FOUND
+        state = parsed(reply, ConsumerState)
+        # a replica responds for a consumer without a leader, and the meta leader for one that is being created
+        if state is None or (not state.cluster.get("leader") and self._listened.before.size > 1):
+            return no_leader, True
+        return state, True
+
+    async def _unsubscribe(self, reason: Missing | None) -> None:
+        self._seen.lacking = self._seen.lacking or reason
+        if self._subscription:
+            await self._client.unsubscribe(self._subscription)
+            self._subscription = ""
+
+    def _keep(self, state: ConsumerState) -> None:
+        seen, earlier = self._seen, self._seen.state
+        if earlier is not None and earlier.config != state.config:
+            # the refusals are past, and the last of them were judged by an outdated configuration
+            seen.refusals, seen.refused, seen.was_full = {}, {}, False
+        has_delivered = earlier and earlier.delivered.get("consumer_seq") != state.delivered.get("consumer_seq")
+        if has_delivered or not state.num_pending:
+            self._byte_limits.clear()
+        seen.was_full |= 0 < state.config.get("max_waiting", 0) <= state.num_waiting
+        seen.state = state
+
+    def _receive(self, body: bytes, reply: str) -> None:
+        seen, pull = self._seen, pull_in(body)
+        seen.pulls += 1
+        if seen.pulls == _MOST_PULLS:
+            seen.lacking = seen.lacking or Missing.of(Reason.NOT_READ, "further pulls", "were not compared")
+        refusal = refusal_of(pull, seen.state.config if seen.state else {}) if reply else _NO_REPLY
+        if refusal is not None:
+            self._count(refusal, 1, reply)
+        elif pull is not None:
+            self._byte_limits.append(pull.max_bytes)
+            self._reply = reply
+
+    def _count(self, refusal: PullRefusal, pulls: int, reply: str) -> None:
+        self._seen.refusals.setdefault(refusal.rule, refusal)
+        self._seen.refused[refusal.rule] = self._seen.refused.get(refusal.rule, 0) + pulls
+        self._seen.refused_reply = reply
+
+    async def _finish(self) -> None:
+        """Unsubscribe. If each pull had a max_bytes and got nothing, compare them with the next message."""
+        was_subscribed = bool(self._subscription)
+        await self._unsubscribe(None)
+        if not was_subscribed:
+            return
+        # the response also shows that the server has accepted the subscription
+        state, _ = await self._read_state()
+        if isinstance(state, Missing):
+            self._seen.lacking = self._seen.lacking or state
+            return
+        self._keep(state)
+        if state.num_waiting or not self._byte_limits or min(self._byte_limits) <= 0:
+            return
+        largest, size = max(self._byte_limits), await self._least_size_of_next(state)
+        if size > largest:
+            reason = f"their max_bytes is {largest}, and the next message needs at least {size} bytes"
+            refusal = PullRefusal(
+                "next message", reason, "Raise max_bytes in the client's fetch above the largest message"
+            )
+            self._count(refusal, len(self._byte_limits), self._reply)
+
+    async def _least_size_of_next(self, state: ConsumerState) -> int:
+        """Return the least size of the next message as max_bytes counts it. Its content is not kept."""
+        config = state.config
+        ack = _SHORTEST_ACK + len(self._stream) + len(self._name)
+        subject = f"$JS.API.STREAM.MSG.GET.{self._stream}"
+        # such a consumer skips messages, or leaves out their content
+        is_plain = config.get("deliver_policy") != "last_per_subject" and not config.get("headers_only")
+        if not (is_plain and self._client.can_publish(subject)):
+            return ack
+        messages = []
+        for pattern in config.get("filter_subjects") or [config.get("filter_subject") or ">"]:
+            body = {"seq": state.delivered.get("stream_seq", 0) + 1, "next_by_subj": pattern}
+            reply = parsed(await _request(self._client, subject, msgspec.json.encode(body)), _Reply) or _Reply()
+            if reply.message is None:
+                self._listened.has_own_errors = True
+            else:
+                message = reply.message
+                messages.append((message.seq, len(message.subject) + len(message.hdrs) + len(message.data)))
+        return ack + (min(messages)[1] if messages else 0)
+
+
+async def _request(client: Client, subject: str, body: bytes = b"") -> bytes:
+    reply = await client.request(subject, body)
+    if reply.status == NO_RESPONDERS:
+        raise StepError(Missing.of(Reason.UNEXPECTED_RESPONSE, "the JetStream API", "no responders"), is_fault=False)
+    return reply.data
+
+
+def _refused(request: str, error: Mapping[str, Any]) -> Missing:
+    if error.get("err_code") in _NOT_FOUND:
+        return Missing.of(Reason.NOT_READ, "listening to the pulls of a missing consumer", "would hide its error")
+    return Missing.of(Reason.UNEXPECTED_RESPONSE, request, str(error.get("description")))
