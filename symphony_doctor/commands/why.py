@@ -45,22 +45,38 @@ _NAMES = {
     "stream": "Stream.",
     "subject": "Subject that the client publishes or subscribes to.",
     "consumer": "Consumer.",
+    "key": "Key in the bucket: tell its story from metadata.",
+    "object": "Object in the object store.",
 }
 
 
 _RULE = "It cannot contain spaces, dots, * or >. Servers do not respond to a client that uses such a name"
-_RULES = {"account": "Expected a name or a public key", "subject": "It cannot contain spaces or empty parts"}
+_RULES = {
+    "account": "Expected a name or a public key",
+    "subject": "It cannot contain spaces or empty parts",
+    "key": "Expected one key, without wildcards",
+    "object": "Expected printable text",
+}
+_PATTERNS = {"account": r".+", "subject": r"[^\s.]+(\.[^\s.]+)*", "key": r"(?!(.*\.)?[*>](\.|$)).+", "object": r".+"}
 
 
 def _complaint(**options: str | None) -> Complaint:
     names = {key.removeprefix("of_"): name for key, name in options.items() if name is not None}
     for kind, name in names.items():
-        pattern = {"account": r".+", "subject": r"[^\s.]+(\.[^\s.]+)*"}.get(kind, r"[^\s.*>]+")
+        pattern = _PATTERNS.get(kind, r"[^\s.*>]+")
         if len(name) > LONGEST // 4 or not name.isprintable() or not re.fullmatch(pattern, name):
             raise UsageError(f"--{kind}: {name!r} is not a valid {kind} name. {_RULES.get(kind, _RULE)}")
-    if {"bucket", "stream"} <= names.keys():
-        raise UsageError("Use either --bucket or --stream, not both")
+    for one, other in (("bucket", "stream"), ("key", "object")):
+        if one in names and other in names:
+            raise UsageError(f"Use either --{one} or --{other}, not both")
     return Complaint(**names)
+
+
+def _require_bucket(complaint: Complaint) -> None:
+    """Raise if a key or an object is named without its bucket."""
+    named = complaint.with_names_in(f"{complaint.error} {complaint.subject}")
+    if named.entry and not (named.bucket or named.stream.startswith(("KV_", "OBJ_"))):
+        raise UsageError(f"--{'key' if named.key else 'object'} needs its bucket. Add --bucket NAME")
 
 
 class _Presentation(Struct, frozen=True):
@@ -153,6 +169,7 @@ def command(
       symphony-doctor why "no responders" --account alice --subject orders.new
       symphony-doctor why - --ssh --sudo < traceback.txt
       symphony-doctor why --account alice --bucket ext_jobs
+      symphony-doctor why --as api-key.creds --bucket ext_jobs --key job.17
       symphony-doctor why --as api-key.creds --listen 30s
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.why.pasted_error import complaint_of
@@ -163,6 +180,7 @@ def command(
     complaint = complaint_of(_error_text(words, has_names=names != Complaint() or as_user is not None), names)
     if complaint == Complaint() and as_user is None:
         raise UsageError("Give an error text, or a name with --account, --bucket, --stream, --subject or --consumer")
+    _require_bucket(complaint)
     warn_of_plain_text(presentation.output, presentation.format_, _FORMATS)
     if presentation.output is not None:
         check_writable(presentation.output)

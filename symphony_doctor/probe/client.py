@@ -28,6 +28,8 @@ NO_RESPONDERS: Final = 503
 _LARGEST_MESSAGE: Final = 8 * 1024 * 1024
 _RESEND: Final = 2.0
 """Seconds after which a request without a reply is sent again: a new leader drops what the old one had."""
+_TRACE_DELAY: Final = 0.2
+"""Seconds by which the report of a trace can follow the reply."""
 _PAUSE: Final = 0.05
 """Seconds before a request is repeated after a temporary error. Each further pause is twice as long."""
 
@@ -56,6 +58,7 @@ class Message(Struct, frozen=True):
 
     data: bytes
     status: int = 0
+    headers: bytes = b""
 
 
 class Client:
@@ -106,7 +109,11 @@ class Client:
         return True
 
     async def request(
-        self, subject: str, body: bytes = b"", is_final: Callable[[Message], bool] = lambda _: True
+        self,
+        subject: str,
+        body: bytes = b"",
+        is_final: Callable[[Message], bool] = lambda _: True,
+        headers: bytes = b"",
     ) -> Message:
         """Repeat a request until a reply ``is_final``. At the timeout, return the last reply if there was one."""
         self.require(subject)
@@ -117,7 +124,7 @@ class Client:
                 # the reply to a request at the deadline would be missed, and with it a bucket that was created
                 if attempt.is_over:
                     break
-                await self._publish(subject, body, inbox)
+                await self._publish(subject, body, inbox, headers)
                 reply = await self._next(replies, min(_RESEND, self.seconds - attempt.waited))
                 if reply is None:
                     attempt.every = 0
@@ -128,6 +135,24 @@ class Client:
         if last is None:
             raise StepError(self._timeout("without a response"), is_fault=True)
         return last
+
+    async def request_with_trace(self, subject: str, body: bytes, is_complete: Callable[[bytes], bool]) -> Message:
+        """Send a request, and pass on the reports of its trace until one ``is_complete``.
+
+        There is no report before nats-server 2.11, without the permission, or for a request that was repeated.
+        """
+        info = self._channel.info
+        with self._inbox() as (inbox, reports):
+            if info is None or version_numbers(info.version) < (2, 11) or not self.can_publish(inbox):
+                return await self.request(subject, body)
+            began = time.monotonic()
+            reply = await self.request(subject, body, headers=f"NATS/1.0\r\nNats-Trace-Dest: {inbox}\r\n\r\n".encode())
+            is_repeated = time.monotonic() - began >= _RESEND
+            while not is_repeated and reply.status != NO_RESPONDERS:
+                report = await self._next(reports, _TRACE_DELAY)
+                if report is None or is_complete(report.data):
+                    break
+        return reply
 
     async def deliver(self, receiver: Client) -> float:
         """Publish until a message reaches another client, and return the seconds that this message took.
@@ -217,9 +242,10 @@ class Client:
         await self._write(f"SUB {subject} {subscription}\r\n".encode())
         return subscription
 
-    async def _publish(self, subject: str, body: bytes, reply: str = "") -> None:
-        words = filter(None, ("PUB", subject, reply, str(len(body))))
-        await self._write(" ".join(words).encode() + b"\r\n" + body + b"\r\n")
+    async def _publish(self, subject: str, body: bytes, reply: str = "", headers: bytes = b"") -> None:
+        sizes = (len(headers), len(headers) + len(body)) if headers else (len(body),)
+        words = filter(None, ("HPUB" if headers else "PUB", subject, reply, *map(str, sizes)))
+        await self._write(" ".join(words).encode() + b"\r\n" + headers + body + b"\r\n")
 
     async def _write(self, data: bytes) -> None:
         if self.lost is None:
@@ -261,7 +287,8 @@ class Client:
             status = content[:header_size].partition(b"\r\n")[0].split()[1:2]
             subject, subscription, *reply = words
             if subject in self._inboxes:
-                self._inboxes[subject].put_nowait(Message(content[header_size:size], int(status[0]) if status else 0))
+                message = Message(content[header_size:size], int(status[0]) if status else 0, content[:header_size])
+                self._inboxes[subject].put_nowait(message)
             elif subscription in self._listeners:
                 self._listeners[subscription](content[header_size:size], reply[0] if reply else "")
             elif reply and reply[0].startswith("_INBOX.") and not subject.startswith(self.inbox_prefix):

@@ -15,6 +15,9 @@ from symphony_doctor.model.report import ReportedFinding, Status
 from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
+from symphony_doctor.why.copies_link import copies_link
+from symphony_doctor.why.entry_link import key_link, object_link
+from symphony_doctor.why.full_stream import full_stream
 from symphony_doctor.why.log_search import contains
 from symphony_doctor.why.settings import in_effect
 from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible, unseen
@@ -83,6 +86,9 @@ LINKS: Final[dict[str, Callable[[Way], Iterator[Note]]]] = {
     "subscriber": subject_links.subscriber,
     "stream": stream_links.stream,
     "mirror": stream_links.mirror,
+    "copies": copies_link,
+    "key": key_link,
+    "object": object_link,
     "consumer": stream_links.consumer,
     "client": access_links.client,
     "servers": _servers,
@@ -131,6 +137,8 @@ def answer_to(way: Way) -> Answer:
             # a link is more specific than the checks, unless the error names a rule of the server
             is_rule = way.error.needs and not way.error.is_transient
             notes = [*_of_error(way), *notes] if is_rule else [*notes, *_of_error(way)]
+        if name == "stream":
+            notes = [*full_stream(way), *notes]
         if notes:
             links.append(Link(name, tuple(sorted(notes, key=lambda it: ([*LinkState].index(it.state), not it.cause)))))
     return Answer(tuple(links), _causes([it for each in links for it in each.notes]))

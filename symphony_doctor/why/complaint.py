@@ -9,9 +9,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.jetstream import Stream, own_name
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.subjects import overlap, own_subjects
+from symphony_doctor.why.entry_names import entry_in
 
 LONGEST: Final = 4000
 """The most characters of one error."""
@@ -45,17 +46,33 @@ class Complaint(Struct, frozen=True):
     stream: str = ""
     subject: str = ""
     consumer: str = ""
+    key: str = ""
+    object: str = ""
+
+    @property
+    def entry(self) -> str:
+        """Return the name of the key or the object."""
+        return self.key or self.object
 
     def with_names_in(self, text: str) -> Complaint:
         """Add the names that a text contains. Those that were given stay."""
         matches = filter(None, (re.search(each, text[:LONGEST]) for each in reversed(_NAMES) if text.strip()))
         found = {kind: name for each in matches for kind, name in each.groupdict().items() if name}
         given = {kind for kind in found if getattr(self, kind) or (kind == "stream" and self.bucket)}
-        return replace(self, **{kind: name for kind, name in found.items() if kind not in given})
+        named = replace(self, **{kind: name for kind, name in found.items() if kind not in given})
+        return named.with_entry_in(text[:LONGEST])
+
+    def with_entry_in(self, text: str) -> Complaint:
+        """Add the key or the object that a text names. Without a bucket, these words mean other things."""
+        if self.entry or not (self.bucket or self.stream.startswith(("KV_", "OBJ_"))):
+            return self
+        key, name = entry_in(text, own_name(self.bucket or self.stream))
+        return replace(self, key=key, object=name)
 
     def streams(self, cluster: Cluster) -> list[Stream]:
         """Return the streams that fit the name, else those that take the subject."""
-        names = {self.stream} if self.stream else {f"{kind}{self.bucket}" for kind in ("KV_", "OBJ_") if self.bucket}
+        kinds = ("OBJ_",) if self.object else ("KV_", "OBJ_")
+        names = {self.stream} if self.stream else {f"{kind}{self.bucket}" for kind in kinds if self.bucket}
         names |= {self.bucket} if self.bucket.startswith(("KV_", "OBJ_")) else set()
         every = [each for each in cluster.streams if self.account in {"", each.account}]
         if names or not self.subject:
@@ -68,14 +85,29 @@ class Complaint(Struct, frozen=True):
         if self.consumer and (len(streams) > 1 or not (self.stream or self.bucket or self.subject)):
             named = {(it.account, it.stream) for it in reported_consumers(*cluster.nodes) if it.name == self.consumer}
             streams = [each for each in named if self.account in {"", each[0]} and each in (streams or named)]
+        if self.entry and len(streams) > 1:
+            streams = _likeliest_buckets(self.streams(cluster))
         if len(streams) == 1:
-            return replace(self, account=streams[0][0], stream=streams[0][1])
-        return replace(
-            self, stream=self.stream or (self.bucket and (streams[0][1] if streams else f"KV_{self.bucket}"))
-        )
+            return replace(self, account=streams[0][0]).in_stream(streams[0][1])
+        assumed = f"OBJ_{self.bucket}" if self.object else f"KV_{self.bucket}"
+        return self.in_stream(self.stream or (self.bucket and (streams[0][1] if streams else assumed)))
+
+    def in_stream(self, stream: str) -> Complaint:
+        """Set the stream, whose kind decides whether the name is that of a key or of an object."""
+        if stream.startswith("OBJ_"):
+            return replace(self, stream=stream, key="", object=self.entry)
+        return replace(self, stream=stream, key=self.entry, object="")
 
     def traced_subject(self, cluster: Cluster) -> str:
         """Return the subject of the request. For a stream without one, return a subject that it takes."""
         stream = cluster.stream(self.account, self.stream)
         taken = own_subjects(stream.config) if stream and not self.consumer else ()
         return self.subject or re.sub(r"[*>]", "x", next(iter(taken), ""))
+
+
+def _likeliest_buckets(streams: list[Stream]) -> list[tuple[str, str]]:
+    """Return accounts and names. An origin is preferred to its mirrors, and then keys to objects."""
+    origins = [stream for stream in streams if stream.config.mirror is None] or streams
+    buckets = [stream for stream in origins if stream.name.startswith("KV_")]
+    is_one_account = len({stream.account for stream in origins}) == 1
+    return [(stream.account, stream.name) for stream in (buckets if buckets and is_one_account else origins)]

@@ -47,6 +47,8 @@ from symphony_doctor.why.responses import (
     parsed,
     subscriptions_in,
 )
+from symphony_doctor.why.stored_inquiry import StoredInquiry
+from symphony_doctor.why.stream_reader import READ_REQUESTS
 from symphony_doctor.why.users import permissions_in, rights_of, user_in
 
 T = TypeVar("T")
@@ -91,6 +93,9 @@ class Inquiry:
         clients = await self._as_user(account, given, [listing] * bool(complaint.stream) + [subject] * is_traceable)
         if is_traceable:
             live.traces = await _each({node: _trace(client, subject) for node, client in clients.items()})
+        await StoredInquiry(complaint, self._cluster, self._reading_client).read(
+            live, next(iter(clients.values()), None)
+        )
         if self._cluster.stream(account, complaint.stream) is not None:
             await self._read_consumers(complaint, listing, clients)
 
@@ -137,12 +142,25 @@ class Inquiry:
         found = await asyncio.gather(*map(logins.to_node, nodes))
         return {it.name: it.login for it, _ in found}, {it.name: client for it, client in found if client}
 
+    async def _reading_client(self, account: str) -> Client | Missing:
+        """Log in to one node with the doctor's own access to an account."""
+        user = await self.user_of(account, (USER_INFO, *READ_REQUESTS))
+        failure = NO_USER
+        if user is None:
+            return failure
+        for node in self._nodes:
+            logins, clients = await self.log_in(user, (node,))
+            if node.name in clients:
+                return clients[node.name]
+            failure = logins[node.name].failure or failure
+        return failure
+
     async def _as_user(self, account: str, given: Credentials | None, subjects: list[str]) -> dict[str, Client]:
         live, owner = self._live, self._cluster.account(account)
         if given is not None and (user := user_in(sign_in(given)["user_jwt_cb"]().decode())):
             live.user, live.permissions = user, permissions_in(rights_of(user, live.claims.get(account, {})))
             given = replace(given, permissions=live.permissions or Permissions())
-        if (acting := given or await self.user_of(account, (USER_INFO, *subjects))) is None:
+        if (acting := given or await self.user_of(account, (USER_INFO, *READ_REQUESTS, *subjects))) is None:
             return {}
         # near the limit, simultaneous logins would make the servers disconnect clients
         used = sum(each.client_connections for each in live.in_effect(account).values())

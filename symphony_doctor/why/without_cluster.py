@@ -22,14 +22,18 @@ QUESTIONS: Final = {
     "subscriber": "Does a client receive the subject, after mappings and imports?",
     "stream": "Does it exist, have a leader, and accept a message?",
     "mirror": "Does a mirror or source reach its origin?",
+    "copies": "Do replicas, origin and mirrors agree on the key or object?",
+    "key": "Does it have a value, and when does that expire?",
+    "object": "Does it exist, with all its chunks?",
     "consumer": "Does it exist and deliver?",
     "client": "Is it connected, or did a server disconnect it?",
     "servers": "Do nodes and routes work?",
 }
 
 
-def _links_of(error: KnownError) -> list[str]:
-    return [name for name in QUESTIONS if error.concerns(name)]
+def _links_of(complaint: Complaint, error: KnownError) -> list[str]:
+    required_names = {"copies": complaint.entry, "key": complaint.key, "object": complaint.object}
+    return [name for name in QUESTIONS if error.concerns(name) and required_names.get(name) != ""]
 
 
 def to_screen(complaint: Complaint, error: KnownError, width: int, *, color: bool) -> str:
@@ -39,7 +43,7 @@ def to_screen(complaint: Complaint, error: KnownError, width: int, *, color: boo
     page.wrap([(error.meaning or "The doctor does not know this error. It would search the logs for it.", "")])
     page.blank()
     page.add(("Nothing was examined. With a cluster, the doctor examines these links:", "bold yellow"))
-    for name in _links_of(error):
+    for name in _links_of(complaint, error):
         page.wrap([(f"{name:<11}", ""), (QUESTIONS[name], "")], indent=2, hanging=11)
     return page.text(color=color)
 
@@ -50,7 +54,7 @@ def to_document(complaint: Complaint, error: KnownError) -> str:
         "schema": SCHEMA,
         "request": asdict(complaint),
         "meaning": error.meaning,
-        "links": [{"name": name, "state": LinkState.NOT_SEEN, "evidence": []} for name in _links_of(error)],
+        "links": [{"name": name, "state": LinkState.NOT_SEEN, "evidence": []} for name in _links_of(complaint, error)],
         "failed_link": None,
         "findings": [],
         "other_problems": 0,

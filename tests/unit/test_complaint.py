@@ -46,7 +46,7 @@ def test_the_spellings_of_clients(text, like):
     [
         (f"JetStream cluster consumer '{KEY} > A > b' has NO quorum", {"account": KEY, "stream": "A", "consumer": "b"}),
         ('Permissions Violation for Subscription to "a.>"', {"subject": "a.>"}),
-        ("no responders: '$KV.jobs.a'", {"subject": "$KV.jobs.a", "bucket": "jobs"}),
+        ("no responders: '$KV.jobs.a'", {"subject": "$KV.jobs.a", "bucket": "jobs", "key": "a"}),
         ("timeout on $JS.API.CONSUMER.MSG.NEXT.ORDERS.w", {"stream": "ORDERS", "consumer": "w"}),
         ("failed to create KV jobs: context deadline exceeded", {"bucket": "jobs"}),
         (

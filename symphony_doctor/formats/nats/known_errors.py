@@ -40,7 +40,8 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
 
     def concerns(self, link: str) -> bool:
         """Tell whether a link can cause the error. Every link can cause an unknown one."""
-        return not self.links or link in {*self.links.split(), "account", "servers", "logs", "advisories"}
+        always = {"account", "servers", "logs", "advisories", "copies", "key", "object"}
+        return not self.links or link in {*self.links.split(), *always}
 
 
 @cache

@@ -1,0 +1,95 @@
+"""Reads what a full stream contains, at a cost that does not grow with the stream."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from symphony_doctor.formats.nats.buckets import Bucket, is_chunk_subject
+from symphony_doctor.formats.nats.known_errors import KnownError
+from symphony_doctor.model import retention
+from symphony_doctor.model.evidence import Evidence, Missing, Seen
+from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.why.stored import Contents, Revision, StreamInfo
+from symphony_doctor.why.stream_reader import StreamReader
+
+STREAM_IS_FULL: Final = 10077
+"""The code of the known error "maximum bytes exceeded", which stands for all limits of a stream."""
+
+_MOST_SAMPLES: Final = 48
+_MOST_DESCRIPTIONS: Final = 1000
+_MOST_BYTES: Final = 4 * 1024**2
+"""The payloads that arrive with the samples, if they have the usual size."""
+
+_AT_ONCE: Final = 16
+
+
+def reached_limit(state: StreamState, error: KnownError) -> str | None:
+    """Return ``max_msgs`` or ``max_bytes`` if the stream refuses messages for it.
+
+    A large message or object is refused earlier than a usual one, so with the error, half of max_bytes is enough.
+    """
+    if not retention.refuses_when_full(state.config):
+        return None
+    is_half_full = 2 * state.stored_bytes >= retention.limit(state.config, "max_bytes")
+    return retention.reached_limit(state) or ("max_bytes" if is_half_full and STREAM_IS_FULL in error.codes else None)
+
+
+def limit_of_subjects(state: StreamState) -> int:
+    """Return the number of messages at which a subject refuses new ones; 0 if it never does."""
+    is_refusing = retention.setting(state.config, "discard_new_per_subject")
+    return retention.number(state.config, "max_msgs_per_subject") if is_refusing else 0
+
+
+async def read_contents(reader: StreamReader, subject: str, *, is_full: bool) -> Contents | Missing:
+    """Read the contents of a stream. Unless it ``is_full``, only its subjects count, or only ``subject``."""
+    info = await reader.info(subject)
+    if isinstance(info, Missing):
+        return info
+    count = info.value.state.num_subjects
+    of_subject = info.value.state.subjects.get(subject, 0) if subject else None
+    if subject and not is_full:
+        return Contents(count, Seen(info.value.state.subjects, info.where), of_subject=of_subject)
+    subjects = await reader.subjects(info.value)
+    if not is_full:
+        return Contents(count, subjects)
+    if Bucket(reader.stream).has_objects and isinstance(subjects, Seen):
+        described = [name for name in subjects.value if not is_chunk_subject(name.encode())]
+        descriptions = await _last_messages(reader, _spread(described, _MOST_DESCRIPTIONS))
+        return Contents(count, subjects, descriptions, len(descriptions) == len(described), of_subject)
+    return Contents(count, subjects, await _samples(reader, info.value, subjects), of_subject=of_subject)
+
+
+async def _samples(reader: StreamReader, info: StreamInfo, subjects: Evidence[dict[str, int]]) -> tuple[Revision, ...]:
+    """Return messages from all over the stream, where the counts of the subjects do not tell enough."""
+    state = info.state
+    most = min(_MOST_SAMPLES, _MOST_BYTES * state.messages // max(1, state.bytes))
+    if isinstance(subjects, Seen):
+        is_bucket = reader.stream.startswith("KV_")
+        return await _last_messages(reader, _spread(sorted(subjects.value), most)) if is_bucket else ()
+    span = state.last_seq - state.first_seq + 1
+    samples: dict[int, Revision] = {}
+    for number in range(most):
+        found = await reader.first_from(state.first_seq + number * span // most, ">")
+        if isinstance(found, Missing) or found.value is None:
+            break
+        samples[found.value.sequence] = found.value
+    return tuple(samples.values())
+
+
+def _spread(subjects: Sequence[str], most: int) -> list[str]:
+    """Return at most so many subjects, at equal distances."""
+    count = min(most, len(subjects))
+    return [subjects[number * len(subjects) // count] for number in range(count)]
+
+
+async def _last_messages(reader: StreamReader, subjects: Sequence[str]) -> tuple[Revision, ...]:
+    """Return the last message of each subject, up to the first request that fails."""
+    messages = []
+    for start in range(0, len(subjects), _AT_ONCE):
+        batch = await asyncio.gather(*map(reader.last, subjects[start : start + _AT_ONCE]))
+        messages += [found.value for found in batch if isinstance(found, Seen) and found.value is not None]
+        if any(isinstance(found, Missing) for found in batch):
+            break
+    return tuple(messages)

@@ -1,0 +1,183 @@
+"""The link of the copies of one key or object: the replicas, the origin of the bucket, and its mirrors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from symphony_doctor.model import retention
+from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.lookup import items_of, reported_streams
+from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.why.entry_inquiry import origins_of
+from symphony_doctor.why.entry_link import age_of, label_of, now_of
+from symphony_doctor.why.stored import DirectRead, Entry, Operation, OriginEntry, Revision, StreamInfo
+from symphony_doctor.why.way import Note, Way, failed, possible, unseen
+
+_COPYING: Final = 5.0
+"""Seconds in which a healthy replica or mirror gets a message."""
+
+
+def copies_link(way: Way) -> Iterator[Note]:
+    """Judge whether each copy has the same last revision."""
+    entry = way.live.entry
+    if not isinstance(entry, Entry) or isinstance(entry.last, Missing):
+        return
+    if isinstance(entry.info, Missing):
+        yield unseen(entry.info)
+        return
+    last = entry.last.value
+    notes = [_origin(way, entry, origin) for origin in entry.origins]
+    notes += _replicas(way, entry, entry.info.value)
+    notes += _mirrors(way, last) if last is not None else ()
+    yield from notes
+
+
+def _not_read(what: str, why: str) -> Note:
+    return unseen(Missing.of(Reason.NOT_READ, what, why))
+
+
+def _result(sequence: int) -> str:
+    return f"revision {sequence}" if sequence else "no message"
+
+
+def _replicas(way: Way, entry: Entry, info: StreamInfo) -> Iterator[Note]:
+    last, reads = entry.last.get(), items_of(entry.direct_reads)
+    expected = last.sequence if last else 0
+    if differing := [read for read in reads if read.sequence != expected]:
+        yield _difference(way, entry, differing, expected)
+        return
+    followers = sorted(replica.name for replica in info.cluster.replicas or ())
+    agreeing = {read.server for read in reads if read.stream in {"", entry.stream}}
+    unasked = [server for server in followers if server not in agreeing]
+    if not entry.is_from_leader:
+        yield unseen(entry.direct_reads if isinstance(entry.direct_reads, Missing) else "response of the leader")
+        return
+    answering = sorted({info.cluster.leader or "its server", *followers} - {*unasked})
+    yield Note(f"{join_names(answering)} {'has' if len(answering) == 1 else 'have'} {_result(expected)}")
+    if not unasked:
+        return
+    lacking = entry.direct_reads if isinstance(entry.direct_reads, Missing) else entry.direct_reads.lacking
+    if lacking is not None:
+        yield unseen(lacking)
+    elif any(read.server for read in reads):
+        yield _not_read(join_names(unasked), "responded to no direct get")
+    else:
+        yield _not_read(f"{plural(len(reads), 'direct get')} agree,", "but they do not name their replica")
+    if last is not None:
+        yield from _by_sequence(way, entry, last, unasked)
+
+
+def _difference(way: Way, entry: Entry, differing: list[DirectRead], expected: int) -> Note:
+    first = differing[0]
+    servers = sorted({read.server for read in differing if read.sequence == first.sequence and read.server})
+    place = f"Direct gets on {join_names(servers)}" if servers else "Some direct gets"
+    title = f"{place} find {_result(first.sequence)} for {label_of(way)}; the leader has {_result(expected)}"
+    detail = "Clients read from a random copy, so their results vary."
+    mirrors = [
+        stream.name
+        for stream in way.cluster.streams
+        if (stream.account, stream.config.mirror) == (way.complaint.account, entry.stream)
+        and stream.name != entry.stream
+        and retention.setting(stream.config, "mirror_direct")
+    ]
+    fix = f"Compare the replicas with {doctor_command('verify')}, which offers the repair"
+    if first.stream in mirrors or (mirrors and not first.stream):
+        detail += f" With mirror_direct, {first.stream or first_few(mirrors, 3)} responds too."
+        fix = "Examine the mirror with --stream, or turn off its mirror_direct. Then ask again"
+    return failed(title, fix, detail)
+
+
+def _by_sequence(way: Way, entry: Entry, last: Revision, servers: list[str]) -> Iterator[Note]:
+    """Yield what the last sequence of each replica proves. One that has passed a revision can still have lost it."""
+    for node in way.cluster.nodes:
+        states = reported_streams(node) if node.peer_name in servers else ()
+        for state in states:
+            if (state.account, state.config.name) != (way.complaint.account, entry.stream):
+                continue
+            if state.last_sequence >= last.sequence:
+                yield Note(f"its replica has reached sequence {state.last_sequence}", node.name)
+            elif _is_settled(way, last):
+                title = f"The replica on {node.name} lacks revision {last.sequence} of {label_of(way)}"
+                fix = f"Let it catch up. If it stays behind, {doctor_command('run')} shows why"
+                yield possible(title, fix, f"Its last sequence is {state.last_sequence}.")
+
+
+def _is_settled(way: Way, revision: Revision) -> bool:
+    """Tell whether a revision was stored well before the diagnosis read the sequences of the streams."""
+    times = [node.jetstream.read_at for node in way.cluster.nodes if isinstance(node.jetstream, Seen)]
+    return revision.stored_at + _COPYING < min(filter(None, times), default=way.cluster.observed_at)
+
+
+def _origin(way: Way, entry: Entry, origin: OriginEntry) -> Note:
+    name = f"its origin {origin.stream}"
+    if origin.account not in {"", way.complaint.account}:
+        name += f" of account {way.name(origin.account)}"
+    if isinstance(origin.last, Missing):
+        reason = origin.last
+        return unseen(Missing(reason.state, f"{name} was not read: {reason.why}"))
+    original, copy, now = origin.last.value, entry.last.get(), now_of(way, entry)
+    is_mirror = entry.info.get().config.mirror is not None
+    copied = copy.sequence if copy else 0
+    if copy is not None and not is_mirror:
+        if copy.source is None or copy.source[0] != origin.stream:
+            return Note(f"the last revision is not from {name}")
+        copied = copy.source[1]
+    if copied == (original.sequence if original else 0):
+        return Note(f"{name} has {_result(copied)} too")
+    if original is not None and original.sequence > copied:
+        if original.stored_at + _COPYING > now:
+            return _not_read(name, "has just changed it, so the copy was not compared")
+        if copy is None and original.operation is not Operation.WRITTEN:
+            return Note(f"{original.operation} in {name} {age_of(original, now)}")
+        return _behind_origin(way, entry, name, original, copied)
+    if copy is None or copy.operation is not Operation.WRITTEN or not entry.is_from_leader:
+        return Note(f"{name} has {_result(original.sequence if original else 0)}")
+    title = f"{entry.stream} has a value of {label_of(way)} that {name} does not have"
+    detail = "A copy does not follow a purge of the stream, an expiry without a marker, or a restore of its origin."
+    return possible(title, "Write or delete it in the origin: the copy follows that", detail)
+
+
+def _behind_origin(way: Way, entry: Entry, name: str, original: Revision, copied: int) -> Note:
+    info, age = entry.info.get(), age_of(original, now_of(way, entry))
+    title = f"{entry.stream} lacks revision {original.sequence} of {label_of(way)}, which {name} has"
+    detail = f"It was {original.operation} there {age}. The copy has {_result(copied)}."
+    if info.config.mirror is not None and info.state.last_seq >= original.sequence:
+        detail += " The mirror has passed this sequence: a limit, a purge or its start position has left it out."
+        fix = "Write it again in the origin, and compare the limits of both streams"
+    else:
+        fix = "Check the imports and the limits of the copy. Until it has caught up, read from the origin"
+    return failed(title, fix, detail, is_sure=entry.is_from_leader)
+
+
+def _mirrors(way: Way, last: Revision) -> Iterator[Note]:
+    """Yield what the sequences of the bucket's mirrors prove. Only a user of its account can ask one for the key."""
+    mirrors = [stream for stream in way.cluster.streams if _is_mirror_of(way, stream)]
+    behind, unknown = [], []
+    for mirror in mirrors:
+        state, name = retention.led_state(mirror), f"{mirror.name} of account {way.name(mirror.account)}"
+        is_filtered = any(path.startswith(("mirror.filter", "mirror.subject")) for path, _ in mirror.config.settings)
+        if state is not None and state.last_sequence >= last.sequence:
+            continue
+        if state is None or is_filtered or not _is_settled(way, last):
+            unknown.append(name)
+        else:
+            behind.append(name)
+    if behind:
+        title = f"Revision {last.sequence} of {label_of(way)} has not reached the mirror {first_few(behind, 2)}"
+        yield possible(title, "Ask again with --account and --stream of the mirror, to examine its connection")
+    elif unknown:
+        yield _not_read(f"the mirror {first_few(unknown, 2)}", f"is not known to have revision {last.sequence}")
+    elif mirrors:
+        yield Note(f"sequence {last.sequence} was reached by {plural(len(mirrors), 'mirror')}; --as reads it in one")
+
+
+def _is_mirror_of(way: Way, stream: Stream) -> bool:
+    if way.stream is None or stream.config.mirror != way.stream.name or stream is way.stream:
+        return False
+    if way.stream.config.mirror is not None and stream.account != way.stream.account:
+        return False  # the views of other users have the same name
+    api = retention.setting(stream.config, "mirror.external.api")
+    return origins_of(way.stream.name, api, stream.account, way.cluster) == [way.stream]

@@ -1,0 +1,232 @@
+"""The link of one key or object: its last revision, its lifetime, and for an object its chunks."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import Final
+
+from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.timing import NANOSECONDS
+from symphony_doctor.model.words import plural
+from symphony_doctor.reports._words import clock, duration
+from symphony_doctor.why.entry_names import is_valid_key
+from symphony_doctor.why.stored import Entry, InfoConfig, ObjectDescription, Operation, Revision
+from symphony_doctor.why.way import Note, Way, failed, nearest, possible, unseen
+
+_NO_MESSAGE: Final = 10037
+"""The code of the known error "key not found"."""
+
+_EXPIRY_DELAY: Final = 10.0
+"""Seconds by which a healthy server can be late with the removal of a message."""
+
+_MOST_SHOWN: Final = 3
+_REMOVALS: Final = {
+    Operation.DELETED: "was deleted by a client",
+    Operation.PURGED: "was purged by a client",
+    Operation.EXPIRED: "expired",
+    Operation.REMOVED: "was removed by a purge or a delete in its stream",
+}
+
+
+def key_link(way: Way) -> Iterator[Note]:
+    """Tell the story of the key."""
+    return _judge(way) if way.complaint.key and not _is_object(way) else iter(())
+
+
+def object_link(way: Way) -> Iterator[Note]:
+    """Tell the story of the object."""
+    return _judge(way) if _is_object(way) else iter(())
+
+
+def label_of(way: Way) -> str:
+    """Return ``key NAME`` or ``object NAME``."""
+    return f"{'object' if _is_object(way) else 'key'} {way.complaint.entry}"
+
+
+def now_of(way: Way, entry: Entry) -> float:
+    """Return the time of the reading in Unix seconds, on the server's clock if that is known."""
+    return entry.info.value.ts.timestamp() if isinstance(entry.info, Seen) else way.cluster.observed_at
+
+
+def age_of(revision: Revision, now: float) -> str:
+    """Return ``3 min ago``."""
+    return f"{duration(max(0.0, now - revision.stored_at))} ago"
+
+
+def is_read(way: Way) -> bool:
+    """Tell whether the complaint is about reading the key. A write does not need it to exist."""
+    if way.complaint.error:
+        return _NO_MESSAGE in way.error.codes
+    return not way.complaint.subject.startswith(("$KV.", "$O."))
+
+
+def _is_object(way: Way) -> bool:
+    entry = way.live.entry
+    return bool(way.complaint.object) or (isinstance(entry, Entry) and entry.stream.startswith("OBJ_"))
+
+
+def _judge(way: Way) -> Iterator[Note]:
+    complaint, entry = way.complaint, way.live.entry
+    if way.stream and way.stream.name.startswith("KV_") and not is_valid_key(complaint.entry):
+        yield failed(f"{complaint.entry} is not a valid key", "Use a key without spaces and without empty parts")
+    elif entry is None and not (complaint.account and complaint.stream.startswith(("KV_", "OBJ_"))):
+        yield unseen("bucket of one account was found; use --bucket and --account")
+    elif entry is None:
+        yield unseen(way.live.lacking)
+    elif isinstance(entry, Missing):
+        yield unseen(entry)
+    elif isinstance(entry.last, Missing):
+        yield unseen(entry.last)
+        if entry.revisions:
+            yield Note(f"{entry.stream} has {plural(entry.revisions, 'message')} for it, possibly a delete marker")
+    elif entry.last.value is None:
+        yield _absent(way, entry)
+    elif entry.last.value.operation is Operation.WRITTEN:
+        yield from _present(way, entry, entry.last.value)
+    else:
+        yield _removed(way, entry, entry.last.value)
+
+
+def _fault_of_reading(way: Way, title: str, fix: str, detail: str, *, is_sure: bool = True) -> Note:
+    """Return the reason why a read finds nothing. It cannot explain another known error."""
+    if way.error.cause and not is_read(way):
+        return Note(f"{title}. {detail}")
+    return failed(title, fix, detail, is_sure=is_sure and is_read(way))
+
+
+def _absent(way: Way, entry: Entry) -> Note:
+    label = label_of(way)
+    is_sure = entry.is_from_leader and isinstance(entry.info, Seen)
+    title = f"{entry.stream} has no message for {label}" if is_sure else f"A get of {label} finds no message"
+    sentences = [_possible_removals(entry), nearest(way.complaint.entry, items_of(entry.other_names), 0.5)]
+    if isinstance(entry.other_names, Missing):
+        sentences.append(f"Similar names were not searched: {entry.other_names.why}.")
+    fix = f"Check the name, or write it again. If it is lost, {doctor_command('backup list')} shows the backups"
+    return _fault_of_reading(way, title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
+
+
+def _possible_removals(entry: Entry) -> str:
+    if isinstance(entry.info, Missing):
+        return "It was never written, or was removed without a marker, or this replica or mirror lacks it."
+    config, state = entry.info.value.config, entry.info.value.state
+    if state.messages == state.last_seq:
+        return "The bucket still has every message that it stored, so no expiry or purge has removed it."
+    causes = []
+    if config.max_age:
+        causes.append(f"max_age ({duration(config.max_age / NANOSECONDS)})")
+    if config.allow_msg_ttl:
+        causes.append("its TTL")
+    causes.append("a purge or a limit")
+    return f"Either it was never stored here, or it was removed and has no marker: by {', '.join(causes)}."
+
+
+def _removed(way: Way, entry: Entry, marker: Revision) -> Note:
+    now, label = now_of(way, entry), label_of(way)
+    title = f"{label[0].upper()}{label[1:]} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
+    detail = f"The marker is revision {marker.sequence} of {clock(marker.stored_at)} UTC."
+    values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
+    if marker.operation is Operation.EXPIRED:
+        fix = "Write it again. To keep it, let its client write it before its TTL or the bucket's max_age ends"
+    elif values:
+        fix = (
+            f"If this is not intended, write it again. The bucket still has the value of revision {values[-1].sequence}"
+        )
+    else:
+        fix = f"If this is not intended, write it again. {doctor_command('backup list')} shows the backups"
+    if isinstance(entry.info, Seen) and entry.info.value.config.max_age and marker.operation is Operation.EXPIRED:
+        detail += f" The bucket has a max_age of {duration(entry.info.value.config.max_age / NANOSECONDS)}."
+    return _fault_of_reading(way, title, fix, f"{detail} {_history(entry, now)}".strip(), is_sure=entry.is_from_leader)
+
+
+def _history(entry: Entry, now: float) -> str:
+    shown = entry.earlier[::-1][:_MOST_SHOWN]
+    parts = [f"{revision.sequence} {revision.operation} {age_of(revision, now)}" for revision in shown]
+    others = entry.revisions - 1 - len(shown)
+    if others > 0:
+        parts.append(f"{others} not shown")
+    return f"Earlier revisions: {', '.join(parts)}." if parts else ""
+
+
+def _present(way: Way, entry: Entry, last: Revision) -> Iterator[Note]:
+    now, description = now_of(way, entry), last.description
+    facts = [f"revision {last.sequence} written {age_of(last, now)}"]
+    if description is not None and description.link_bucket:
+        facts.append(f"a link to {_target(description)}")
+    else:
+        facts.append(size_words(description.size if description else last.size))
+    if description is not None and isinstance(entry.stored_chunks, Seen):
+        facts.append(f"{entry.stored_chunks.value} of {plural(description.chunks, 'chunk')}")
+    lifetime = _lifetime(last, entry.info.value.config) if isinstance(entry.info, Seen) else math.inf
+    if now < last.stored_at + lifetime < math.inf:
+        facts.append(f"expires in {duration(last.stored_at + lifetime - now)}")
+    if entry.revisions > 1:
+        facts.append(f"{entry.revisions - 1} earlier")
+    yield Note(", ".join(facts))
+    story = f"Revision {last.sequence} was written at {clock(last.stored_at)} UTC. {_history(entry, now)}".strip()
+    yield Note(story)
+    if isinstance(entry.info, Missing):
+        yield unseen(entry.info)
+    elif now > last.stored_at + lifetime + _EXPIRY_DELAY:
+        overdue = duration(now - last.stored_at - lifetime)
+        fix = f"Delete it with a client. If more are overdue, restart the leader with {doctor_command('restart')}"
+        detail = f"Its lifetime is {duration(lifetime)}. {story}"
+        yield failed(f"The {label_of(way)} should have expired {overdue} ago", fix, detail, is_sure=not way.error.cause)
+    elif lifetime == math.inf and _NO_MESSAGE not in way.error.codes:
+        yield from _without_lifetime(way, entry, last, story)
+    if _is_object(way):
+        yield from _content(way, entry, description)
+
+
+def _lifetime(revision: Revision, config: InfoConfig) -> float:
+    """Return the seconds after which the server removes a value; infinite if it does not."""
+    max_age = config.max_age / NANOSECONDS or math.inf
+    if revision.ttl == math.inf:
+        return math.inf
+    if not (revision.ttl and config.allow_msg_ttl):
+        return max_age
+    # with a history, servers extend a TTL to that of the markers
+    least = config.subject_delete_marker_ttl / NANOSECONDS if config.max_msgs_per_subject != 1 else 0.0
+    return min(max_age, max(revision.ttl, least))
+
+
+def _without_lifetime(way: Way, entry: Entry, last: Revision, story: str) -> Iterator[Note]:
+    allows_ttl, name = entry.info.get().config.allow_msg_ttl, f"{label_of(way)} in {entry.stream}"
+    if allows_ttl and not last.ttl:
+        fix = "If it should expire, send Nats-TTL with every write: an update does not keep the TTL of the create"
+        detail = f"The bucket allows a TTL for each key, and has no max_age. {story}"
+        yield possible(f"The last value of {name} has no TTL, so it does not expire", fix, detail)
+    elif not allows_ttl and 0 < last.ttl < math.inf:
+        fix = "Create the copy with allow_msg_ttl, or let the origin write limit markers (subject_delete_marker_ttl)"
+        detail = f"The value has a TTL of {duration(last.ttl)}, but the stream lacks allow_msg_ttl. {story}"
+        yield possible(f"The TTL of {name} has no effect", fix, detail)
+
+
+def _target(link: ObjectDescription) -> str:
+    return f"{link.link_name} in {link.link_bucket}" if link.link_name else f"the store {link.link_bucket}"
+
+
+def _content(way: Way, entry: Entry, description: ObjectDescription | None) -> Iterator[Note]:
+    name = f"Object {way.complaint.entry}"
+    fix = f"Put the object again. If you have no copy, {doctor_command('backup list')} shows the backups"
+    if description is None:
+        yield possible(f"{name} has a description in an unknown form", fix)
+    elif description.link_bucket and isinstance(entry.has_link_target, Missing):
+        yield unseen(entry.has_link_target)
+    elif description.link_bucket:
+        if not entry.has_link_target.get():
+            title = f"{name} is a link to {_target(description)}, which does not exist"
+            yield failed(title, "Put the target again, or delete the link")
+    elif isinstance(entry.stored_chunks, Missing):
+        yield unseen(entry.stored_chunks)
+    elif entry.stored_chunks.value < description.chunks:
+        title = f"{name} has only {entry.stored_chunks.value} of its {plural(description.chunks, 'chunk')}"
+        yield failed(title, fix, "Clients list it, but a get waits for the missing chunks or fails.")
+    elif entry.stored_chunks.value > description.chunks:
+        title = f"{name} has {plural(entry.stored_chunks.value, 'chunk')}; expected {description.chunks}"
+        yield possible(title, fix, "A client that repeats a chunk causes this. A get can fail with a wrong digest.")
+    else:
+        yield Note("its content was not read, so its digest was not checked")

@@ -1,0 +1,53 @@
+"""The names of keys and objects, in subjects and in the errors of clients."""
+
+from __future__ import annotations
+
+import base64
+import re
+from typing import Final
+
+from symphony_doctor.formats.nats.buckets import Bucket
+
+_KEY: Final = r"[-/=\w]+(?:\.[-/=\w]+)*"
+_IN_SUBJECT: Final = rf"""\$KV\.[\w-]+\.{_KEY}(?![-/=\w]|\.?[*>]|\.[-/=\w])|\$O\.[\w-]+\.M\.[\w=-]+"""
+_NOT_OF_BUCKET: Final = r"(?<!api.)(?<!access.)(?<!secret.)(?<!signing.)(?<!public.)(?<!private.)(?<!account.)"
+_BEFORE_NAME: Final = r"""(?:[ _]?name)?(?:\\?"?[ :=] ?\\?["'`]|=)"""
+_NAMED_KEY: Final = rf"(?i){_NOT_OF_BUCKET}\bkey{_BEFORE_NAME}({_KEY})"
+_NAMED_OBJECT: Final = r"""(?i)\bobject(?:[ _]?name)?(?:\\?"?[ :=] ?\\?["'`]([^"'`\\]+)|=([^\s,"']+))"""
+
+
+def is_valid_key(key: str) -> bool:
+    """Tell whether a text can be the end of a subject."""
+    return bool(re.fullmatch(r"[^\s.]+(\.[^\s.]+)*", key)) and not has_wildcard(key)
+
+
+def has_wildcard(key: str) -> bool:
+    """Tell whether a text is a pattern for several keys."""
+    return not {"*", ">"}.isdisjoint(key.split("."))
+
+
+def subject_of(stream: str, name: str) -> str:
+    """Return the subject of a key or an object in a bucket."""
+    bucket = Bucket(stream)
+    return bucket.prefix() + (base64.urlsafe_b64encode(name.encode()).decode() if bucket.has_objects else name)
+
+
+def name_in(subject: str) -> str:
+    """Return the key or the object of a subject, in whichever bucket. Empty for a chunk or any other subject."""
+    match = re.match(r"\$KV\.([^.]+)\.|\$O\.([^.]+)\.M\.", subject)
+    if match is None:
+        return ""
+    return Bucket(f"KV_{match[1]}" if match[1] else f"OBJ_{match[2]}").name(subject)
+
+
+def entry_in(text: str, bucket: str) -> tuple[str, str]:
+    """Return the key and the object that a text about a bucket names. At least one of them is empty."""
+    if subject := re.search(_IN_SUBJECT, text):
+        name = name_in(subject[0])
+        if subject[0].split(".")[1] != bucket or not name.isprintable():
+            return "", ""
+        return (name, "") if subject[0].startswith("$KV.") else ("", name)
+    if key := re.search(_NAMED_KEY, text):
+        return key[1], ""
+    named = re.search(_NAMED_OBJECT, text)
+    return "", (named[1] or named[2]) if named else ""

@@ -1,0 +1,261 @@
+"""Says what fills a stream that refuses messages, and chooses the remedy for that."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.formats.nats.buckets import is_chunk_subject
+from symphony_doctor.model import retention
+from symphony_doctor.model.command import doctor_command, shell_line
+from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.jetstream import StreamState, own_name
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.subjects import covers
+from symphony_doctor.model.words import cut_middle, first_few, plural
+from symphony_doctor.reports._words import duration
+from symphony_doctor.why.contents_inquiry import STREAM_IS_FULL, limit_of_subjects, reached_limit
+from symphony_doctor.why.entry_names import has_wildcard, name_in
+from symphony_doctor.why.responses import ConsumerState
+from symphony_doctor.why.settings import consumers_of
+from symphony_doctor.why.stored import Contents, Operation
+from symphony_doctor.why.way import Note, Way, failed, unseen
+
+_NOTABLE: Final = 0.2
+"""The share of a stream from which on something counts as filling it."""
+
+_RECORD: Final = 30
+"""The bytes that a file store adds to the subject and the payload of a message."""
+
+_MARKER_HEADER: Final = 35
+_MOST_NAMED: Final = 3
+_LONGEST_NAME: Final = 60
+
+
+class _Filling(Struct, frozen=True):
+    """What fills a stream, and the remedy for it."""
+
+    detail: str
+    fix: str
+
+
+def full_stream(way: Way) -> Iterator[Note]:
+    """Yield the limit at which the stream refuses messages, with what fills it."""
+    state = retention.led_state(way.stream)
+    is_refused = STREAM_IS_FULL in way.error.codes
+    is_read = bool(way.complaint.consumer) or way.complaint.subject.startswith("$JS.")
+    # a full stream does not explain another rule of the server
+    if state is None or ((is_read or way.error.needs) and not is_refused):
+        return
+    contents = way.live.contents or way.live.lacking
+    if limit := reached_limit(state, way.error):
+        yield from way.found("CO005") if _has_given_up(way) else ()
+        filling = _filling(way, state, contents, limit)
+        unread = f" Its subjects were not seen: {contents.why}." if isinstance(contents, Missing) else ""
+        is_sure = is_refused or not way.complaint.entry or bool(way.complaint.subject)
+        fix = f"{filling.fix}. Otherwise raise {limit}"
+        yield failed(_title(state, limit), fix, filling.detail + unread, is_sure=is_sure)
+    elif limit_of_subjects(state) and isinstance(contents, Missing):
+        yield unseen(contents)
+    elif limit_of_subjects(state) and isinstance(contents, Contents):
+        yield from _full_subjects(state, contents, is_refused=is_refused)
+
+
+def _title(state: StreamState, limit: str) -> str:
+    most = retention.number(state.config, limit)
+    if limit == "max_msgs":
+        return f"Stream {state.config.name} is full: {state.messages:,} of {most:,} messages (max_msgs)"
+    condition = "is full" if retention.reached_limit(state) else "has little room"
+    return f"Stream {state.config.name} {condition}: {size_words(state.stored_bytes)} of {size_words(most)} (max_bytes)"
+
+
+def _has_given_up(way: Way) -> bool:
+    """Tell whether a consumer can have given up messages, which then count as neither waiting nor unacknowledged."""
+    return any(consumer.num_redelivered > consumer.num_ack_pending for consumer in items_of(consumers_of(way)))
+
+
+def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) -> Iterator[Note]:
+    if isinstance(contents.subjects, Missing):
+        yield unseen(contents.subjects)
+        return
+    most = limit_of_subjects(state)
+    full = sorted(subject for subject, count in contents.subjects.value.items() if count >= most)
+    if not full:
+        return
+    names = first_few((cut_middle(subject, _LONGEST_NAME) for subject in full), _MOST_NAMED)
+    title = f"Stream {state.config.name} refuses messages on {names}"
+    detail = f"It keeps {plural(most, 'message')} for each subject, and has discard_new_per_subject."
+    if retention.removes_acknowledged(state.config):
+        fix = "Let the consumer of this subject acknowledge its messages"
+    else:
+        fix = "If the limit does not guard against duplicates, publish on another subject"
+    is_sure = is_refused or contents.of_subject is not None
+    yield failed(title, f"{fix}. Otherwise raise max_msgs_per_subject", detail, is_sure=is_sure)
+
+
+def _filling(way: Way, state: StreamState, contents: Contents | Missing, limit: str) -> _Filling:
+    name, found = state.config.name, None
+    if retention.removes_acknowledged(state.config):
+        found = _of_queue(way, state, contents)
+    elif name.startswith("OBJ_") and isinstance(contents, Contents):
+        found = _of_object_store(state, contents)
+    elif name.startswith("KV_") and isinstance(contents, Contents):
+        found = _of_bucket(state, contents, limit)
+    return found or _of_plain_stream(way, state, contents)
+
+
+def _counts(contents: Contents | Missing) -> dict[str, int]:
+    return contents.subjects.value if isinstance(contents, Contents) and isinstance(contents.subjects, Seen) else {}
+
+
+def _most_frequent(counts: Mapping[str, int]) -> str:
+    """Name the subjects with the most messages. If none stands out, name their common beginnings."""
+    total, groups = sum(counts.values()), Counter(counts)
+    depth = min(8, max((subject.count(".") for subject in counts), default=0))
+    while depth > 0 and max(groups.values()) < _NOTABLE * total:
+        groups = Counter()
+        for subject, count in counts.items():
+            tokens = subject.split(".")
+            groups[".".join([*tokens[:depth], ">"]) if len(tokens) > depth else subject] += count
+        depth -= 1
+    named = groups.most_common(_MOST_NAMED)
+    return ", ".join(f"{cut_middle(subject, _LONGEST_NAME)} ({count:,})" for subject, count in named)
+
+
+def _subjects_sentence(contents: Contents | Missing) -> str:
+    if counts := _counts(contents):
+        return f"Most messages: {_most_frequent(counts)}."
+    if isinstance(contents, Missing):
+        return ""
+    sampled = Counter(sample.subject for sample in contents.samples)
+    sample = f" Of {len(contents.samples)} sampled messages: {_most_frequent(sampled)}." if sampled else ""
+    return f"It has {contents.subject_count:,} subjects.{sample}"
+
+
+def _oldest_sentence(way: Way, state: StreamState) -> str:
+    max_age = retention.max_age(state.config)
+    expiry = f"max_age is {duration(max_age)}" if retention.number(state.config, "max_age") else "there is no max_age"
+    if not state.first_at:
+        return f"{expiry.capitalize()}."
+    return f"The oldest message is {duration(max(0.0, way.cluster.observed_at - state.first_at))} old, and {expiry}."
+
+
+def _of_plain_stream(way: Way, state: StreamState, contents: Contents | Missing) -> _Filling:
+    detail = f"{_subjects_sentence(contents)} {_oldest_sentence(way, state)}".strip()
+    if state.config.name.startswith(("KV_", "OBJ_")):
+        return _Filling(detail, "Delete the keys or objects that are not needed")
+    if retention.removes_acknowledged(state.config):
+        return _Filling(detail, "Find out which consumer does not acknowledge, with --consumer")
+    verb = "lower" if retention.number(state.config, "max_age") else "set"
+    fix = (
+        f"If old messages are not needed, {verb} max_age or purge their subjects. "
+        f"That deletes them for good, so save them first with {doctor_command('backup save')}"
+    )
+    return _Filling(detail, fix)
+
+
+def _filters(consumer: ConsumerState) -> list[str]:
+    single = consumer.config.get("filter_subject")
+    return [single] if single else consumer.config.get("filter_subjects") or [">"]
+
+
+def _of_queue(way: Way, state: StreamState, contents: Contents | Missing) -> _Filling | None:
+    evidence = consumers_of(way)
+    consumers = items_of(evidence)
+    are_all_known = isinstance(evidence, Seen) and evidence.lacking is None and len(consumers) >= state.consumers
+    oldest = _oldest_sentence(way, state)
+    if are_all_known and not consumers:
+        detail = f"It has no consumer, so no message is removed. {_subjects_sentence(contents)}".strip()
+        return _Filling(detail, "Create a consumer and start its client: it then gets these messages")
+    unread = _unread_subjects(consumers, _counts(contents)) if are_all_known else {}
+    slowest = max(consumers, key=lambda consumer: consumer.num_pending + consumer.num_ack_pending, default=None)
+    backlog = slowest.num_pending + slowest.num_ack_pending if slowest else 0
+    if sum(unread.values()) > backlog:
+        detail = f"No consumer selects {sum(unread.values()):,} of its messages: {_most_frequent(unread)}. {oldest}"
+        return _Filling(detail, "Add a consumer for these subjects, and correct the publisher if they are a mistake")
+    if slowest is None or backlog < _NOTABLE * state.messages:
+        return None
+    detail = (
+        f"Consumer {slowest.name} has not acknowledged {backlog:,} of its messages: {slowest.num_pending:,} wait, "
+        f"{slowest.num_ack_pending:,} were delivered. {oldest}"
+    )
+    action = f"Resume consumer {slowest.name}" if slowest.paused else f"Start or speed up the client of {slowest.name}"
+    return _Filling(detail, f"{action}: each acknowledgement makes room. Deleting the consumer can lose its messages")
+
+
+def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, int]) -> dict[str, int]:
+    """Return the subjects that no consumer selects, with their numbers of messages."""
+    filters: set[str] = set()
+    for consumer in consumers:
+        filters.update(_filters(consumer))
+    patterns = [pattern for pattern in filters if has_wildcard(pattern)]
+
+    def is_selected(subject: str) -> bool:
+        return subject in filters or any(covers(pattern, subject) for pattern in patterns)
+
+    return {subject: count for subject, count in counts.items() if not is_selected(subject)}
+
+
+def _of_bucket(state: StreamState, contents: Contents, limit: str) -> _Filling | None:
+    bucket, samples = own_name(state.config.name), contents.samples
+    markers = [sample for sample in samples if sample.operation is not Operation.WRITTEN]
+    old = state.messages - contents.subject_count
+    share = len(markers) / max(1, len(samples))
+    if limit == "max_bytes" and markers and not old:
+        # a marker is much smaller than a value
+        size = _RECORD + _MARKER_HEADER + len(markers[0].subject)
+        share *= size * contents.subject_count / max(1, state.stored_bytes)
+    if share >= _NOTABLE:
+        keys = f"its {len(samples)}" if len(samples) == contents.subject_count else f"{len(samples)} sampled"
+        detail = f"{len(markers)} of {keys} keys are deleted, and their markers stay in the bucket."
+        fix = (
+            f"Remove the markers with `{shell_line('nats', 'kv', 'compact', bucket)}`. "
+            "The earlier values of deleted keys go with them, and a mirror that is behind misses the deletions"
+        )
+        return _Filling(detail, fix)
+    if old >= _NOTABLE * state.messages:
+        history = retention.number(state.config, "max_msgs_per_subject") or "unlimited"
+        detail = f"{old:,} of its {state.messages:,} messages are earlier revisions; the history is {history}."
+        fix = "If clients do not read earlier revisions, lower the history. That deletes them for good"
+        return _Filling(f"{detail} {_subjects_sentence(contents)}", fix)
+    return None
+
+
+def _of_object_store(state: StreamState, contents: Contents) -> _Filling | None:
+    counts = _counts(contents)
+    chunks = {subject: count for subject, count in counts.items() if is_chunk_subject(subject.encode())}
+    objects = [(sample.subject, sample.description) for sample in contents.samples if sample.description]
+    deleted = sum(sample.operation is not Operation.WRITTEN for sample in contents.samples)
+    # a description in an unknown form can refer to any chunks
+    if contents.has_all_descriptions and len(objects) + deleted == len(contents.samples):
+        used = {description.chunk_subject for _, description in objects}
+        orphans = Counter({subject: count for subject, count in chunks.items() if subject not in used})
+        unexplained = state.stored_bytes - sum(description.size for _, description in objects)
+        if orphans and max(orphans.total() / state.messages, unexplained / state.stored_bytes) >= _NOTABLE:
+            return _of_orphans(state, orphans)
+    if counts and (surplus := 2 * len(chunks) - len(counts)) >= max(1, _NOTABLE * len(chunks)):
+        detail = f"At least {surplus:,} of its {len(chunks):,} uploads belong to no object: they failed, or still run."
+        return _Filling(detail, "Find out why uploads fail. Then copy the objects to a new store")
+    if deleted >= _NOTABLE * state.messages and deleted:
+        detail = f"{deleted:,} of its {state.messages:,} messages describe deleted objects."
+        return _Filling(detail, "Copy the objects to a new store: a deleted object keeps its description")
+    if not objects or not counts:
+        return None
+    objects.sort(key=lambda described: -described[1].size)
+    largest = [f"{cut_middle(name_in(subject), _LONGEST_NAME)} ({size_words(info.size)})" for subject, info in objects]
+    among = "" if contents.has_all_descriptions else f" of {len(contents.samples):,} that were read"
+    fix = f"Delete the objects that are not needed. {doctor_command('backup save')} keeps a copy"
+    return _Filling(f"The largest objects{among}: {', '.join(largest[:_MOST_NAMED])}.", fix)
+
+
+def _of_orphans(state: StreamState, orphans: Counter[str]) -> _Filling:
+    detail = (
+        f"{orphans.total():,} of its {state.messages:,} messages are chunks that belong to no object: "
+        f"{plural(len(orphans), 'upload')} that failed, or that still run."
+    )
+    purge = shell_line("nats", "stream", "purge", state.config.name, "--subject", orphans.most_common(1)[0][0])
+    return _Filling(detail, f"Make sure that no upload runs. Then delete the largest for good with `{purge}`")

@@ -1,0 +1,165 @@
+"""The metadata of stored messages, keys and objects. No value here contains a payload."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from msgspec import Struct, field
+
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence
+from symphony_doctor.sources.nats.monitoring import Time
+
+
+class Operation(StrEnum):
+    """The meaning of a message in a bucket."""
+
+    WRITTEN = "written"
+    DELETED = "deleted"
+    PURGED = "purged"
+    EXPIRED = "expired"
+    REMOVED = "removed"
+    """the server has marked that a request to the stream removed the last message of the key"""
+
+
+class ObjectDescription(Struct, frozen=True):
+    """An object of ``size`` bytes in ``chunks`` messages on ``chunk_subject``, or a link.
+
+    A link without ``link_name`` leads to a whole object store.
+    """
+
+    size: int
+    chunks: int
+    chunk_subject: str
+    link_bucket: str = ""
+    link_name: str = ""
+
+
+class Revision(Struct, frozen=True):
+    """A stored message. ``stored_at`` is in Unix seconds, and ``size`` the bytes of its payload.
+
+    ``ttl`` is the seconds of its Nats-TTL header: 0 without one, infinite for ``never``. ``source`` is the stream from
+    which the server copied it, with its sequence there.
+    """
+
+    subject: str
+    sequence: int
+    stored_at: float
+    size: int
+    operation: Operation = Operation.WRITTEN
+    ttl: float = 0.0
+    source: tuple[str, int] | None = None
+    description: ObjectDescription | None = None
+
+
+class Transform(Struct, frozen=True):
+    """A subject transform of a mirror or a source."""
+
+    src: str = ""
+    dest: str = ""
+
+
+class Upstream(Struct, frozen=True):
+    """The configuration of a mirror or a source."""
+
+    name: str
+    filter_subject: str = ""
+    subject_transforms: tuple[Transform, ...] | None = None
+    external: dict[str, str] | None = None
+
+
+class InfoConfig(Struct, frozen=True):
+    """The settings of a stream that decide about a key. Durations are in nanoseconds."""
+
+    max_age: int = 0
+    max_msgs_per_subject: int = -1
+    allow_direct: bool = False
+    allow_msg_ttl: bool = False
+    subject_delete_marker_ttl: int = 0
+    mirror: Upstream | None = None
+    sources: tuple[Upstream, ...] | None = None
+
+
+class InfoState(Struct, frozen=True):
+    """The counters of a stream. ``subjects`` has the number of messages of each subject that was asked for."""
+
+    messages: int = 0
+    bytes: int = 0
+    first_seq: int = 0
+    last_seq: int = 0
+    num_subjects: int = 0
+    subjects: dict[str, int] = {}
+
+
+class InfoReplica(Struct, frozen=True):
+    """A follower as its leader reports it."""
+
+    name: str = ""
+    offline: bool = False
+
+
+class InfoCluster(Struct, frozen=True):
+    """The Raft group of a stream."""
+
+    leader: str = ""
+    replicas: tuple[InfoReplica, ...] | None = None
+
+
+class StreamInfo(Struct, frozen=True):
+    """A response to STREAM.INFO. ``ts`` is the time on the server's clock."""
+
+    config: InfoConfig
+    state: InfoState
+    ts: Time
+    cluster: InfoCluster = InfoCluster()
+
+
+class DirectRead(Struct, frozen=True):
+    """The result of a direct get: the ``sequence`` that it returned, or 0 for no message.
+
+    ``server`` has responded, from its copy of ``stream``. Each is empty if unknown.
+    """
+
+    sequence: int
+    server: str = ""
+    stream: str = ""
+
+
+class OriginEntry(Struct, frozen=True):
+    """The last revision of a key in a stream that the bucket mirrors or sources. ``account`` is empty if unknown."""
+
+    account: str
+    stream: str
+    last: Evidence[Revision | None]
+
+
+class Entry(Struct):
+    """A key or an object. A ``last`` revision of ``None`` means that the stream has no message for it."""
+
+    stream: str
+    info: Evidence[StreamInfo]
+    last: Evidence[Revision | None]
+    is_from_leader: bool = True
+    """otherwise ``last`` is from a direct get, which any replica can answer"""
+    revisions: int = 0
+    earlier: list[Revision] = field(default_factory=list)
+    """the earlier revisions that were read, the oldest first"""
+    other_names: Evidence[list[str]] = NOT_ASKED
+    stored_chunks: Evidence[int] = NOT_ASKED
+    has_link_target: Evidence[bool] = NOT_ASKED
+    direct_reads: Evidence[list[DirectRead]] = NOT_ASKED
+    origins: list[OriginEntry] = field(default_factory=list)
+
+
+class Contents(Struct, frozen=True):
+    """The contents of a stream that is full.
+
+    ``subjects`` has the number of messages of each subject, unless there are too many. ``samples`` are some messages.
+    In an object store they are descriptions, and ``has_all_descriptions`` tells whether each one was read.
+    ``of_subject`` is the number of messages on the subject of the request.
+    """
+
+    subject_count: int
+    subjects: Evidence[dict[str, int]]
+    samples: tuple[Revision, ...] = ()
+    has_all_descriptions: bool = False
+    of_subject: int | None = None

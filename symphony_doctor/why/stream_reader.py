@@ -1,0 +1,262 @@
+"""Reads the metadata of a stream and of single messages, without a consumer.
+
+No request of nats-server returns the headers of a message alone. So a payload arrives with them, and is dropped here.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from symphony_doctor.formats.nats.buckets import Bucket
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
+from symphony_doctor.sources.nats.monitoring import Time
+from symphony_doctor.why.responder import TraceReport, is_whole_trace, responder_in
+from symphony_doctor.why.responses import parsed
+from symphony_doctor.why.stored import DirectRead, ObjectDescription, Operation, Revision, StreamInfo
+
+READ_REQUESTS: Final = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*", "$JS.API.DIRECT.GET.>")
+"""The permissions that a reader needs."""
+
+MOST_SUBJECTS: Final = 20_000
+"""The most subjects that are listed. A server collects and sorts all subjects for each page, and blocks writes."""
+
+_NO_MESSAGE, _NO_STREAM, _NOT_FOUND = 10037, 10059, 404
+_LONGEST_SUBJECT: Final = 2048
+"""Bytes that are safe in a protocol line. A server closes the connection at 4 KB."""
+
+_SECONDS: Final = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "us": 1e-6, "\N{MICRO SIGN}s": 1e-6, "ns": 1e-9}
+_DURATION_PART: Final = r"([0-9]{1,20}(?:\.[0-9]{0,20})?|\.[0-9]{1,20})(h|ms|m|s|[un\N{MICRO SIGN}]s)"
+_MARKER_REASONS: Final = {"MaxAge": Operation.EXPIRED, "Purge": Operation.REMOVED, "Remove": Operation.REMOVED}
+_OPERATIONS: Final = {"DEL": Operation.DELETED, "PURGE": Operation.PURGED}
+
+
+class _ApiError(Struct, frozen=True):
+    err_code: int = 0
+    description: str = ""
+
+
+class _StoredMessage(Struct, frozen=True):
+    subject: str
+    seq: int
+    time: Time
+    hdrs: bytes = b""
+    data: bytes = b""
+
+
+class _ApiResponse(Struct, frozen=True):
+    error: _ApiError | None = None
+    message: _StoredMessage | None = None
+
+
+class _Link(Struct, frozen=True):
+    bucket: str = ""
+    name: str | None = None
+
+
+class _ObjectOptions(Struct, frozen=True):
+    link: _Link | None = None
+
+
+class _ObjectInfo(Struct, frozen=True):
+    nuid: str | None = None
+    size: int | None = None
+    chunks: int | None = None
+    deleted: bool | None = None
+    options: _ObjectOptions | None = None
+
+
+class StreamReader:
+    """The requests of one user about one stream."""
+
+    def __init__(self, client: Client, stream: str) -> None:
+        self._client = client
+        self.stream = stream
+
+    def of_stream(self, stream: str) -> StreamReader:
+        """Return a reader for another stream of the account."""
+        return StreamReader(self._client, stream)
+
+    @property
+    def can_ask_leader(self) -> bool:
+        """Tell whether the user may get messages from the leader."""
+        return self._client.can_publish(f"$JS.API.STREAM.MSG.GET.{self.stream}")
+
+    @property
+    def can_read_all(self) -> bool:
+        """Tell whether the user may get the state of the stream, and messages from the leader."""
+        return self.can_ask_leader and self._client.can_publish(f"$JS.API.STREAM.INFO.{self.stream}")
+
+    async def info(self, subjects: str = "") -> Evidence[StreamInfo]:
+        """Return the state of the stream, with the counts of the ``subjects`` that match a pattern.
+
+        The result is an absence if the stream does not exist.
+        """
+        request = f"$JS.API.STREAM.INFO.{self.stream}"
+        reply = await self._request(request, {"subjects_filter": subjects} if subjects else {})
+        if isinstance(reply, Missing):
+            return reply
+        info = parsed(reply.data, StreamInfo)
+        if info is None:
+            return self._refusal(request, reply)
+        if info.cluster.replicas and not info.cluster.leader:
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, request, "the state of a replica without a leader")
+        return Seen(info, request)
+
+    async def subjects(self, info: StreamInfo) -> Evidence[dict[str, int]]:
+        """Return the number of messages of each subject, unless the stream has too many subjects."""
+        if info.state.num_subjects > MOST_SUBJECTS:
+            return Missing.of(Reason.NOT_READ, f"{info.state.num_subjects:,} subjects", "are too many to list")
+        listed = await self.info(">")
+        return listed if isinstance(listed, Missing) else Seen(listed.value.state.subjects, listed.where)
+
+    async def last(self, subject: str) -> Evidence[Revision | None]:
+        """Return the last message of a subject: from the leader if the user may ask it, else from any replica."""
+        if self.can_ask_leader:
+            return await self._from_leader({"last_by_subj": subject})
+        request, body = self._direct_request(subject)
+        return _direct_revision(request, await self._request(request, body))
+
+    async def first_from(self, sequence: int, subjects: str) -> Evidence[Revision | None]:
+        """Return the first message at or after a sequence whose subject matches a pattern."""
+        body = {"seq": sequence, "next_by_subj": subjects}
+        request = f"$JS.API.DIRECT.GET.{self.stream}"
+        if self.can_ask_leader or not self._client.can_publish(request):
+            return await self._from_leader(body)
+        return _direct_revision(request, await self._request(request, body))
+
+    async def read_directly(self, subject: str) -> Evidence[DirectRead]:
+        """Get the last message as client libraries do. A random replica responds, which only a trace can name."""
+        request, body = self._direct_request(subject)
+        reports: list[TraceReport] = []
+
+        def is_complete(data: bytes) -> bool:
+            reports.append(parsed(data, TraceReport) or TraceReport())
+            return is_whole_trace(reports)
+
+        try:
+            reply = await self._client.request_with_trace(request, _encoded(body), is_complete)
+        except StepError as error:
+            return error.failure
+        revision = _direct_revision(request, reply)
+        if isinstance(revision, Missing):
+            return revision
+        sequence = revision.value.sequence if revision.value else 0
+        stream = _headers(reply.headers, is_last=True).get("Nats-Stream", "")
+        return Seen(DirectRead(sequence, responder_in(reports), stream), request)
+
+    def _direct_request(self, subject: str) -> tuple[str, Mapping[str, object] | None]:
+        """Prefer the form with the subject in the request's subject: permissions for single keys allow only that."""
+        plain = f"$JS.API.DIRECT.GET.{self.stream}"
+        if len(subject.encode()) < _LONGEST_SUBJECT and self._client.can_publish(f"{plain}.{subject}"):
+            return f"{plain}.{subject}", None
+        return plain, {"last_by_subj": subject}
+
+    async def _from_leader(self, body: Mapping[str, object]) -> Evidence[Revision | None]:
+        request = f"$JS.API.STREAM.MSG.GET.{self.stream}"
+        reply = await self._request(request, body)
+        if isinstance(reply, Missing):
+            return reply
+        response = parsed(reply.data, _ApiResponse) or _ApiResponse()
+        if response.message is not None:
+            return Seen(_revision(response.message), request)
+        if response.error is not None and response.error.err_code == _NO_MESSAGE:
+            return Seen(None, request)
+        return self._refusal(request, reply)
+
+    async def _request(self, subject: str, body: Mapping[str, object] | None) -> Message | Missing:
+        try:
+            return await self._client.request(subject, _encoded(body))
+        except StepError as error:
+            return error.failure
+
+    def _refusal(self, request: str, reply: Message) -> Missing:
+        error = (parsed(reply.data, _ApiResponse) or _ApiResponse()).error
+        if error is not None and error.err_code == _NO_STREAM:
+            return Missing.of(Reason.NOT_FOUND, f"stream {self.stream}")
+        return _unexpected(request, reply, error.description if error else "")
+
+
+def _encoded(body: Mapping[str, object] | None) -> bytes:
+    return b"" if body is None else msgspec.json.encode(body)
+
+
+def _unexpected(request: str, reply: Message, description: str = "") -> Missing:
+    if reply.status == NO_RESPONDERS:
+        description = "no responders"
+    return Missing.of(Reason.UNEXPECTED_RESPONSE, request, description or "an unexpected response")
+
+
+def _direct_revision(request: str, reply: Message | Missing) -> Evidence[Revision | None]:
+    if isinstance(reply, Missing):
+        return reply
+    if reply.status == _NOT_FOUND:
+        return Seen(None, request)
+    added = _headers(reply.headers, is_last=True)
+    with suppress(KeyError, msgspec.ValidationError):
+        fields = {"subject": added["Nats-Subject"], "seq": added["Nats-Sequence"], "time": added["Nats-Time-Stamp"]}
+        message = msgspec.convert(fields | {"hdrs": reply.headers, "data": reply.data}, _StoredMessage, strict=False)
+        return Seen(_revision(message), request)
+    return _unexpected(request, reply)
+
+
+def _headers(block: bytes, *, is_last: bool = False) -> dict[str, str]:
+    """Return the first value of each header, which the server obeys, or the last, which a direct get has added."""
+    lines = block.decode(errors="replace").split("\r\n")[1:]
+    headers = {}
+    for line in lines if is_last else reversed(lines):
+        name, _, value = line.partition(":")
+        headers[name] = value.strip()
+    return headers
+
+
+def _revision(message: _StoredMessage) -> Revision:
+    headers = _headers(message.hdrs)
+    operation = _OPERATIONS.get(headers.get("KV-Operation", ""), Operation.WRITTEN)
+    operation = _MARKER_REASONS.get(headers.get("Nats-Marker-Reason", ""), operation)
+    description = None
+    if operation is Operation.WRITTEN and (store := re.match(r"\$O\.([^.]+)\.M\.", message.subject)):
+        info = parsed(message.data, _ObjectInfo)
+        if info is not None and info.deleted:
+            operation = Operation.DELETED
+        elif info is not None:
+            description = _description(info, Bucket(f"OBJ_{store[1]}"))
+    # a stream of another account has a hash after its name
+    source = re.match(r"([^\s:]+)\S* ([0-9]{1,20})\b", headers.get("Nats-Stream-Source", ""))
+    return Revision(
+        message.subject,
+        message.seq,
+        message.time.timestamp(),
+        len(message.data),
+        operation,
+        ttl_seconds(headers.get("Nats-TTL", "")),
+        (source[1], int(source[2])) if source else None,
+        description,
+    )
+
+
+def _description(info: _ObjectInfo, store: Bucket) -> ObjectDescription | None:
+    link = info.options.link if info.options else None
+    if link is not None and re.fullmatch(r"[\w-]{1,255}", link.bucket):
+        return ObjectDescription(0, 0, "", link.bucket, link.name or "")
+    if not re.fullmatch(r"[^\s.*>]{1,255}", info.nuid or ""):
+        return None
+    return ObjectDescription(info.size or 0, info.chunks or 0, f"{store.prefix('C')}{info.nuid}")
+
+
+def ttl_seconds(text: str) -> float:
+    """Return the seconds of a Nats-TTL header: a duration of Go, a number, or ``never``. 0 for any other text."""
+    if text.lower() == "never":
+        return math.inf
+    if re.fullmatch("[0-9]{1,19}", text):
+        return float(text)
+    if not re.fullmatch(rf"\+?(?:{_DURATION_PART}){{1,9}}", text):
+        return 0.0
+    return float(int(sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_DURATION_PART, text))))
