@@ -21,11 +21,12 @@ from symphony_doctor.model.subjects import overlap
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.probe.client import is_limit_of_user
 from symphony_doctor.sources.nats.connection import OWN_NAME
+from symphony_doctor.why import account_storage
 from symphony_doctor.why.inquiry import NO_USER
 from symphony_doctor.why.responses import Peer, answered, clients_in, subscriptions_in
 from symphony_doctor.why.settings import consumers_of
 from symphony_doctor.why.users import RESTRICTIONS, refusal_reasons, rights_of, user_in
-from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unseen
+from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unchecked, unchecked_gaps, unseen
 
 _RECENT: Final = 300.0
 """Seconds for which a refusal counts, as in SV010 and SV013."""
@@ -41,7 +42,7 @@ def account(way: Way) -> Iterator[Note]:
         owners = [way.name(each.account) for each in way.complaint.streams(cluster)]
         yield unseen("account was named; use --account" + f" with one of {first_few(owners, 3)}" * bool(owners))
         return
-    yield from way.found("AC001 AC003 AC008 AC009! AC012 AC002? AC010?")
+    yield from way.checked("AC001 AC003 AC008 AC009! AC012 AC002? AC010?")
     lacking = gaps((node.name, node.accounts) for node in cluster.nodes if not node.is_down)
     known, states = cluster.account(key), way.live.in_effect(key)
     if known is None and not states and cluster.accounts and way.live.user is None:
@@ -67,6 +68,8 @@ def account(way: Way) -> Iterator[Note]:
         yield from way.found("AC004")
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it"
         yield failed(f"The JWT of account {way.name()} does not allow JetStream", fix)
+    elif uses_jetstream or way.error.links.startswith("stream"):
+        yield from account_storage.storage(way)
 
 
 def login(way: Way) -> Iterator[Note]:
@@ -94,7 +97,7 @@ def login(way: Way) -> Iterator[Note]:
             yield _refused(
                 way, live.user, node, "The doctor tried to log in over TCP, from this machine.", is_sure=is_sure
             )
-        elif step.is_fault:
+        elif step.is_fault and step.failure.reason is not Reason.TIMED_OUT:
             yield from way.found("SV006! ID001 ID004 ID007 SV003! SV009")
             yield failed(f"A login fails: {step.failure.why}", "Check the log of this node", node=node)
         else:
@@ -102,8 +105,14 @@ def login(way: Way) -> Iterator[Note]:
     for node, peer, user in _closed(way):
         if peer.reason == "Authentication Failure" and user:
             yield _refused(way, user, node, f"The server refused {peer.label}.", is_sure=is_of_login and not live.user)
-    if not live.logins:
-        yield unseen(NO_USER)
+    yield from _untried_logins(way) if live.logins else [unseen(NO_USER)]
+
+
+def _untried_logins(way: Way) -> Iterator[Note]:
+    yield from unchecked_gaps(way.live.closed.items())
+    for node in way.cluster.nodes:
+        if not node.is_down and node.name not in way.live.logins:
+            yield unchecked("no login was tried, because the account may be near its connection limit", node.name)
 
 
 def _refused(way: Way, user: Jwt, node: str, detail: str, *, is_sure: bool) -> Note:
@@ -142,6 +151,9 @@ def permission(way: Way) -> Iterator[Note]:
         title = f"User {user.name} may not {verb} to {'_INBOX.>, which replies need' if is_inbox else subject}"
         yield failed(title, _permit(verb, subject), detail, is_sure=is_sure)
     yield Note(f"{user.name} may use {first_few(allowed, 3)}") if allowed else unseen("subject was named")
+    if rights != Permissions():
+        # the client may use further subjects
+        yield from unchecked_gaps((node.name, node.log) for node in way.cluster.nodes)
 
 
 def _permit(verb: str, subject: str) -> str:
@@ -207,12 +219,14 @@ def _needed(way: Way, rights: Permissions) -> Iterator[tuple[str, str, bool]]:
 def client(way: Way) -> Iterator[Note]:
     """Name the account's clients, those that the servers have disconnected, and the requests that they refused."""
     live = way.live
-    yield from way.found("SV005? SV013? SV010? SV015? SV017? SV011? SV018?")
+    yield from way.checked("SV005? SV013? SV010? SV015? SV017? SV011? SV018?")
     for node, peer, _ in _closed(way):
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
         error = known_error(peer.reason)
         yield possible(title, error.advice, f"{error.cause}.") if error and error.advice else Note(title)
     yield from gaps(live.clients.items()) if live.clients else [unseen(live.lacking)] * bool(way.complaint.account)
-    if answered(live.clients):
-        names = dict.fromkeys(each.label for _, each in clients_in(live.clients))
-        yield Note(f"connected: {first_few(names, 3)}" if names else "no client of the account is connected")
+    yield from unchecked_gaps(live.closed.items())
+    if names := dict.fromkeys(peer.label for _, peer in clients_in(live.clients)):
+        yield Note(f"connected: {first_few(names, 3)}")
+    elif live.clients and not gaps(live.clients.items()):
+        yield Note("no client of the account is connected")

@@ -8,21 +8,23 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.evidence import Seen, State
+from symphony_doctor.model.evidence import State
+from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding, Status
-from symphony_doctor.model.words import join_names, plural
-from symphony_doctor.reports._words import duration
+from symphony_doctor.model.words import plural
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
 from symphony_doctor.why.copies_link import copies_link
 from symphony_doctor.why.entry_link import key_link, object_link
 from symphony_doctor.why.full_stream import full_stream
+from symphony_doctor.why.history import past_events
 from symphony_doctor.why.log_search import contains
+from symphony_doctor.why.related_findings import findings_on_path
 from symphony_doctor.why.settings import in_effect
 from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible, unseen
 
-_RECENT, _FIRST_ELECTION = 900.0, 15.0
 _OF_SERVERS: Final = (
     "QU001 JS006 ID001 ID002 ID004 CF002 SV009 SV007 SV014 SV008 SV006 QU002 QU004 RT006 RT010 RT011 RT012 JS019"
     " RT009 JS014 JS018 DL"
@@ -31,29 +33,20 @@ _OF_SERVERS: Final = (
 
 def _servers(way: Way) -> Iterator[Note]:
     """Yield the faults that can delay or fail any request."""
-    yield from way.found(_OF_SERVERS, is_sure=False)
-    yield from _recent_changes(way) if way.error.is_transient else ()
+    own_checks = way.error.checks if way.error.links.startswith("servers") else ""
+    yield from way.checked(_OF_SERVERS, is_sure=False)
+    yield from (note for note in way.checked(own_checks) if note.is_unchecked)
+    if way.error.is_transient:
+        yield from past_events(way)
     yield from gaps((node.name, node.server) for node in way.cluster.nodes)
-    codes = {
-        each.rstrip("!?")
-        for each in f"{_OF_SERVERS} {way.error.checks * way.error.links.startswith('servers')}".split()
-    }
-    results = Counter(it.status for it in way.report.applicable if it.code in codes or it.code[:2] in codes)
+    families = [code.rstrip("!?") for code in f"{_OF_SERVERS} {own_checks}".split()]
+    results = Counter(
+        result.status
+        for result in way.report.applicable
+        if any(is_of_family(result.code, family) for family in families)
+    )
     words = ", ".join(f"{count} {status}" for status, count in results.most_common())
     yield Note(f"checks of nodes and routes: {words}") if results[Status.PASSED] else unseen("check could run")
-
-
-def _recent_changes(way: Way) -> Iterator[Note]:
-    """Yield the restarts and the election of the last minutes, which explain an error that has passed."""
-    now, state = way.cluster.observed_at, way.stream and way.stream.state
-    first = min((it.state.created_at for it in way.cluster.streams if it.state and it.state.created_at), default=now)
-    starts = ((node.name, node.server.value.started_at) for node in way.cluster.nodes if isinstance(node.server, Seen))
-    changes = {f"{name} was restarted": at for name, at in starts if at > first}
-    if state and state.led_since > state.created_at + _FIRST_ELECTION:
-        changes[f"{state.leader} became the leader of {state.config.name}"] = state.led_since
-    if recent := [f"{words} {duration(now - at)} ago" for words, at in changes.items() if now - at < _RECENT]:
-        fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
-        yield possible(join_names(recent), fix, "Requests fail until clients have reconnected and leaders are elected.")
 
 
 def _logs(way: Way) -> Iterator[Note]:
@@ -98,7 +91,7 @@ LINKS: Final[dict[str, Callable[[Way], Iterator[Note]]]] = {
 
 
 class Link(Struct, frozen=True):
-    """A link with its notes, the worst first."""
+    """A link with its notes, the most telling first."""
 
     name: str
     notes: tuple[Note, ...]
@@ -106,7 +99,17 @@ class Link(Struct, frozen=True):
     @property
     def state(self) -> LinkState:
         """Return the worst state of its notes."""
-        return self.notes[0].state
+        return min((note.state for note in self.notes), key=list(LinkState).index)
+
+    @property
+    def has_cause(self) -> bool:
+        """Tell whether it has failed, or has a possible cause."""
+        return any(note.cause for note in self.notes)
+
+    @property
+    def is_partly_seen(self) -> bool:
+        """Tell whether evidence is missing, and the other evidence shows no fault."""
+        return self.state is LinkState.NOT_SEEN and any(note.state is LinkState.PASSED for note in self.notes)
 
 
 class Answer(Struct, frozen=True):
@@ -128,32 +131,42 @@ class Answer(Struct, frozen=True):
 
 def answer_to(way: Way) -> Answer:
     """Judge the links that can cause the error; all of them if it is unknown."""
-    chosen, links = way.error.links.split(), []
-    for name, judge in LINKS.items():
-        if not way.error.concerns(name):
-            continue
-        notes = [*judge(way)]
-        if [name] == chosen[:1]:
-            # a link is more specific than the checks, unless the error names a rule of the server
-            is_rule = way.error.needs and not way.error.is_transient
-            notes = [*_of_error(way), *notes] if is_rule else [*notes, *_of_error(way)]
-        if name == "stream":
-            notes = [*full_stream(way), *notes]
-        if notes:
-            links.append(Link(name, tuple(sorted(notes, key=lambda it: ([*LinkState].index(it.state), not it.cause)))))
-    return Answer(tuple(links), _causes([it for each in links for it in each.notes]))
+    notes_of = {name: list(judge(way)) for name, judge in LINKS.items() if way.error.concerns(name)}
+    for name in way.error.links.split()[:1]:
+        # a link is more specific than the checks, unless the error names a rule of the server
+        is_rule = way.error.needs and not way.error.is_transient
+        notes_of[name] = [*_of_error(way), *notes_of[name]] if is_rule else [*notes_of[name], *_of_error(way)]
+    if "stream" in notes_of:
+        notes_of["stream"] = [*full_stream(way), *notes_of["stream"]]
+    noted = {note.cause.id for notes in notes_of.values() for note in notes if note.cause}
+    for name, note in findings_on_path(way):
+        if note.cause is not None and note.cause.id not in noted:
+            notes_of.setdefault(name, []).append(note)
+    links = tuple(Link(name, tuple(sorted(notes_of[name], key=_rank))) for name in LINKS if notes_of.get(name))
+    return Answer(links, _causes([note for link in links for note in link.notes]))
+
+
+def _rank(note: Note) -> int:
+    """Order the notes of a link: failures, possible causes, failed requests, evidence, and what was not requested."""
+    if note.cause is not None:
+        return 0 if note.state is LinkState.FAILED else 1
+    if note.is_unchecked or (note.missing is not None and note.missing.state is State.NOT_ASKED):
+        return 4
+    return 2 if note.state is LinkState.NOT_SEEN else 3
 
 
 def _causes(notes: list[Note]) -> tuple[ReportedFinding, ...]:
     """Return the first failure, then other causes. After a failure, only the findings of checks still count."""
-    first = [it.cause for it in notes if it.cause and it.state is LinkState.FAILED][:1]
-    others = [it.cause for it in notes if it.cause and (it.cause.code or not first)]
-    return tuple(alike[0] for alike in by_key((it.finding.title, it) for it in (*first, *others)).values())
+    first = [note.cause for note in notes if note.cause and note.state is LinkState.FAILED][:1]
+    others = [note.cause for note in notes if note.cause and (note.cause.code or not first)]
+    # an error that a check has found is more likely than a state that can be intended
+    others.sort(key=lambda cause: cause.severity < Severity.ERROR)
+    return tuple(alike[0] for alike in by_key((cause.finding.title, cause) for cause in (*first, *others)).values())
 
 
 def _of_error(way: Way) -> Iterator[Note]:
     error = way.error
-    yield from way.found(error.checks)
+    yield from way.found(error.checks) if error.links.startswith("servers") else way.checked(error.checks)
     if in_effect(way, error.needs):
         yield failed(
             error.cause, error.advice, in_effect(way, f"{error.needs} {error.shows}"), is_sure=not error.is_transient

@@ -23,7 +23,7 @@ from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.keys import operator_keys, system_account
-from symphony_doctor.model.lookup import items_of, node_of, reported_consumers
+from symphony_doctor.model.lookup import items_of, meta_leader, node_of, reported_consumers
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.probe import NOT_TRIED, ProbeStep
 from symphony_doctor.model.subjects import covers, overlap
@@ -37,6 +37,7 @@ from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.responses import (
     ROUTE,
     AccountState,
+    AccountUsage,
     ByNode,
     ConsumerState,
     Event,
@@ -54,6 +55,7 @@ from symphony_doctor.why.users import permissions_in, rights_of, user_in
 T = TypeVar("T")
 
 NO_USER: Final = Missing.of(Reason.NOT_GIVEN, detail="credentials of the user; use --as CREDS")
+_ACCOUNT_INFO: Final = "$JS.API.INFO"
 _LOADING: Final = 1.0
 _MOST_HOPS, _MOST_CLIENTS = 8, 200
 
@@ -90,7 +92,11 @@ class Inquiry:
         subject = complaint.traced_subject(self._cluster) if can_trace else complaint.subject
         is_traceable = bool(subject) and await self._follow_subject(account, subject)
         listing = f"$JS.API.CONSUMER.LIST.{complaint.stream}"
-        clients = await self._as_user(account, given, [listing] * bool(complaint.stream) + [subject] * is_traceable)
+        clients = await self._as_user(
+            account, given, [_ACCOUNT_INFO, *[listing] * bool(complaint.stream), *[subject] * is_traceable]
+        )
+        if clients and self._has_meta_leader():
+            live.usage = await _usage(next(iter(clients.values())))
         if is_traceable:
             live.traces = await _each({node: _trace(client, subject) for node, client in clients.items()})
         await StoredInquiry(complaint, self._cluster, self._reading_client).read(
@@ -98,6 +104,11 @@ class Inquiry:
         )
         if self._cluster.stream(account, complaint.stream) is not None:
             await self._read_consumers(complaint, listing, clients)
+
+    def _has_meta_leader(self) -> bool:
+        """Tell whether the JetStream API has just responded, so that a request will not wait for the timeout."""
+        is_listed = any(isinstance(listing.streams, Seen) for listing in self._cluster.listings)
+        return is_listed or any(map(meta_leader, self._nodes))
 
     async def _read_consumers(self, complaint: Complaint, listing: str, clients: dict[str, Client]) -> None:
         live, account = self._live, complaint.account
@@ -110,8 +121,11 @@ class Inquiry:
                     live.readers = await self._ask("CONNZ", acc=account, filter_subject=target, limit=_MOST_CLIENTS)
         elif clients and isinstance(found := await _call(next(iter(clients.values())), listing), Seen):
             every = found.value.consumers
-            if isinstance(every, tuple) and not found.value.error and len(every) == found.value.total:
-                live.consumers = Seen(list(every), "CONSUMER.LIST")
+            if isinstance(every, tuple) and not found.value.error:
+                leaderless = [ConsumerState(name, is_of_follower=True) for name in found.value.missing or ()]
+                listed = [*every, *leaderless]
+                rest = Missing.of(Reason.NOT_READ, "the list of consumers", "has further pages")
+                live.consumers = Seen(listed, "CONSUMER.LIST", rest if len(listed) < found.value.total else None)
 
     async def log_in_to_system(self, seconds: float = 0.0) -> None:
         """Log in to the system account on each node, if that is possible. ``seconds`` extend the login."""
@@ -247,7 +261,7 @@ class Inquiry:
                 # only the leader has true counts
                 is_led = consumer.cluster.get("leader") == node_of(self._cluster, node).peer_name
                 if is_led or consumer.name not in found:
-                    found[consumer.name] = consumer
+                    found[consumer.name] = replace(consumer, is_of_follower=not is_led and bool(consumer.cluster))
         return Seen([*found.values()], "JSZ", next((it for it in responses.values() if isinstance(it, Missing)), None))
 
 
@@ -288,6 +302,14 @@ async def _call(client: Client, subject: str, /, **options: object) -> Evidence[
     if response is None:
         return Missing.of(Reason.UNEXPECTED_RESPONSE, subject.rpartition(".")[2], "an unexpected response")
     return Seen(response.data or response, subject)
+
+
+async def _usage(client: Client) -> Evidence[AccountUsage]:
+    try:
+        usage = parsed((await client.request(_ACCOUNT_INFO)).data, AccountUsage)
+    except StepError as error:
+        return error.failure
+    return Seen(usage, _ACCOUNT_INFO) if usage else Missing.of(Reason.UNEXPECTED_RESPONSE, _ACCOUNT_INFO, "no limits")
 
 
 async def _trace(client: Client, subject: str) -> Evidence[list[Event]]:

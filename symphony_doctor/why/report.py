@@ -44,6 +44,8 @@ class Result(Struct, frozen=True):
     """the settings in effect that concern the error"""
     other_problems: int
     next_step: tuple[str, tuple[str, ...]]
+    old_release: str = ""
+    """a sentence on a server that runs an old patch release"""
 
     @property
     def explanation(self) -> str:
@@ -73,6 +75,7 @@ def to_document(result: Result) -> str:
         "failed_link": result.answer.failed,
         "findings": report["findings"],
         "other_problems": result.other_problems,
+        "old_release": result.old_release if not result.answer.failed and result.old_release else None,
         "next_command": shell_line(*command) if (command := result.next_step[1]) else None,
     }
     return without_commands(json.dumps(document, indent=2)) + "\n"
@@ -92,8 +95,8 @@ def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
     if verbose or page.rows() + whole.rows() + end.rows() <= ROWS:
         page.extend(whole)
     else:
-        for state, some in by_key((it.state, it.name) for it in _judged(links)).items():
-            page.wrap([_MARKS[state], (f" {state}: {', '.join(some)}", "")], indent=2, hanging=2)
+        for (state, label), some in by_key(((it.state, _label(it)), it.name) for it in _judged(links)).items():
+            page.wrap([_MARKS[state], (f" {label}: {', '.join(some)}", "")], indent=2, hanging=2)
         for link in (each for each in links if each.name == "advisories"):
             _add_link(page, link, result.report, verbose=False)
     # the meaning of the error always stays
@@ -117,7 +120,11 @@ def embedded(screen: str, format_: str) -> str:
 
 def _judged(links: tuple[Link, ...]) -> list[Link]:
     """Return the links without those that have a possible cause: they have not failed, and are not ruled out."""
-    return [it for it in links if it.state is LinkState.FAILED or not any(each.cause for each in it.notes)]
+    return [it for it in links if it.state is LinkState.FAILED or not it.has_cause]
+
+
+def _label(link: Link) -> str:
+    return "partly seen" if link.is_partly_seen else link.state
 
 
 def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) -> None:
@@ -130,8 +137,12 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) ->
         line = one_line(
             f"{'all nodes' if len(nodes) == len(report.nodes) > 1 else first_few(nodes, 3)}: " * bool(nodes) + text
         )
+        if state is LinkState.PASSED and link.is_partly_seen and not (is_cause or verbose or is_list):
+            line = f"partly seen; {line}"
         mark = (
-            ("?", "bold yellow") if is_cause and state is LinkState.PASSED else _MARKS[link.state if is_list else state]
+            ("?", "bold yellow")
+            if is_cause and state is LinkState.PASSED
+            else _MARKS[link.state if is_list or not verbose else state]
         )
         shown = line if verbose else cut(line, (page.width - 15) * (1 + is_list))
         page.wrap([mark, (f" {'' if at else link.name:<11}", ""), (shown, "")], indent=2, hanging=13)
@@ -159,15 +170,14 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
         return page
     if result.explanation:
         page.wrap([(one_line(result.explanation), "")], hanging=2)
+    if result.old_release:
+        page.wrap([(result.old_release, "yellow")])
     if result.next_step[1]:
         page.add((f"{result.next_step[0]}:", ""))
         page.add(("  ", ""), (shell_line(*result.next_step[1]), "cyan"))
-    states = by_key((it.state, it.name) for it in _judged(answer.links))
-    words = (
-        f" {label}: {', '.join(states[it])}."
-        for label, it in (("Ruled out", LinkState.PASSED), ("Not seen", LinkState.NOT_SEEN))
-        if it in states
-    )
+    names_of = by_key((_label(link), link.name) for link in _judged(answer.links))
+    headings = {"passed": "Ruled out", "partly seen": "Partly seen", "not seen": "Not seen"}
+    words = (f" {heading}: {', '.join(names_of[label])}." for label, heading in headings.items() if label in names_of)
     page.wrap(
         [
             (

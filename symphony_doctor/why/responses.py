@@ -99,6 +99,24 @@ class ConsumerState(Struct, frozen=True):
     num_waiting: int = 0
     push_bound: bool = False
     paused: bool = False
+    is_of_follower: bool = False
+    """the consumer's leader did not respond, so the counts are unknown"""
+
+
+class AccountLimits(Struct, frozen=True):
+    """The bytes that an account may store; -1 without a limit."""
+
+    max_memory: int = -1
+    max_storage: int = -1
+
+
+class AccountUsage(Struct, frozen=True):
+    """The bytes that an account stores with all replicas ($JS.API.INFO). ``tiers`` have the same form."""
+
+    limits: AccountLimits
+    memory: int = 0
+    storage: int = 0
+    tiers: dict[str, AccountUsage] = {}
 
 
 class Event(Struct, frozen=True):
@@ -133,6 +151,7 @@ class Response(Struct, frozen=True):
     stream_detail: tuple[Response, ...] = ()
     consumer_detail: tuple[ConsumerState, ...] = ()
     consumers: tuple[ConsumerState, ...] | int = 0
+    missing: tuple[str, ...] | None = None
 
 
 ByNode = dict[str, Evidence[Response]]
@@ -208,6 +227,7 @@ class LiveEvidence(Struct):
     readers: ByNode = {}
     """the clients of the push consumer"""
     consumers: Evidence[list[ConsumerState]] | None = None
+    usage: Evidence[AccountUsage] | None = None
     traces: dict[str, Evidence[list[Event]]] = {}
     advisories: Evidence[list[Event]] | None = None
     listened: Listened | None = None

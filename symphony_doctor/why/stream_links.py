@@ -7,21 +7,25 @@ from collections.abc import Iterator
 from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.model import retention
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.subjects import overlap, own_subjects
-from symphony_doctor.model.words import first_few, plural
+from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why import pull_notes
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
+from symphony_doctor.why.history import memory_loss
 from symphony_doctor.why.responses import ConsumerState, clients_in
 from symphony_doctor.why.settings import consumers_of, in_effect
 from symphony_doctor.why.subject_links import DOMAIN, imports_of
-from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unseen
+from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unchecked, unseen
 
 _STREAM = "JS004 JS035 JS036 DL003 JS009? JS017? JS010? JS003? JS002?"
 _CHANGE = "Change the configuration of the stream, if this is not intended"
+_SIMILAR = 0.8
+"""The similarity from which on a name looks like a typing error."""
 _MIRROR = "JS008 JS029"
 _CONSUMER = "JS028 CO006 CO001 CO005 CO004 CO007 CO003?"
 
@@ -29,27 +33,32 @@ _CONSUMER = "JS028 CO006 CO001 CO005 CO004 CO007 CO003?"
 def stream(way: Way) -> Iterator[Note]:
     """Judge whether the stream exists, has a leader, and would store a message."""
     about, found = way.complaint, way.stream
-    yield from way.found(_STREAM) if about.stream or not about.subject else ()
+    yield from way.checked(_STREAM) if about.stream or not about.subject else ()
     # wrong content causes no error, except those whose entries name these checks
-    yield from way.found("JS016 JS025 JS026", is_sure=not about.error)
+    yield from way.checked("JS016 JS025 JS026", is_sure=not about.error)
     if not about.stream:
         yield from [unseen("stream was named; use --bucket or --stream")] * (not about.subject)
+        for name in unanswered_streams(way):
+            yield from _leaderless(way, name, is_sure=False)
+    elif about.stream in unanswered_streams(way) and retention.led_state(found) is None:
+        yield from _leaderless(way, about.stream, is_sure=True)
     elif found is None:
         yield from _absent(way)
     elif (state := retention.led_state(found)) is None:
         yield from way.found("QU001 JS006")
-        yield from _unlisted(way) or [unseen(f"response from a leader of {found.name}")]
+        yield from gaps_in_streams(way) or [unseen(f"response from a leader of {found.name}")]
     else:
         yield Note(f"{found.name} has {plural(state.messages, 'message')}; {state.leader or 'its server'} leads it")
+        yield from memory_loss(way, found, state)
         yield from _stores(way, found, state)
 
 
-def _unlisted(way: Way) -> list[Note]:
-    """Return the reasons why the account may have further streams."""
-    own = (each for each in way.cluster.listings if each.account == way.complaint.account)
-    if any(isinstance(each.streams, Seen) and not each.unanswered for each in own):
-        return []
-    return gaps((node.name, node.jetstream) for node in way.cluster.nodes) or [unseen("node")] * (not way.cluster.nodes)
+def _leaderless(way: Way, name: str, *, is_sure: bool) -> Iterator[Note]:
+    """Yield the notes on a stream that the meta leader lists without a response from its leader."""
+    down = [node.name for node in way.cluster.nodes if node.is_down]
+    detail = "A stream needs most of its replicas for a leader: with two replicas, it needs both."
+    fix = f"Start {join_names(down)}" if down else "Check that the nodes of its replicas run and have routes"
+    yield failed(f"Stream {name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
 
 
 def _absent(way: Way) -> Iterator[Note]:
@@ -58,15 +67,17 @@ def _absent(way: Way) -> Iterator[Note]:
     if others and not about.account:
         yield unseen(f"account was named, and {others} have this stream")
         return
-    title = f"{f'Account {way.name()} has no' if about.account else 'No account has a'} stream {about.stream}"
-    detail = nearest(about.stream, (each.name for each in streams if about.account in {"", each.account}))
+    names = [stream.name for stream in streams if about.account in {"", stream.account}]
+    names += unanswered_streams(way)
     yield from way.found("QU001 JS006 JS005 DL006? JS013? JS020? JS015?")
-    if lacking := _unlisted(way):
+    if lacking := gaps_in_streams(way):
         yield from lacking
-        yield from [possible(f"{title} on the nodes that were read", "Check the name", detail)] * bool(
-            detail and way.live.accounts
-        )
-    elif (way.error.needs and not way.error.needs.startswith(("stream.", "consumer"))) or "LG003" in way.error.checks:
+        if similar := nearest(about.stream, names, _SIMILAR):
+            yield unchecked(f"{about.stream} is not among the streams that were seen. {similar}")
+        return
+    title = f"{f'Account {way.name()} has no' if about.account else 'No account has a'} stream {about.stream}"
+    detail = nearest(about.stream, names)
+    if (way.error.needs and not way.error.needs.startswith(("stream.", "consumer"))) or "LG003" in way.error.checks:
         # the refused request may be the one that creates it
         yield Note(f"{title}. {detail}")
     else:
@@ -103,14 +114,20 @@ def _empty(way: Way, name: str, state: StreamState) -> Iterator[Note]:
     if state.last_sequence and not retention.removes_acknowledged(state.config):
         if limit := in_effect(way, "stream.max_age") if not way.error.is_transient else "":
             yield possible(f"{name} has removed all of its {plural(state.last_sequence, 'message')}", _CHANGE, limit)
-    elif not state.last_sequence and way.complaint.consumer:
+    elif not state.last_sequence and way.complaint.consumer and not any(_restarts_in_memory(way, state)):
         age = duration(way.cluster.observed_at - state.created_at)
         title = f"{name} has had no message since it was created {age} ago"
         starts = [each.server.value.started_at for each in way.cluster.nodes if isinstance(each.server, Seen)]
-        is_new = starts and all(each.state and each.state.created_at > min(starts) for each in way.cluster.streams)
+        is_complete = len(starts) == way.cluster.size and not gaps((it.name, it.jetstream) for it in way.cluster.nodes)
+        is_new = is_complete and all(each.state and each.state.created_at > min(starts) for each in way.cluster.streams)
         lost = "No stream is older than the start of the nodes: they started with empty stores. " * bool(is_new)
         fix = "Check the subject of the publishers. If the stream is older, see why it was lost, and restore a backup"
         yield possible(title, fix, lost + in_effect(way, "stream.subjects"))
+
+
+def _restarts_in_memory(way: Way, state: StreamState) -> Iterator[Note]:
+    if way.stream is not None:
+        yield from memory_loss(way, way.stream, state)
 
 
 def _traced(way: Way, name: str) -> Iterator[Note]:
@@ -122,7 +139,9 @@ def _traced(way: Way, name: str) -> Iterator[Note]:
             )
             yield refusal if event.error else Note("it accepts a traced message", node)
         if isinstance(trace, Missing):
-            yield Note(f"not traced: {trace.why}", node)
+            text = f"not traced: {trace.why}"
+            # the checks stand in for a trace that an old server or the user's permissions rule out
+            yield Note(text, node) if trace.reason in {Reason.NOT_READ, Reason.NOT_ALLOWED} else unchecked(text, node)
         elif not way.complaint.subject and not any(it.type in {"js", "sm"} for it in trace.value):
             yield from way.found("RT006 RT010 RT011")
             yield failed(f"{name} does not get a traced message", "Move its leader, and check the routes", node=node)
@@ -140,8 +159,10 @@ def mirror(way: Way) -> Iterator[Note]:
         api, deliver = (retention.setting(found.config, f"{path}.external.{key}") for key in ("api", "deliver"))
         upstream = next((each for each in state.upstreams if each.name == name), None) if state else None
         findings = [*way.found(_MIRROR)]
+        yield from (note for note in way.checked(_MIRROR) if note.is_unchecked)
         is_broken = bool(findings or (upstream and (upstream.error or upstream.active < 0)))
-        if is_broken and not api and not _unlisted(way) and way.cluster.stream(found.account, name) is None:
+        is_listed = way.cluster.stream(found.account, name) is not None or name in unanswered_streams(way)
+        if is_broken and not api and not is_listed and not gaps_in_streams(way):
             yield from way.found("JS005", Complaint(stream=name))
             fix = "Create the origin, or correct its name. An origin in another account needs `external`"
             yield failed(f"Account {way.name()} has no stream {name}, the origin of {found.name}", fix)
@@ -181,21 +202,32 @@ def consumer(way: Way) -> Iterator[Note]:
     # a consumer works without the replica on a node that is down
     is_led = found and all(it.cluster.get("leader") for it in found) and any(it.is_down for it in way.cluster.nodes)
     yield from pull_notes.refused_pulls(way, is_sure=is_sure)
-    yield from way.found(f"CO002{'?' if is_led else ''} {_CONSUMER}", is_sure=is_sure)
-    if not about.consumer and (way.stream is None or not items_of(every)):
-        return
+    codes = f"CO002{'?' if is_led else ''} {_CONSUMER}"
     lacking = gaps([("", every)])
-    if not found and (items_of(every) or not lacking):
+    if not about.consumer and (way.stream is None or not items_of(every)):
+        yield from way.found(codes, is_sure=is_sure)
+        return
+    yield from way.checked(codes, is_sure=is_sure)
+    if found:
+        yield from (note for each in found[:20] for note in _delivers(way, each))
+        yield from () if about.consumer else lacking
+    elif lacking:
+        yield from lacking
+        if similar := nearest(about.consumer, (each.name for each in items_of(every)), _SIMILAR):
+            yield unchecked(f"{about.consumer} is not among the consumers that were seen. {similar}")
+    else:
         title = f"{f'Stream {about.stream} has no' if about.stream else 'No stream has a'} consumer {about.consumer}"
         detail = "Servers delete a consumer that has no client for its inactive_threshold: 5 s unless it is durable. "
         fix = "Check the name. Else create the consumer again, as a durable one or with a longer inactive_threshold"
-        detail += nearest(about.consumer, (it.name for it in items_of(every)))
-        yield Note(title) if way.error.needs else failed(title, fix, detail, is_sure=not lacking)
-    yield from (it for each in found[:20] for it in _delivers(way, each)) if found else lacking
+        detail += nearest(about.consumer, (each.name for each in items_of(every)))
+        yield Note(title) if way.error.needs else failed(title, fix, detail)
 
 
 def _delivers(way: Way, found: ConsumerState) -> Iterator[Note]:
     name, config, is_named = f"Consumer {found.name}", found.config, bool(way.complaint.consumer)
+    if found.is_of_follower:
+        yield unseen(f"response from a leader of {found.name}")
+        return
     readers = "".join(f", read by {each.label}" for _, each in clients_in(way.live.readers)[:3])
     yield Note(f"{found.name}: {found.num_pending:,} waiting, {found.num_ack_pending:,} unacknowledged{readers}")
     if found.paused:
@@ -219,5 +251,5 @@ def _delivers(way: Way, found: ConsumerState) -> Iterator[Note]:
         way.complaint.error or not found.delivered.get("consumer_seq", 1)
     ):
         detail = in_effect(way, "consumer.deliver_policy consumer.opt_start* consumer.filter_subject* stream.subjects")
-        fix = "If messages are expected, check its filter and its deliver policy. Else a timeout of a fetch is normal"
+        fix = "If messages are expected, check its filter and its deliver policy. A fetch without messages times out"
         yield possible(f"{name} has no message to deliver", fix, detail)

@@ -9,9 +9,11 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.existence import unanswered_streams
 from symphony_doctor.why.responses import (
     ROUTE,
     AccountState,
+    Event,
     Hop,
     Peer,
     Share,
@@ -20,7 +22,7 @@ from symphony_doctor.why.responses import (
     subscriptions_in,
 )
 from symphony_doctor.why.users import permissions_in, rights_of, user_in
-from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unseen
+from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unchecked, unchecked_gaps, unseen
 
 DOMAIN = "Check that a server has this jetstream.domain, or remove the domain from the client"
 
@@ -106,25 +108,38 @@ def subscriber(way: Way) -> Iterator[Note]:
     steps = ((node, it) for node, events in traces.items() for it in events)
     reached = {node for node, it in steps if it.type not in {"in", "sm", "se"} and it.kind != ROUTE}
     is_local = len(live.hops) == 1
-    for node, events in traces.items():
-        for event in (it for it in events if it.type == "eg" and it.error and it.kind == 0):
-            yield possible(f"The server does not deliver to {event.name}: {event.error}", "Check its permissions")
-        if node not in reached and reached and is_local:
-            yield from way.found("RT006 RT010 RT011")
-            title = f"A message on {about.subject} reaches its subscriber only through {first_few(sorted(reached), 3)}"
-            yield failed(title, "Check the routes of the other nodes, and their `permissions` in nats.config")
+    yield from _undelivered(way, traces, reached if is_local else set())
     is_bridged = any(it.leafnode_connections for hop in live.hops for it in live.in_effect(hop.account).values())
     is_bridged |= any(isinstance(node.server, Seen) and bool(node.server.value.gateways) for node in way.cluster.nodes)
     yield from found
     loaded = (it for it in live.hops if live.in_effect(it.account))
     unserved = (it for it in loaded if not (subscriptions_in(it.subscriptions) or "*" in it.subject))
     yield from (_unserved(way, each, is_sure=False) for each in unserved if found and not (lacking or is_local))
+    is_traced = bool(traces) and len(traces) == len(live.traces)
+    if traces and not is_traced:
+        yield from unchecked_gaps(live.traces.items())
+    if found and not reached:
+        yield from (unchecked(note.text, note.node) for note in lacking)
     if reached and is_local:
         yield from (Note("a traced message reaches a receiver", node) for node in sorted(reached))
-    elif not found and (lacking or is_bridged) and not (traces and is_local):
+    elif not found and (lacking or is_bridged) and not (is_traced and is_local):
         yield from lacking or [unseen("subscriber in this cluster; leaf nodes and gateways are not examined")]
+    elif not found and (unanswered := unanswered_streams(way)):
+        yield unseen(f"response from {first_few(unanswered, 3)}, which may take the subject")
     elif not found:
         yield _unserved(way, live.hops[-1], is_sure=True)
+
+
+def _undelivered(way: Way, traces: dict[str, list[Event]], reached: set[str]) -> Iterator[Note]:
+    """Yield the traced messages that did not arrive. ``reached`` are the nodes through which one did."""
+    for node, events in traces.items():
+        for event in (it for it in events if it.type == "eg" and it.error and it.kind == 0):
+            yield possible(f"The server does not deliver to {event.name}: {event.error}", "Check its permissions")
+        if node not in reached and reached:
+            yield from way.found("RT006 RT010 RT011")
+            title = f"A message on {way.complaint.subject} does not reach its subscriber through {node}"
+            fix = f"Check the routes of {node}, and their `permissions` in nats.config"
+            yield failed(title, fix, f"It does through {first_few(sorted(reached), 3)}.")
 
 
 def _receivers(way: Way, hop: Hop) -> Iterator[Note]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from enum import StrEnum
+from typing import Final
 
 from msgspec import Struct
 
@@ -14,13 +15,16 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject, account_of
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.model.lookup import account_name, items_of
-from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.words import cut_middle
+from symphony_doctor.model.lookup import account_name, by_key, items_of
+from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
+from symphony_doctor.model.words import cut_middle, first_few
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.responses import LiveEvidence, clients_in
 from symphony_doctor.why.users import user_in
+
+_ONLY_ON_REQUEST: Final = frozenset({Reason.NOT_REQUESTED, Reason.ONE_SAMPLE, Reason.NOT_GIVEN})
+"""Evidence for which the operator has to ask, such as a second sample or the contents of the stores."""
 
 
 class LinkState(StrEnum):
@@ -39,6 +43,8 @@ class Note(Struct, frozen=True):
     state: LinkState = LinkState.PASSED
     cause: ReportedFinding | None = None
     missing: Missing | None = None
+    is_unchecked: bool = False
+    """it only keeps the link from being ruled out: the other notes say more"""
 
 
 def failed(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: bool = True) -> Note:
@@ -59,6 +65,16 @@ def unseen(why: Missing | str, node: str = "") -> Note:
     return Note(missing.why, node, LinkState.NOT_SEEN, missing=missing)
 
 
+def unchecked(text: str, node: str = "") -> Note:
+    """Return a part of a link that was not examined, so that the link is not ruled out."""
+    return Note(text, node, LinkState.NOT_SEEN, is_unchecked=True)
+
+
+def unchecked_gaps(evidence: Iterable[tuple[str, Evidence[object]]]) -> list[Note]:
+    """Return ``gaps`` for evidence that only adds to the other evidence of a link."""
+    return [unchecked(note.text, note.node) for note in gaps(evidence)]
+
+
 def gaps(evidence: Iterable[tuple[str, Evidence[object]]]) -> list[Note]:
     """Return a note for each node whose evidence is missing or incomplete."""
     found = ((node, each if isinstance(each, Missing) else each.lacking) for node, each in evidence)
@@ -70,6 +86,14 @@ def nearest(name: str, names: Iterable[str], least: float = 0.0) -> str:
     known = {each.lower(): each for each in names if each}
     found = get_close_matches(name.lower(), known, 3, 0.5) or get_close_matches(name.lower(), known, 3, least)
     return f"The nearest: {', '.join(known[each] for each in found)}." if found else ""
+
+
+def _reasons_of_skipping(result: CheckResult) -> list[str]:
+    """Return why a check lacks evidence that a diagnosis with full access has."""
+    if result.status is Status.CRASHED:
+        return [result.reason]
+    missing = (gap.missing for gap in result.gaps)
+    return sorted({gap.why for gap in missing if not gap.is_absence and gap.reason not in _ONLY_ON_REQUEST})
 
 
 class Way(Struct, frozen=True):
@@ -111,10 +135,20 @@ class Way(Struct, frozen=True):
             least = Severity.ERROR if "!" in code else Severity.WARNING
             state = LinkState.FAILED if is_sure and "?" not in code else LinkState.PASSED
             for each in (it for it in self.report.findings if is_of_family(it.code, code.rstrip("!?"))):
-                if each.severity >= least and self._is_about(each, about or self.complaint):
+                if each.severity >= least and self.is_about(each, about or self.complaint):
                     yield Note(each.finding.title, "", state, each)
 
-    def _is_about(self, found: ReportedFinding, about: Complaint) -> bool:
+    def checked(self, codes: str, *, is_sure: bool = True) -> Iterator[Note]:
+        """Yield what ``found`` does, and the gaps of these checks: a check that lacks evidence rules nothing out."""
+        yield from self.found(codes, is_sure=is_sure)
+        families = [code.rstrip("!?") for code in codes.split()]
+        results = (result for result in self.report.applicable if any(is_of_family(result.code, it) for it in families))
+        reasons = ((reason, result.code) for result in results for reason in _reasons_of_skipping(result))
+        for reason, skipped in by_key(reasons).items():
+            yield unchecked(f"{first_few(skipped, 3)} skipped: {reason}")
+
+    def is_about(self, found: ReportedFinding, about: Complaint) -> bool:
+        """Tell whether a finding is not about another account, stream, consumer or client than a complaint."""
         subject = found.finding.subject
         # these findings name clients, but not their account
         if about.account and found.code == "SV013":

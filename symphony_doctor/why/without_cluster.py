@@ -58,6 +58,7 @@ def to_document(complaint: Complaint, error: KnownError) -> str:
         "failed_link": None,
         "findings": [],
         "other_problems": 0,
+        "old_release": None,
         "next_command": None,
     }
     return json.dumps(document, indent=2) + "\n"

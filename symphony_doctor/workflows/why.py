@@ -30,6 +30,7 @@ from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.inquiry import Inquiry
 from symphony_doctor.why.listening import listen_to, with_refusal
 from symphony_doctor.why.log_search import search
+from symphony_doctor.why.patch_release import old_patch_release
 from symphony_doctor.why.report import Result
 from symphony_doctor.why.responses import LiveEvidence
 from symphony_doctor.why.settings import in_effect
@@ -131,7 +132,8 @@ def _result(way: Way, request: Request, given: Complaint, user: Credentials | No
         meaning, settings = error.meaning, in_effect(way, shown)
     step = _next_step(replace(way, report=report), request, given, user)
     report = replace(report, findings=(*(by_id[each] for each in roots), *related))
-    return Result(replace(way.complaint, account=way.name()), answer, report, meaning, settings, others, step)
+    named = replace(way.complaint, account=way.name())
+    return Result(named, answer, report, meaning, settings, others, step, old_patch_release(way.cluster))
 
 
 def _next_step(way: Way, request: Request, given: Complaint, user: Credentials | None) -> tuple[str, tuple[str, ...]]:

@@ -13,11 +13,15 @@ from symphony_doctor.lab import buckets, control
 from tests.support.clients import ignore
 from tests.support.diagnosing import Doctor
 from tests.support.program import doctor
+from tests.support.weaker_answers import violations
 
 _NUMBERS = itertools.count(1)
 
 
 class Tenant:
+    drops_responses = False
+    """whether each question is repeated without each response, and may then only get a weaker answer"""
+
     def __init__(self, lab, stack):
         self.lab, self.stack, self.name = lab, stack, f"tenant{next(_NUMBERS)}"
         self.seed = create_seed(Kind.ACCOUNT)
@@ -78,6 +82,11 @@ class Tenant:
             print(screen)  # noqa: T201
             assert len(screen.splitlines()) < 24
             assert "healthy" not in screen.lower()
+        if self.drops_responses and "--listen" not in words and "--bundle" not in arguments:
+            count, stronger = await asyncio.to_thread(violations, arguments)
+            print(f"{count} answers with dropped responses")  # noqa: T201
+            assert count > 0
+            assert stronger == {}
         answer = json.loads(done.out)
         causes = (f"{it['title']} {it['detail']} {it['remedies'][0]['title']}" for it in answer["findings"])
         states = {each["name"]: each["state"] for each in answer["links"]}

@@ -1,0 +1,36 @@
+"""Decides whether the evidence proves that an account has no further streams."""
+
+from __future__ import annotations
+
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.jetstream import StreamListing
+from symphony_doctor.model.lookup import meta_view
+from symphony_doctor.why.way import Note, Way, gaps, unseen
+
+
+def _listing(way: Way) -> StreamListing | None:
+    return next((listing for listing in way.cluster.listings if listing.account == way.complaint.account), None)
+
+
+def unanswered_streams(way: Way) -> tuple[str, ...]:
+    """Return the account's streams that the meta leader lists, and for which no leader has responded."""
+    listing = _listing(way)
+    return listing.unanswered if listing is not None else ()
+
+
+def gaps_in_streams(way: Way) -> list[Note]:
+    """Return the reasons why the account may have streams whose names are unknown."""
+    listing, nodes = _listing(way), way.cluster.nodes
+    if listing is not None and isinstance(listing.streams, Seen):
+        return []
+    if not nodes:
+        return [unseen("node")]
+    if lacking := gaps((node.name, node.jetstream) for node in nodes):
+        return [unseen(listing.streams)] if listing is not None and isinstance(listing.streams, Missing) else lacking
+    disabled = Missing.of(Reason.NOT_READ, "its server", "lists no streams without JetStream")
+    notes = [unseen(disabled, node.name) for node in nodes if not node.jetstream.get().enabled]
+    # a stream with one replica can be on a peer that is gone
+    views = filter(None, map(meta_view, nodes))
+    if any(view.size > len(nodes) for view in views):
+        notes.append(unseen("response from a further peer of the meta group"))
+    return notes
