@@ -39,6 +39,7 @@ def with_tenant(case):
 
         asyncio.run(run())
 
+    test.has_tenant = True
     return test
 
 
