@@ -8,7 +8,7 @@ from symphony_doctor.assemble.missing_reasons import better_reason
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.cluster import HeldStream, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.jetstream import MetaStore, StreamDirectory, StreamListing
+from symphony_doctor.model.jetstream import MetaStore, StreamDirectory, StreamListing, StreamState
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
 
@@ -84,13 +84,19 @@ def streams_of(
 
 
 def _placed_on(server_name: str, held: NodeData) -> Iterator[HeldStream]:
-    """Yield the streams that the meta group has assigned to a server, then those that it leads."""
+    """Yield the streams that the meta group has assigned to a server, then those that it lists."""
     peer = peer_id(server_name)
     for each in held.meta.value.assignments or () if held.meta is not None else ():
         if peer in each.peers and each.config is not None:
             yield HeldStream(each.account, each.config, None, is_assigned=True)
     for listing in held.listings:
         for state in listing.streams.value if isinstance(listing.streams, Seen) else ():
-            # a server that runs alone names no leader
-            if state.leader == server_name or not (state.leader or state.replicas):
+            if _is_reported_by(server_name, state):
                 yield HeldStream(state.account, state.config, state)
+
+
+def _is_reported_by(server_name: str, state: StreamState) -> bool:
+    if state.leader:
+        return state.leader == server_name
+    # a server that runs alone names neither a leader nor replicas
+    return not state.replicas or any(replica.name == server_name and not replica.offline for replica in state.replicas)

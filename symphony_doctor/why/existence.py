@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamListing
-from symphony_doctor.model.lookup import meta_view
+from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.why.way import Note, Way, gaps, unseen
 
 
@@ -15,7 +15,19 @@ def _listing(way: Way) -> StreamListing | None:
 def unanswered_streams(way: Way) -> tuple[str, ...]:
     """Return the account's streams that the meta leader lists, and for which no leader has responded."""
     listing = _listing(way)
-    return listing.unanswered if listing is not None else ()
+    if listing is None:
+        return ()
+    # a replica, or the meta leader, responds in place of a missing leader
+    leaderless = [state.config.name for state in items_of(listing.streams) if state.replicas and not state.leader]
+    return tuple(dict.fromkeys((*listing.unanswered, *leaderless)))
+
+
+def listed_streams(way: Way) -> set[str]:
+    """Return the names of the account's streams, including those whose nodes are unknown."""
+    names = {stream.name for stream in way.cluster.streams if way.complaint.account in {"", stream.account}}
+    if (listing := _listing(way)) is not None:
+        names.update(listing.unanswered, (state.config.name for state in items_of(listing.streams)))
+    return names
 
 
 def gaps_in_streams(way: Way) -> list[Note]:

@@ -15,7 +15,7 @@ from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why import pull_notes
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
+from symphony_doctor.why.existence import gaps_in_streams, listed_streams, unanswered_streams
 from symphony_doctor.why.history import memory_loss
 from symphony_doctor.why.responses import ConsumerState, clients_in
 from symphony_doctor.why.settings import consumers_of, in_effect
@@ -56,7 +56,7 @@ def stream(way: Way) -> Iterator[Note]:
 def _leaderless(way: Way, name: str, *, is_sure: bool) -> Iterator[Note]:
     """Yield the notes on a stream that the meta leader lists without a response from its leader."""
     down = [node.name for node in way.cluster.nodes if node.is_down]
-    detail = "A stream needs most of its replicas for a leader: with two replicas, it needs both."
+    detail = "A stream needs a majority of its replicas for a leader: with one or two replicas, it needs all."
     fix = f"Start {join_names(down)}" if down else "Check that the nodes of its replicas run and have routes"
     yield failed(f"Stream {name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
 
@@ -67,8 +67,10 @@ def _absent(way: Way) -> Iterator[Note]:
     if others and not about.account:
         yield unseen(f"account was named, and {others} have this stream")
         return
-    names = [stream.name for stream in streams if about.account in {"", stream.account}]
-    names += unanswered_streams(way)
+    names = listed_streams(way)
+    if about.stream in names:
+        yield unseen(f"response from the node that leads {about.stream}")
+        return
     yield from way.found("QU001 JS006 JS005 DL006? JS013? JS020? JS015?")
     if lacking := gaps_in_streams(way):
         yield from lacking
@@ -161,8 +163,7 @@ def mirror(way: Way) -> Iterator[Note]:
         findings = [*way.found(_MIRROR)]
         yield from (note for note in way.checked(_MIRROR) if note.is_unchecked)
         is_broken = bool(findings or (upstream and (upstream.error or upstream.active < 0)))
-        is_listed = way.cluster.stream(found.account, name) is not None or name in unanswered_streams(way)
-        if is_broken and not api and not is_listed and not gaps_in_streams(way):
+        if is_broken and not api and name not in listed_streams(way) and not gaps_in_streams(way):
             yield from way.found("JS005", Complaint(stream=name))
             fix = "Create the origin, or correct its name. An origin in another account needs `external`"
             yield failed(f"Account {way.name()} has no stream {name}, the origin of {found.name}", fix)

@@ -56,7 +56,7 @@ def test_a_stream_without_a_leader_exists(start, version):
         assert "backup" not in answer["cause"]
         answer = await as_user(tenant, "no responders", "--subject", "orders.new")
         assert "No client or stream subscribes" not in answer["text"]
-        assert answer["states"]["subscriber"] == "not seen"
+        assert answer["states"]["stream"] != "passed"
 
     run_with_tenant(lab, case)
 
