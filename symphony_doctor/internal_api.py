@@ -12,7 +12,9 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Evidence, Gap, Kind, Missing, Node, Seen, known
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.logs.messages import is_refused_login
+from symphony_doctor.formats.nats.known_errors import KnownError, exact_error
 from symphony_doctor.model import retention, timing
+from symphony_doctor.model.access import RefusedLogin
 from symphony_doctor.model.ages import is_new, read_at, reported_at
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import doctor_command, shell_line
@@ -129,7 +131,9 @@ __all__ = [
     "ClientLoad",
     "CopySamples",
     "EntryKind",
+    "KnownError",
     "MetaStore",
+    "RefusedLogin",
     "ScaleStream",
     "Share",
     "StoreDamage",
@@ -142,6 +146,7 @@ __all__ = [
     "denied_data",
     "doctor_command",
     "edit_stream",
+    "exact_error",
     "failed_path",
     "format_address",
     "gaps_in",

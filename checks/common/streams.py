@@ -7,6 +7,9 @@ from symphony_doctor.internal_api import MetaStore, retention
 
 from .wording import by_server_name, listing
 
+PAIR = 2
+TWO_REPLICAS = "With 2 replicas, a stream survives no failure: each write needs both."
+
 
 def subject_of(stream: Stream) -> Subject:
     """Return what a finding on a stream is about."""

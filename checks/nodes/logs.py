@@ -22,7 +22,7 @@ from symphony_doctor.api import (
     is_account_key,
     on_each,
 )
-from symphony_doctor.internal_api import by_key, node_finding
+from symphony_doctor.internal_api import by_key, exact_error, node_finding
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, anywhere, of_same_account, on_same_node
 from ..common.handshakes import TLS, handshake_cause
@@ -262,18 +262,21 @@ def log_route_errors(
         peers = sorted({each.event.peer for each in stating if each.event.peer})
         dialled = (each for each in found if reason == UNREACHABLE and each.event.peer)
         dials = dict(dial_failure(each.node, each.event.peer, each.event.error) for each in dialled)
+        known = None if cause or dials else exact_error(found[0].event.text)
+        remote = "The log does not name the remote peer."
+        if peers:
+            remote = f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."
         yield node_finding(
             title=f"The log of {listing(nodes)} still reports route errors: "
             + (cause.words if cause else ", ".join(dials) or _REASONS.get(reason, reason)),
-            detail=f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."
-            if peers
-            else "The log does not name the remote peer.",
+            detail=f"{known.cause}. {remote}" if known else remote,
             subject=Subject("route", f"{reason} in the log"),
             nodes=nodes,
             evidence=(each.entry("stable routes") for each in found),
             remedies=(
                 *(follow_moved_node(cluster) if dials else ()),
                 *((cause.remedy,) if cause else dials.values()),
+                *((Remedy(known.advice, ()),) if known else ()),
                 Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,)),
                 check_log(nodes, 500),
             ),

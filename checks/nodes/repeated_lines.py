@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from msgspec import Struct
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -25,7 +26,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import node_finding
+from symphony_doctor.internal_api import exact_error, node_finding
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, STORE_OUTDATED, anywhere, on_same_node
 from ..common.ongoing_complaints import current_logs, duration, end_of
@@ -38,7 +39,7 @@ _OUTAGES = ("QU001", "JS006", "JS019", "CF002", "DL002", "DL007", "RT001", "RT00
             "RT010", "RT011", "SV008", "AC009")  # fmt: skip
 """Faults about which every server complains, in many ways."""
 
-_OF_NODE = ("SV004", "SV006", "JS016", "JS018", "AC003", "AC010", "CF004", "DL001")
+_OF_NODE = ("SV004", "SV006", "SV019", "JS016", "JS018", "AC003", "AC010", "CF004", "DL001")
 
 _SETTLING = 10.0
 """Seconds after a start, an election or a reload in which lines do not count."""
@@ -86,7 +87,9 @@ def log_repeated_complaint(
 ) -> Iterator[Finding | Gap]:
     """A server repeats a warning or an error, and no other finding explains it.
 
-    What it means: something fails again and again. The doctor does not know the cause, and shows the server's own line.
+    What it means: something fails again and again. The doctor shows the server's own line. If its table of errors has
+    the line, it adds the cause and the remedy. Findings that follow from the line are shown as related, such as the
+    failed health check of a node with a damaged store. The line then has their severity.
 
     How it is seen: the log contains at least least_lines warnings or errors that differ only in names and numbers. Only
     lines after the last start, election, reload or reconnection of a server count. They are a warning if they still
@@ -205,7 +208,7 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
         setting = SettingChange("jetstream.strict", "set", "false")
         remedies.append(edit("nats.config", (node.name for node in cluster.nodes), change, setting=setting))
     effect = "The field is ignored" if is_accepted else "The requests fail" if flaw else "No other finding explains it"
-    return node_finding(
+    finding = node_finding(
         title=f"{listing(nodes)} repeatedly {reports} a problem{about}: {message}",
         detail=f"The log of {first.node} contains this line {_frequency(first)}. {effect}.",
         subject=subject,
@@ -216,6 +219,21 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
         ),
         remedies=remedies,
         severity=None if first.is_ongoing and not is_accepted else Severity.INFO,
+    )
+    return finding if flaw else _with_cause(finding, first)
+
+
+def _with_cause(finding: Finding, complaint: _Complaint) -> Finding:
+    """Add the cause, the remedy and the symptoms of a line that the table of errors has."""
+    known = exact_error(complaint.line.message)
+    if known is None:
+        return finding
+    symptoms = tuple(known.symptoms.split()) if complaint.is_ongoing else ()
+    return replace(
+        finding,
+        detail=f"{known.cause}. The log of {complaint.node} contains this line {_frequency(complaint)}.",
+        remedies=(Remedy(known.advice, ()), *finding.remedies),
+        explains=symptoms,
     )
 
 

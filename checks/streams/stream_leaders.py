@@ -30,7 +30,7 @@ from ..common.causes import (
 )
 from ..common.clocks import electing
 from ..common.samples import seconds_between
-from ..common.streams import subject_of
+from ..common.streams import PAIR, TWO_REPLICAS, subject_of
 from ..common.wording import account_words, by_server_name
 from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM
 
@@ -86,12 +86,17 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     for stream in leaderless if not young else ():
         nodes = tuple(sorted(stream.listed_by or stream.assigned))
         where = "JSZ" if stream.listed_by else "STREAM.LIST"
+        detail = "The servers refuse writes until a majority of its replicas is up and connected."
+        remedies = [Remedy("Find the nodes that are down and start them", (REPORT_JETSTREAM, LIST_SERVERS))]
+        if stream.config.num_replicas == PAIR < cluster.size:
+            detail = f"{detail} {TWO_REPLICAS}"
+            remedies.append(Remedy("When it has a leader again, scale it to 3 replicas", ()))
         yield node_finding(
             title=f"Stream {stream.name} has no leader",
-            detail="The servers refuse writes until a majority of its replicas is up and connected.",
+            detail=detail,
             subject=subject_of(stream),
             evidence=(EvidenceEntry(node, where, "a leader", "none") for node in nodes),
-            remedies=Remedy("Find the nodes that are down and start them", (REPORT_JETSTREAM, LIST_SERVERS)),
+            remedies=remedies,
         )
 
 

@@ -55,7 +55,7 @@ from ..common.causes import (
     of_same_subject,
     of_subject_on_node,
 )
-from ..common.streams import members_of, subject_of
+from ..common.streams import PAIR, TWO_REPLICAS, members_of, subject_of
 from ..common.unread import find_out
 from ..common.wording import account_words, by_server_name, listing, login, short_key, verb
 from ..remedies.backups import back_up_stream, restore_stream
@@ -118,6 +118,8 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
             awaited = list(holders)
         elif had == 1:
             detail = f"If {listing(holders)} fails, the data of the stream is lost."
+        elif had == PAIR:
+            detail = TWO_REPLICAS
         if awaited:
             is_up = f"{listing(awaited)} {verb(len(awaited), 'is', 'are')} up"
             condition = is_up if down.issuperset(awaited) else f"JetStream runs on {listing(awaited)}"

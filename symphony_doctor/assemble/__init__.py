@@ -47,7 +47,7 @@ from symphony_doctor.assemble.node_draft import NodeDraft, with_probes
 from symphony_doctor.assemble.reported_settings import with_reported_settings
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.assemble.server_state import unreachable_servers
-from symphony_doctor.model.access import Means, UsedAccess
+from symphony_doctor.model.access import Means, RefusedLogin, UsedAccess
 from symphony_doctor.model.cluster import NO_BACKUPS, Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Located, Token
@@ -132,6 +132,7 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         unseen=(*unreachable_addresses(members, answers), *doubles, *unread_logs(given)),
         access=_access((each for each in every if isinstance(each, UsedAccess)), nodes),
         listings=listings,
+        refused_logins=tuple(sorted({each for each in every if isinstance(each, RefusedLogin)}, key=repr)),
     )
 
 

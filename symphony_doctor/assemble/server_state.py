@@ -121,7 +121,7 @@ def _why_unasked(node: Node, scope: Scope) -> Missing:
 def _responding(node: Node) -> Seen[Running] | None:
     if isinstance(node.server, Seen):
         return Seen(Running(up=True, how="its server responds"), "VARZ")
-    if isinstance(node.greeting, Seen):
+    if isinstance(node.greeting, Seen) or node.greeting.reason is Reason.TOO_MANY_CLIENTS:
         return Seen(Running(up=True, how="its client port responds"), node.greeting.where)
     if isinstance(node.ping, Seen):
         return Seen(Running(up=True, how="its server responds"), node.ping.where)

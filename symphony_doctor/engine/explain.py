@@ -1,8 +1,8 @@
 """Folds findings under the ones that explain them, and puts root causes first.
 
-What explains what is said by each check (``explained_by``); here is only how it is matched, so no check
-is known by name. Of several explanations the first that the check names wins. The order in which nodes
-were looked at and checks yielded does not matter.
+What explains what is said by each check (``explained_by``) or by a finding (``explains``); here is only how it is
+matched, so no check is known by name. Of several explanations the first that the check names wins. The order in which
+nodes were looked at and checks yielded does not matter.
 """
 
 from __future__ import annotations
@@ -46,7 +46,14 @@ def _with_causes(findings: Iterable[ReportedFinding], checks: Mapping[str, Check
         cause = _cause(item, checks[item.code], candidates, causes)
         if cause is not None:
             causes[item.id] = cause
-    return [replace(item, cause=causes.get(item.id)) for item in found]
+    severities = {item.id: item.severity for item in found}
+    for item in found:
+        for symptom in candidates.symptoms_of(item):
+            if symptom.id not in causes and not _leads_to(item.id, symptom.id, causes):
+                causes[symptom.id] = item.id
+                # the cause takes the place of its symptom among the root causes
+                severities[item.id] = max(severities[item.id], symptom.severity)
+    return [replace(item, cause=causes.get(item.id), severity=severities[item.id]) for item in found]
 
 
 def finding_id(code: str, finding: Finding) -> str:
@@ -118,6 +125,15 @@ class _Candidates:
         for key in _keys(item, because.same):
             yield from self._tables[because].get(key, ())
 
+    def symptoms_of(self, item: ReportedFinding) -> Iterator[ReportedFinding]:
+        """Yield the findings that ``item`` claims to explain. One about a stream explains no other stream."""
+        subject = item.finding.subject
+        for code in item.finding.explains:
+            for other in self.of(item, Because(code, Same.NODES)):
+                are_streams = subject.kind == other.finding.subject.kind == "stream"
+                if not are_streams or subject == other.finding.subject:
+                    yield other
+
 
 def _fits(item: ReportedFinding, because: Because) -> bool:
     if because.kind is not None and item.finding.subject.kind != because.kind:
@@ -140,7 +156,8 @@ def _cause(item: ReportedFinding, check: Check, candidates: _Candidates, causes:
         for other in candidates.of(item, because):
             # an informational finding does not cause a problem
             can_explain = other.severity > Severity.INFO or item.severity is Severity.INFO
-            if can_explain and not _leads_to(other.id, item.id, causes):
+            is_own_symptom = other.code in item.finding.explains
+            if can_explain and not is_own_symptom and not _leads_to(other.id, item.id, causes):
                 return other.id
     return None
 

@@ -19,7 +19,10 @@ def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence
         return outcomes
     fallbacks = {each.check.code for each in outcomes if each.check.is_fallback}
     found = explain(outcomes)
-    subjects = {each.finding.subject for each in found if each.code not in fallbacks and each.severity > Severity.INFO}
+    own_ids = {each.id for each in found if each.code in fallbacks}
+    # the symptoms of such a finding do not explain it
+    others = [each for each in found if each.id not in own_ids and each.cause not in own_ids]
+    subjects = {each.finding.subject for each in others if each.severity > Severity.INFO}
     covered = {each for subject in subjects for each in _objects(subject)}
     explained = {
         (each.code, each.finding)

@@ -44,6 +44,16 @@ class UsedAccess(Struct, frozen=True):
     failure: Missing | None = None
 
 
+class RefusedLogin(Struct, frozen=True):
+    """A login of the doctor that a server refused. ``account`` is the public key of the user's account, if known."""
+
+    server_name: str
+    account: str
+    refusal: Missing
+    is_accepted_elsewhere: bool = False
+    """another server has let the same user in"""
+
+
 def user_signers(account: Token, operators: Iterable[Token]) -> frozenset[str]:
     """Return the public keys that can sign users of an account and choose their permissions."""
     keys = frozenset(account.signing_keys).difference(account.scoped_keys)

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.access import UsedAccess
+from symphony_doctor.model.access import RefusedLogin, UsedAccess
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.backups import Backups, BackupSummary
 from symphony_doctor.model.certificate import Certificate, PortCertificate
@@ -346,6 +346,9 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
 
     backups: Evidence[Backups] = NO_BACKUPS
     """the backups in the directory that the inventory names"""
+
+    refused_logins: tuple[RefusedLogin, ...] = ()
+    """the doctor's own logins that servers refused, other than for invalid credentials that it was given"""
 
     def node(self, name: str) -> Node | None:
         """Return the node of that name."""

@@ -158,6 +158,8 @@ class Finding(Struct, frozen=True):
     """the decision that a person must make before the repair, as an imperative sentence without a full stop"""
     former_subjects: tuple[Subject, ...] = ()
     """the subjects under which earlier releases reported this finding; their mutes and baselines still apply"""
+    explains: tuple[str, ...] = ()
+    """the codes of findings on the same node that follow from this one, unless their own check names a cause"""
 
 
 class Gap(Struct, frozen=True):

@@ -79,6 +79,9 @@ class Reason(StrEnum):
     TOO_MANY_CLIENTS = "too many clients", State.DENIED, "{where} refuses new clients: {detail}"
     """The detail is the server's message about the limit."""
 
+    LOGIN_REFUSED = "login refused", State.DENIED, "{where} refused the login: {detail}"
+    """The detail is the server's error, which is neither about the credentials nor about a limit of connections."""
+
     NOT_ALLOWED = "request not allowed", State.DENIED, "{where}: the credentials do not allow this request"
     """The user may send other requests to the system account."""
 

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.access import UsedAccess
+from symphony_doctor.model.access import RefusedLogin, UsedAccess
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.backups import Backups
 from symphony_doctor.model.certificate import Certificate, PortCertificate
@@ -272,6 +272,7 @@ Observation: TypeAlias = (
     | StreamListing
     | WalkedPaths
     | BackupDirectory
+    | RefusedLogin
 )
 
 

@@ -6,11 +6,15 @@ import re
 import tomllib
 from functools import cache
 from importlib.resources import files
+from typing import Final
 
 import msgspec
 from msgspec import Struct
 
 from symphony_doctor.model.command import with_doctor_commands
+
+_NAMES: Final = r"""'[^' ]* > [^']*'|"[^"]*["]"""
+"""The quoted names in a server's message. Tenants choose them, so they can contain any words."""
 
 
 class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
@@ -27,6 +31,8 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     shows: str = ""
     is_routine: bool = False
     is_transient: bool = False
+    is_exact: bool = False
+    symptoms: str = ""
 
     @property
     def advice(self) -> str:
@@ -62,3 +68,12 @@ def known_error(text: str) -> KnownError | None:
     words = f"{text}\n{re.sub('_|(?<=[a-z])(?=[A-Z])', ' ', text)}"
     every = known_errors() if text else ()
     return next((it for it in every if codes & {*it.codes} or re.search(f"(?im){it.text}", words)), None)
+
+
+def exact_error(message: str) -> KnownError | None:
+    """Return the entry whose cause is certain for a server's own message: a line of its log, or a refusal."""
+    if "Client Error " in message:
+        return None  # the server repeats any text that a client sends
+    without_names = re.sub(_NAMES, '""', message)
+    exact = (error for error in known_errors() if error.is_exact)
+    return next((error for error in exact if re.search(f"(?i){error.text}", without_names)), None)

@@ -21,6 +21,7 @@ from symphony_doctor.sources.nats.cluster import Inquiry
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.extensions import ping_extensions
 from symphony_doctor.sources.nats.finder import ServerFinder
+from symphony_doctor.sources.nats.refusals import refused_logins
 from symphony_doctor.sources.nats.services import cluster_info
 from symphony_doctor.sources.observation import ExtensionAnswers, NodeFiles, Observation, ServerAnswers, ServiceAnswer
 from symphony_doctor.sources.reading import Reading
@@ -81,7 +82,9 @@ class ServerQuery(Struct, frozen=True):
         while left:
             user = left.pop(0)
             found = await Inquiry(self.finder, user, self.reading, self.seconds, self.tell).run()
-            servers = [each.server for each in found if isinstance(each, ServerAnswers)]
+            answers = [each for each in found if isinstance(each, ServerAnswers)]
+            servers = [each.server for each in answers]
+            notes += refused_logins(user, answers)
             used = UsedAccess(Means.SYSTEM_SEED if user.made else Means.SYSTEM_CREDENTIALS, user.label)
             if any(isinstance(each, Seen) for each in servers):
                 return [*found, *notes, used], True, [*ordinary, *(each for each in left if each.made is None)]
@@ -103,7 +106,7 @@ class ServerQuery(Struct, frozen=True):
             return []
         means = Means.SYMPHONY_SEED if user.made else Means.ACCOUNT_CREDENTIALS
         used = [UsedAccess(means, user.label, view.account)] if view.account or user.made is None else []
-        return [*view.servers, *used, *filter(None, (view.listing,))]
+        return [*view.servers, *used, *refused_logins(user, view.servers), *filter(None, (view.listing,))]
 
     async def _monitoring(self) -> list[Observation]:
         if not any(each.has_monitoring_port for each in self.files):

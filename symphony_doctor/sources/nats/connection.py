@@ -20,7 +20,7 @@ from nats.aio.transport import Transport
 
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.polling import now
 from symphony_doctor.sources.deadline import Deadline, connection_failure
@@ -28,6 +28,7 @@ from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sig
 from symphony_doctor.sources.nats.info import Info, greeting_of
 from symphony_doctor.sources.nats.monitoring import Envelope, Identified, UserInfo
 from symphony_doctor.sources.nats.own_users import USER_INFO
+from symphony_doctor.sources.nats.refusals import early_refusal, stated_refusal
 from symphony_doctor.sources.nats.transport import DoctorTransport
 from symphony_doctor.sources.observation import Record
 from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER
@@ -202,7 +203,10 @@ async def _open(
     except TimeoutError:
         raise RefusedError(Missing.of(Reason.TIMED_OUT, address, "during the login")) from None
     except Exception as error:  # noqa: BLE001 - the client trusts INFO: any type of value in it can end in any error
-        raise RefusedError(_refusal(error, address, credentials)) from None
+        refusal = _refusal(error, address, credentials)
+        if refusal.state is not State.DENIED and not isinstance(error, ssl.SSLCertVerificationError):
+            refusal = await early_refusal(address, deadline) or refusal
+        raise RefusedError(refusal) from None
 
 
 async def _introduce(client: _Client, address: str, credentials: Credentials, greeting: Greeting) -> Connection:
@@ -235,9 +239,9 @@ async def _introduce(client: _Client, address: str, credentials: Credentials, gr
 
 
 def _refusal(error: BaseException, address: str, credentials: Credentials) -> Missing:
+    if (stated := stated_refusal(str(error), address)) is not None:
+        return stated
     text = str(error).lower()
-    if "connections exceeded" in text:
-        return Missing.of(Reason.TOO_MANY_CLIENTS, address, text.removeprefix("nats: ").strip("'"))
     claims = credentials.claims
     if "auth" in text and claims is not None and claims.expires_at is not None and claims.expires_at <= time.time():
         return Missing.of(Reason.CREDENTIALS_EXPIRED, address, name=credentials.label)

@@ -26,6 +26,7 @@ from symphony_doctor.model.server import Greeting, RouteGreeting
 from symphony_doctor.sources.connecting import open_connection
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats import tls
+from symphony_doctor.sources.nats.refusals import stated_refusal
 
 T_co = TypeVar("T_co", covariant=True)
 T = TypeVar("T", bound=Struct)
@@ -239,7 +240,8 @@ def _parse(line: bytes, where: str, understand: Callable[[Info], T | str]) -> tu
     if not line:
         return Missing.of(Reason.CLOSED, where), None
     if not line.startswith(b"INFO "):
-        return _garbage(where), None
+        # a full server with ``handshake_first`` sends its error in place of the handshake
+        return stated_refusal(line.decode(errors="replace"), where) or _garbage(where), None
     try:
         info = msgspec.json.decode(line[5:], type=Info)
     except (*NOT_JSON, ValueError):

@@ -110,6 +110,7 @@ SAME: Mapping[str, str] = {
     "ID006 edit": "CF010 edit",
     "ID006 restart": "AC006 restart",
     "SV006 edit": "CF010 edit",
+    "SV019 edit": "CF010 edit",
     "CF011 restart": "AC006 restart",
     "SV003 restart": "AC006 restart",
     "DL001 share_identity": "ID004 share_identity",

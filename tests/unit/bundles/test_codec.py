@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import fields
 
 from symphony_doctor.bundles.codec import CodecError, codec
-from symphony_doctor.model.access import UsedAccess
+from symphony_doctor.model.access import RefusedLogin, UsedAccess
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Missing, Seen, State
 from symphony_doctor.model.jetstream import StreamListing
@@ -93,6 +93,7 @@ def test_any_observation_comes_back_equal(observation: Observation) -> None:
 EVERY = (
     NodeFiles, ServerAnswers, RouteProbe, PortProbe, ResolverPack, LoadBalancerFile, GivenLog, UiAnswers,
     ServiceAnswer, ExtensionAnswers, GivenCredentials, UsedAccess, StreamListing, WalkedPaths, BackupDirectory,
+    RefusedLogin,
 )  # fmt: skip
 
 

@@ -104,7 +104,7 @@ def test_the_lines_of_a_scaling_count_only_if_they_last() -> None:
 def test_lg005_near_miss_repaired_a_minute_ago() -> None:
     """Lines that have stopped are information for 15 minutes; those of a catch-up are not reported."""
     finding = only("LG005", logged(*repeating(STORE_FAILS, 600, 60)))
-    assert (finding.severity, finding.detail.partition(", ")[2][:13]) == (Severity.INFO, "last 60 s ago")
+    assert (finding.severity, finding.detail.rpartition(", ")[2][:13]) == (Severity.INFO, "last 60 s ago")
     assert silent("LG005", logged(*repeating(STORE_FAILS, 1500, 902)))
     assert silent("LG005", logged(*repeating(STALLED, 600, 60)))
 
@@ -232,8 +232,9 @@ def test_a_finding_on_the_same_stream_explains_a_line_and_one_on_another_does_no
 def test_a_failed_health_check_explains_the_lines_of_its_node_only() -> None:
     sick = changed(healthy(), "node2", health=Seen(Health(ok=False, problems=("not current",)), "HEALTHZ"))
     sick = replace(sick, earlier=Seen(replace(sick, earlier=ONE_SAMPLE), "earlier"))
-    assert reported(logged(*repeating(STORE_FAILS), cluster=sick)) == [("SV004", "node2")]
-    assert ("LG005", "KV_jobs") in reported(logged(*repeating(STORE_FAILS), cluster=sick, node="node3"))
+    unknown = repeating(f"[WRN] Something new went wrong with '{USER} > KV_jobs'")
+    assert reported(logged(*unknown, cluster=sick)) == [("SV004", "node2")]
+    assert ("LG005", "KV_jobs") in reported(logged(*unknown, cluster=sick, node="node3"))
 
 
 INVALID = f"[WRN] Invalid JetStream request '{USER} > $JS.API.STREAM.CREATE.A': json: "

@@ -1,0 +1,157 @@
+"""Servers that refuse the doctor's own login."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Inspect,
+    Iterator,
+    Kind,
+    Missing,
+    Node,
+    Reason,
+    Remedy,
+    Seen,
+    Severity,
+    Subject,
+    check,
+)
+from symphony_doctor.internal_api import RefusedLogin, by_key, exact_error, gaps_of, node_finding, one_sample
+
+from ..common.causes import DIVIDED, REJECTED, SLOW_SERVER, anywhere, on_same_node
+from ..common.wording import account_words, by_server_name, listing, verb
+from ..remedies.commands import check_log, edit
+
+_OF_IDENTITY = ("ID003", "ID005", "ID006", "AC001", "AC002", "AC003", "AC009", "AC012", "CF004", "CF006", "CF008",
+                "CF011", "CF014", "SV002")  # fmt: skip
+"""Faults that make servers refuse a user who is valid by the files."""
+
+_Refusals = list[tuple[Node, RefusedLogin]]
+
+
+@one_sample("a refusal is the server's own statement")
+@check(
+    "SV019",
+    name="login-refused",
+    severity=Severity.ERROR,
+    needs=(Kind.GREETING,),
+    is_fallback=True,
+    explained_by=(
+        *DIVIDED,
+        REJECTED,
+        *SLOW_SERVER,
+        *on_same_node("SV017"),
+        *anywhere(*_OF_IDENTITY, severity=Severity.ERROR),
+    ),
+)
+def login_refused(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A server refuses the doctor's own login, and no other finding explains it.
+
+    What it means: at max_connections, or at the connection limit of an account, the server refuses other new clients
+    too. That is an error. Any other refusal is a warning, because it may concern only some clients. If all servers
+    reject a user that a seed in symphony.config has signed, it is information.
+
+    How it is seen: the server responds to the login with an error, such as 'maximum connections exceeded'. If the
+    doctor can still read the numbers of connections, SV006 and AC007 report these limits instead. Invalid credentials
+    that you gave to the doctor are not a finding.
+
+    What else it could be: the doctor's own connections took the last free places. It opens up to four to each server.
+
+    By hand: find the clients that hold the connections, and close those that are not needed. Otherwise raise the limit
+    that the error names.
+
+    Verify: `symphony-doctor run` can log in to every node.
+    """
+    yield from gaps_of(cluster, Kind.GREETING)
+    evident = [(node, login) for node, login in _refusals(cluster) if _is_evidence(cluster, node, login)]
+    by_error = by_key((_subject_name(login), (node, login)) for node, login in evident)
+    for name, same in sorted(by_error.items()):
+        yield _finding(cluster, Subject("cluster", name), same)
+
+
+def _refusals(cluster: Cluster) -> Iterator[tuple[Node, RefusedLogin]]:
+    nodes = by_server_name(cluster)
+    for login in cluster.refused_logins:
+        if login.server_name in nodes:
+            yield nodes[login.server_name], login
+    for node in cluster.nodes:
+        if isinstance(node.greeting, Missing) and node.greeting.reason is Reason.TOO_MANY_CLIENTS:
+            yield node, RefusedLogin(node.peer_name, "", node.greeting)
+
+
+def _is_account_limit(login: RefusedLogin) -> bool:
+    return login.refusal.reason is Reason.TOO_MANY_CLIENTS and "account" in login.refusal.detail
+
+
+def _is_evidence(cluster: Cluster, node: Node, login: RefusedLogin) -> bool:
+    """Tell whether a refusal shows something that no other check can see."""
+    if _is_account_limit(login):
+        servers = [member.server.value for member in cluster.nodes if isinstance(member.server, Seen)]
+        is_counted = any(server.account_connections is not None for server in servers)
+        # the limit is for all servers together, so a login that succeeded can have taken the last place
+        return not is_counted and not login.is_accepted_elsewhere
+    if login.refusal.reason is Reason.TOO_MANY_CLIENTS:
+        return not isinstance(node.server, Seen)
+    if login.refusal.reason is Reason.IDENTITY_REFUSED:
+        return not login.is_accepted_elsewhere
+    return True
+
+
+def _subject_name(login: RefusedLogin) -> str:
+    if _is_account_limit(login):
+        return f"connections of {login.account}"
+    return login.refusal.detail or "login with a seed"
+
+
+def _finding(cluster: Cluster, subject: Subject, refusals: _Refusals) -> Finding:
+    by_node = {node.name: login for node, login in refusals}
+    names = sorted(by_node)
+    login = by_node[names[0]]
+    refuse = f"{listing(names)} {verb(len(names), 'refuses', 'refuse')}"
+    error = login.refusal.detail
+    known = exact_error(error)
+    detail = f"{known.cause}." if known else "The doctor does not know the cause of this error."
+    remedies = [Remedy(known.advice, ())] if known else []
+    severity = Severity.ERROR
+    if _is_account_limit(login):
+        account = f"account {account_words(cluster, login.account)}" if login.account else "the doctor's account"
+        title = f"{refuse} new clients of {account}: {error}"
+    elif login.refusal.reason is Reason.TOO_MANY_CLIENTS:
+        title = f"{refuse} new clients: {error}"
+        remedies = list(_make_room(refusals, names))
+    elif login.refusal.reason is Reason.IDENTITY_REFUSED:
+        title = f"{refuse} a user that a seed in symphony.config has signed"
+        detail = "The servers may use another JWT of its account than the files contain, or an auth callout."
+        severity = Severity.INFO
+    else:
+        title = f"{refuse} the login of the doctor: {error}"
+        severity = Severity.WARNING
+    return node_finding(
+        title=title,
+        detail=detail,
+        subject=subject,
+        evidence=(_evidence(name, by_node[name]) for name in names),
+        remedies=remedies or check_log(names, 200, "for the reason"),
+        severity=severity,
+        is_independent=login.refusal.reason is Reason.TOO_MANY_CLIENTS,
+    )
+
+
+def _evidence(node: str, login: RefusedLogin) -> EvidenceEntry:
+    return EvidenceEntry(node, login.refusal.where, "an accepted login", login.refusal.why)
+
+
+def _make_room(refusals: _Refusals, names: list[str]) -> Iterator[Remedy]:
+    """Yield remedies that need no login: the servers would refuse the nats command line too."""
+    node = next(node for node, _ in refusals if node.name == names[0])
+    sockets: tuple[str, ...] = ("ss", "-tn", "state", "established")
+    if isinstance(node.listeners, Seen) and isinstance(node.listeners.value.client, Seen):
+        sockets += ("sport", f":{node.listeners.value.client.value}")
+    yield Remedy(
+        "Stop the clients that hold connections which they do not need. This shows their addresses",
+        (Inspect(sockets, is_inside=True, node=node.name),),
+    )
+    yield edit("nats.config", names, "raise max_connections, if all of these clients are needed")
