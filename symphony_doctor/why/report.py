@@ -46,6 +46,8 @@ class Result(Struct, frozen=True):
     next_step: tuple[str, tuple[str, ...]]
     old_release: str = ""
     """a sentence on a server that runs an old patch release"""
+    user_file: str = ""
+    """the credentials of ``--as``, if they were the only access to the servers"""
 
     @property
     def explanation(self) -> str:
@@ -164,7 +166,9 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
     for other in filter(None, [] if verbose or is_short else others[:2]):
         page.add((cut(f"Also (-v): {other.title}", page.width), ""))
     if result.other_problems:
-        page.wrap([(f"{doctor_command('run')} reports {plural(result.other_problems, 'other problem')}.", "yellow")])
+        # the diagnosis has also used the credentials of --as
+        run = doctor_command("run", *(("--creds", result.user_file) if result.user_file else ()))
+        page.wrap([(f"{run} reports {plural(result.other_problems, 'other problem')}.", "yellow")])
     if answer.failed:
         page.wrap([(f"The first link that fails: {answer.failed}.", "bold red")])
         return page

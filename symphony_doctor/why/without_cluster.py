@@ -15,7 +15,7 @@ from symphony_doctor.why.report import SCHEMA
 from symphony_doctor.why.way import LinkState
 
 QUESTIONS: Final = {
-    "account": "Does each node have a valid JWT?",
+    "account": "Does each node have a valid JWT, and does the account have room?",
     "login": "Can the user log in, within the limits?",
     "permission": "May the user send the request and get the reply?",
     "import": "Is the import in effect on each server?",

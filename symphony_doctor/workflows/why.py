@@ -13,6 +13,7 @@ from msgspec.structs import asdict, replace
 from symphony_doctor.engine.mute import has_mute
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
+from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
@@ -133,7 +134,10 @@ def _result(way: Way, request: Request, given: Complaint, user: Credentials | No
     step = _next_step(replace(way, report=report), request, given, user)
     report = replace(report, findings=(*(by_id[each] for each in roots), *related))
     named = replace(way.complaint, account=way.name())
-    return Result(named, answer, report, meaning, settings, others, step, old_patch_release(way.cluster))
+    has_other_access = any(access.means is not Means.ACCOUNT_CREDENTIALS for access in way.cluster.access)
+    user_file = user.label if user is not None and not (has_other_access or request.credentials) else ""
+    old_release = old_patch_release(way.cluster)
+    return Result(named, answer, report, meaning, settings, others, step, old_release, user_file)
 
 
 def _next_step(way: Way, request: Request, given: Complaint, user: Credentials | None) -> tuple[str, tuple[str, ...]]:

@@ -17,7 +17,6 @@ def version():
     return NEWEST
 
 
-@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", CASES)
 def test_a_dropped_response_only_weakens_the_answer(name, lab, monkeypatch):  # noqa: F811
     monkeypatch.setattr(Tenant, "drops_responses", True)

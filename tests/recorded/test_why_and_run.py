@@ -1,0 +1,81 @@
+"""`why` on the recordings of all faults: it knows what `run` knows, and claims no more with less evidence."""
+
+import json
+
+import pytest
+
+from tests.support.program import call
+from tests.support.recordings import recording, recordings
+from tests.support.weaker_answers import stronger_statements, violations
+
+FAULTS = [
+    *(made.bundle("both") for made in recordings("lab")),
+    *(bundle for made in recordings("checks") for bundle in sorted(made.folder.glob("[CDJ][LOS]*-found.tar.gz"))),
+]
+BUCKET = ("--account", "alice", "--bucket", "ext_jobs")
+
+
+def report_of(*arguments):
+    done = call(*arguments, "--json")
+    assert done.stdout, done.stderr
+    return json.loads(done.stdout)
+
+
+def names_of(finding):
+    """Return the options that name the stream or the consumer of a finding."""
+    stream, _, consumer = finding["subject"]["name"].partition(" > ")
+    return (
+        "--account",
+        finding["subject"]["account"],
+        "--stream",
+        stream,
+        *(("--consumer", consumer) if consumer else ()),
+    )
+
+
+def findings_of_streams(bundle):
+    """Return one finding of each check that reports a stream or a consumer."""
+    findings = report_of("run", "--bundle", bundle)["findings"]
+    of_streams = (finding for finding in findings if finding["subject"]["kind"] in {"stream", "consumer"})
+    return {finding["code"]: finding for finding in of_streams if finding["severity"] != "info"}
+
+
+@pytest.mark.extended
+def test_a_finding_about_the_named_stream_is_in_the_answer():
+    asked, missed = set(), []
+    for bundle in FAULTS:
+        for code, finding in findings_of_streams(bundle).items():
+            asked.add(code)
+            answer = report_of("why", "timeout", *names_of(finding), "--bundle", bundle)
+            if code not in {found["code"] for found in answer["findings"]}:
+                missed.append((bundle, code))
+    assert len(asked) > 15
+    assert missed == []
+
+
+@pytest.mark.parametrize(
+    ("fault", "words"),
+    [
+        ("replica-diverged", BUCKET),
+        ("dead-node", ("timeout", *BUCKET)),
+        ("missing-jwt", ("10039", "--account", "alice")),
+        ("stalled-mirror", ("--account", "alice")),
+    ],
+)
+@pytest.mark.extended
+def test_a_dropped_response_only_weakens_the_answer(fault, words):
+    count, stronger = violations(("why", *words, "--bundle", recording(f"lab/{fault}").bundle("both")))
+    assert count > 20
+    assert stronger == {}
+
+
+def test_the_comparison_notices_a_link_that_is_ruled_out_wrongly():
+    broken = report_of("why", *BUCKET, "--bundle", recording("lab/replica-diverged").bundle("both"))
+    healthy = report_of("why", *BUCKET, "--bundle", recording("lab/resolver-interval").bundle("both"))
+    assert "rules out stream" in stronger_statements(broken, healthy)
+    assert any(statement.startswith("fails stream") for statement in stronger_statements(healthy, broken))
+
+
+def test_a_skipped_check_rules_nothing_out():
+    answer = report_of("why", *BUCKET, "--bundle", recording("lab/resolver-interval").bundle("files"))
+    assert {link["state"] for link in answer["links"]} == {"not seen"}
