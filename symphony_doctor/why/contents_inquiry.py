@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from symphony_doctor.formats.nats.buckets import Bucket, is_chunk_subject
 from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.model import retention
@@ -57,8 +59,15 @@ async def read_contents(reader: StreamReader, subject: str, *, is_full: bool) ->
     if Bucket(reader.stream).has_objects and isinstance(subjects, Seen):
         described = [name for name in subjects.value if not is_chunk_subject(name.encode())]
         descriptions = await _last_messages(reader, _spread(described, _MOST_DESCRIPTIONS))
-        return Contents(count, subjects, descriptions, len(descriptions) == len(described), of_subject)
+        contents = Contents(count, subjects, descriptions, len(descriptions) == len(described), of_subject)
+        return replace(contents, orphan_age=await _orphan_age(reader, info.value, contents))
     return Contents(count, subjects, await _samples(reader, info.value, subjects), of_subject=of_subject)
+
+
+async def _orphan_age(reader: StreamReader, info: StreamInfo, contents: Contents) -> float | None:
+    largest = [subject for subject, _ in contents.orphaned_chunks().most_common(1)]
+    last = await _last_messages(reader, largest)
+    return info.ts.timestamp() - last[0].stored_at if last else None
 
 
 async def _samples(reader: StreamReader, info: StreamInfo, subjects: Evidence[dict[str, int]]) -> tuple[Revision, ...]:

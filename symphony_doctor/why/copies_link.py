@@ -28,11 +28,11 @@ def copies_link(way: Way) -> Iterator[Note]:
     if isinstance(entry.info, Missing):
         yield unseen(entry.info)
         return
-    last = entry.last.value
-    notes = [_origin(way, entry, origin) for origin in entry.origins]
-    notes += _replicas(way, entry, entry.info.value)
-    notes += _mirrors(way, last) if last is not None else ()
-    yield from notes
+    for origin in entry.origins:
+        yield _origin(way, entry, origin)
+    yield from _replicas(way, entry, entry.info.value)
+    if entry.last.value is not None:
+        yield from _mirrors(way, entry.last.value)
 
 
 def _not_read(what: str, why: str) -> Note:
@@ -56,7 +56,7 @@ def _replicas(way: Way, entry: Entry, info: StreamInfo) -> Iterator[Note]:
         yield unseen(entry.direct_reads if isinstance(entry.direct_reads, Missing) else "response of the leader")
         return
     answering = sorted({info.cluster.leader or "its server", *followers} - {*unasked})
-    yield Note(f"{join_names(answering)} {'has' if len(answering) == 1 else 'have'} {_result(expected)}")
+    yield Note(f"{join_names(answering)} {'returns' if len(answering) == 1 else 'return'} {_result(expected)}")
     if not unasked:
         return
     lacking = entry.direct_reads if isinstance(entry.direct_reads, Missing) else entry.direct_reads.lacking
@@ -74,7 +74,7 @@ def _difference(way: Way, entry: Entry, differing: list[DirectRead], expected: i
     first = differing[0]
     servers = sorted({read.server for read in differing if read.sequence == first.sequence and read.server})
     place = f"Direct gets on {join_names(servers)}" if servers else "Some direct gets"
-    title = f"{place} find {_result(first.sequence)} for {label_of(way)}; the leader has {_result(expected)}"
+    title = f"{place} find {_result(first.sequence)} for {label_of(way)}; the leader returns {_result(expected)}"
     detail = "Clients read from a random copy, so their results vary."
     mirrors = [
         stream.name

@@ -55,6 +55,8 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
     subject = _stored_subject(reader.stream, name, info.value)
     entry = Entry(reader.stream, info, await _last(reader, subject, info.value))
     entry.revisions = info.value.state.subjects.get(subject, 0)
+    if entry.revisions and isinstance(entry.last, Seen) and entry.last.value is None:
+        entry.last = await _confirm_unreadable(reader, subject)
     entry.is_from_leader = reader.can_ask_leader or not entry.revisions
     if isinstance(entry.last, Seen):
         await asyncio.gather(
@@ -92,6 +94,16 @@ async def _last(reader: StreamReader, subject: str, info: StreamInfo) -> Evidenc
     return await reader.last(subject) if subject in info.state.subjects else Seen(None, "STREAM.INFO")
 
 
+async def _confirm_unreadable(reader: StreamReader, subject: str) -> Evidence[Revision | None]:
+    """Return ``None`` if the stream still lists a subject whose message it does not return."""
+    await asyncio.sleep(_REPLICATION)
+    last = await reader.last(subject)
+    info = await reader.info(subject)
+    if isinstance(info, Missing):
+        return info
+    return last if subject in info.value.state.subjects else Missing.of(Reason.CHANGING, subject)
+
+
 async def _read_last(reader: StreamReader, subject: str) -> Evidence[Revision | None]:
     info = await reader.info(subject)
     if isinstance(info, Missing):
@@ -104,6 +116,8 @@ async def _read_last(reader: StreamReader, subject: str) -> Evidence[Revision | 
 
 async def _read_details(reader: StreamReader, entry: Entry, info: StreamInfo) -> None:
     last = entry.last.get()
+    if last is None and entry.revisions:
+        return
     if last is None:
         subjects = await reader.subjects(info)
         if isinstance(subjects, Missing):
@@ -170,7 +184,7 @@ async def _read_replicas(reader: StreamReader, entry: Entry, subject: str, info:
     if isinstance(reads, Seen) and any(read.sequence != expected for read in reads.value):
         await asyncio.sleep(_REPLICATION)
         reads = await _direct_reads(reader, subject, info, last)
-        again = await _read_last(reader, subject)
+        again = await (reader.last(subject) if entry.revisions else _read_last(reader, subject))
         if isinstance(again, Missing):
             reads = again
         elif isinstance(reads, Seen) and again.value != last:

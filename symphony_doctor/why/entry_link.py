@@ -11,7 +11,7 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.timing import NANOSECONDS
-from symphony_doctor.model.words import plural
+from symphony_doctor.model.words import cut_middle, plural
 from symphony_doctor.reports._words import clock, duration
 from symphony_doctor.why.entry_names import is_valid_key
 from symphony_doctor.why.stored import Entry, InfoConfig, ObjectDescription, Operation, Revision
@@ -24,6 +24,7 @@ _EXPIRY_DELAY: Final = 10.0
 """Seconds by which a healthy server can be late with the removal of a message."""
 
 _MOST_SHOWN: Final = 3
+_LONGEST_NAME: Final = 100
 _REMOVALS: Final = {
     Operation.DELETED: "was deleted by a client",
     Operation.PURGED: "was purged by a client",
@@ -44,7 +45,7 @@ def object_link(way: Way) -> Iterator[Note]:
 
 def label_of(way: Way) -> str:
     """Return ``key NAME`` or ``object NAME``."""
-    return f"{'object' if _is_object(way) else 'key'} {way.complaint.entry}"
+    return f"{'object' if _is_object(way) else 'key'} {cut_middle(way.complaint.entry, _LONGEST_NAME)}"
 
 
 def now_of(way: Way, entry: Entry) -> float:
@@ -83,6 +84,10 @@ def _judge(way: Way) -> Iterator[Note]:
         yield unseen(entry.last)
         if entry.revisions:
             yield Note(f"{entry.stream} has {plural(entry.revisions, 'message')} for it, possibly a delete marker")
+    elif entry.last.value is None and entry.revisions:
+        title = f"{entry.stream} lists {label_of(way)}, but a get finds no message"
+        fix = f"Check the stored copies with {doctor_command('verify')}, which offers the repair"
+        yield failed(title, fix, "A server also returns 'not found' for a message that is damaged.")
     elif entry.last.value is None:
         yield _absent(way, entry)
     elif entry.last.value.operation is Operation.WRITTEN:
@@ -144,11 +149,11 @@ def _removed(way: Way, entry: Entry, marker: Revision) -> Note:
 
 def _history(entry: Entry, now: float) -> str:
     shown = entry.earlier[::-1][:_MOST_SHOWN]
-    parts = [f"{revision.sequence} {revision.operation} {age_of(revision, now)}" for revision in shown]
+    parts = [f"revision {revision.sequence} {revision.operation} {age_of(revision, now)}" for revision in shown]
     others = entry.revisions - 1 - len(shown)
     if others > 0:
         parts.append(f"{others} not shown")
-    return f"Earlier revisions: {', '.join(parts)}." if parts else ""
+    return f"Earlier: {', '.join(parts)}." if parts else ""
 
 
 def _present(way: Way, entry: Entry, last: Revision) -> Iterator[Note]:
@@ -210,7 +215,7 @@ def _target(link: ObjectDescription) -> str:
 
 
 def _content(way: Way, entry: Entry, description: ObjectDescription | None) -> Iterator[Note]:
-    name = f"Object {way.complaint.entry}"
+    name = f"Object {cut_middle(way.complaint.entry, _LONGEST_NAME)}"
     fix = f"Put the object again. If you have no copy, {doctor_command('backup list')} shows the backups"
     if description is None:
         yield possible(f"{name} has a description in an unknown form", fix)

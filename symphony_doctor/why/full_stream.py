@@ -31,6 +31,9 @@ _NOTABLE: Final = 0.2
 _RECORD: Final = 30
 """The bytes that a file store adds to the subject and the payload of a message."""
 
+_ABANDONED: Final = 300.0
+"""Seconds without a chunk after which an upload is not expected to end. A purge would destroy one that does."""
+
 _MARKER_HEADER: Final = 35
 _MOST_NAMED: Final = 3
 _LONGEST_NAME: Final = 60
@@ -210,10 +213,10 @@ def _of_bucket(state: StreamState, contents: Contents, limit: str) -> _Filling |
         size = _RECORD + _MARKER_HEADER + len(markers[0].subject)
         share *= size * contents.subject_count / max(1, state.stored_bytes)
     if share >= _NOTABLE:
-        keys = f"its {len(samples)}" if len(samples) == contents.subject_count else f"{len(samples)} sampled"
-        detail = f"{len(markers)} of {keys} keys are deleted, and their markers stay in the bucket."
+        kind = "keys" if isinstance(contents.subjects, Seen) else "messages"
+        detail = f"{len(markers)} of {len(samples)} sampled {kind} are delete markers, which stay in the bucket."
         fix = (
-            f"Remove the markers with `{shell_line('nats', 'kv', 'compact', bucket)}`. "
+            f"Remove those older than 30 min with `{shell_line('nats', 'kv', 'compact', bucket)}`. "
             "The earlier values of deleted keys go with them, and a mirror that is behind misses the deletions"
         )
         return _Filling(detail, fix)
@@ -230,13 +233,10 @@ def _of_object_store(state: StreamState, contents: Contents) -> _Filling | None:
     chunks = {subject: count for subject, count in counts.items() if is_chunk_subject(subject.encode())}
     objects = [(sample.subject, sample.description) for sample in contents.samples if sample.description]
     deleted = sum(sample.operation is not Operation.WRITTEN for sample in contents.samples)
-    # a description in an unknown form can refer to any chunks
-    if contents.has_all_descriptions and len(objects) + deleted == len(contents.samples):
-        used = {description.chunk_subject for _, description in objects}
-        orphans = Counter({subject: count for subject, count in chunks.items() if subject not in used})
-        unexplained = state.stored_bytes - sum(description.size for _, description in objects)
-        if orphans and max(orphans.total() / state.messages, unexplained / state.stored_bytes) >= _NOTABLE:
-            return _of_orphans(state, orphans)
+    orphans = contents.orphaned_chunks()
+    unexplained = state.stored_bytes - sum(description.size for _, description in objects)
+    if orphans and (orphans.total() >= _NOTABLE * state.messages or unexplained >= _NOTABLE * state.stored_bytes):
+        return _of_orphans(state, orphans, contents.orphan_age)
     if counts and (surplus := 2 * len(chunks) - len(counts)) >= max(1, _NOTABLE * len(chunks)):
         detail = f"At least {surplus:,} of its {len(chunks):,} uploads belong to no object: they failed, or still run."
         return _Filling(detail, "Find out why uploads fail. Then copy the objects to a new store")
@@ -252,10 +252,13 @@ def _of_object_store(state: StreamState, contents: Contents) -> _Filling | None:
     return _Filling(f"The largest objects{among}: {', '.join(largest[:_MOST_NAMED])}.", fix)
 
 
-def _of_orphans(state: StreamState, orphans: Counter[str]) -> _Filling:
-    detail = (
-        f"{orphans.total():,} of its {state.messages:,} messages are chunks that belong to no object: "
-        f"{plural(len(orphans), 'upload')} that failed, or that still run."
-    )
+def _of_orphans(state: StreamState, orphans: Counter[str], age: float | None) -> _Filling:
+    detail = f"{orphans.total():,} of its {state.messages:,} messages are chunks that belong to no object."
+    if state.config.mirror or state.config.sources:
+        return _Filling(detail, "Examine the origin: a copy gets the chunks of an object before its description")
+    if age is None or age < _ABANDONED:
+        fix = f"An upload may still run. Ask again in {duration(_ABANDONED)} for the command that deletes its chunks"
+        return _Filling(detail, fix)
+    detail += f" The largest of {plural(len(orphans), 'upload')} stopped {duration(age)} ago."
     purge = shell_line("nats", "stream", "purge", state.config.name, "--subject", orphans.most_common(1)[0][0])
-    return _Filling(detail, f"Make sure that no upload runs. Then delete the largest for good with `{purge}`")
+    return _Filling(detail, f"If its client has given up, delete its chunks for good with `{purge}`")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from enum import StrEnum
 
 from msgspec import Struct, field
 
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence
+from symphony_doctor.formats.nats.buckets import is_chunk_subject
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
 from symphony_doctor.sources.nats.monitoring import Time
 
 
@@ -70,6 +72,7 @@ class Upstream(Struct, frozen=True):
 class InfoConfig(Struct, frozen=True):
     """The settings of a stream that decide about a key. Durations are in nanoseconds."""
 
+    num_replicas: int = 1
     max_age: int = 0
     max_msgs_per_subject: int = -1
     allow_direct: bool = False
@@ -155,7 +158,8 @@ class Contents(Struct, frozen=True):
 
     ``subjects`` has the number of messages of each subject, unless there are too many. ``samples`` are some messages.
     In an object store they are descriptions, and ``has_all_descriptions`` tells whether each one was read.
-    ``of_subject`` is the number of messages on the subject of the request.
+    ``of_subject`` is the number of messages on the subject of the request. ``orphan_age`` is the seconds since the
+    last chunk of the largest upload that belongs to no object.
     """
 
     subject_count: int
@@ -163,3 +167,15 @@ class Contents(Struct, frozen=True):
     samples: tuple[Revision, ...] = ()
     has_all_descriptions: bool = False
     of_subject: int | None = None
+    orphan_age: float | None = None
+
+    def orphaned_chunks(self) -> Counter[str]:
+        """Return the subjects of chunks that no object refers to; none unless all descriptions are understood."""
+        objects = [sample for sample in self.samples if sample.operation is Operation.WRITTEN]
+        used = [sample.description.chunk_subject for sample in objects if sample.description]
+        if isinstance(self.subjects, Missing) or not self.has_all_descriptions or len(used) < len(objects):
+            return Counter()
+        unused = self.subjects.value.keys() - used
+        return Counter(
+            {subject: self.subjects.value[subject] for subject in unused if is_chunk_subject(subject.encode())}
+        )

@@ -106,7 +106,7 @@ class StreamReader:
         info = parsed(reply.data, StreamInfo)
         if info is None:
             return self._refusal(request, reply)
-        if info.cluster.replicas and not info.cluster.leader:
+        if info.config.num_replicas > 1 and not info.cluster.leader:
             return Missing.of(Reason.UNEXPECTED_RESPONSE, request, "the state of a replica without a leader")
         return Seen(info, request)
 

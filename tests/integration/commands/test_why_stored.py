@@ -106,7 +106,7 @@ async def test_a_key_with_a_value_has_no_cause_and_the_bucket_stays_unchanged(te
     answer = await ask(tenant, "--bucket", "jobs", "--key", "job.1", is_alone=True)
     assert_no_cause(answer)
     assert "revision 3 written" in evidence(answer, "key")
-    assert "Earlier revisions: 2 deleted" in evidence(answer, "key")
+    assert "Earlier: revision 2 deleted" in evidence(answer, "key")
     if not has_ttl(client):
         assert answer["states"]["copies"] == "not seen"
     assert await state_of(client, "KV_jobs") == before
@@ -121,7 +121,7 @@ async def test_each_replica_is_asked_for_a_key(tenant):
 
     async def have_all_responded():
         answer = await ask(tenant, "--bucket", "jobs", "--key", "job")
-        return "node1, node2 and node3 have revision 1" in evidence(answer, "copies")
+        return "node1, node2 and node3 return revision 1" in evidence(answer, "copies")
 
     # a follower subscribes to direct gets some seconds after its start
     await until(have_all_responded)
@@ -221,6 +221,60 @@ async def test_a_mirror_and_a_source_are_compared_with_their_origin(tenant):
         return "lacks revision 1 of key early" in (await ask(tenant, "--bucket", "view", "--key", "early"))["cause"]
 
     await until(is_reported)
+
+
+@with_tenant
+async def test_a_mirror_that_ignores_the_ttl(tenant):
+    client = await tenant.connect()
+    if not has_ttl(client):
+        pytest.skip("needs a TTL for each message")
+    await make_bucket(tenant, allow_msg_ttl=True)
+    await write(client, "lock", Nats_TTL="1h")
+    await make_bucket(tenant, "view", subjects=[], mirror={"name": "KV_jobs"})
+    await until_sequence(client, "KV_view", 1)
+    assert_cause(await ask(tenant, "--bucket", "view", "--key", "lock"), None, "has no effect", "allow_msg_ttl")
+
+
+@with_tenant
+async def test_a_mirror_in_another_account_that_gets_nothing(tenant):
+    export = {"subject": "$JS.API.CONSUMER.>", "type": "service"}
+    await tenant.push(exports=[export])
+    await write(await make_bucket(tenant), "job")
+    reader = await tenant.other(imports=[export | {"account": tenant.key, "local_subject": "from.API.CONSUMER.>"}])
+    mirror = {"name": "KV_jobs", "external": {"api": "from.API", "deliver": "to"}}
+    await make_bucket(reader, subjects=[], mirror=mirror)
+
+    async def is_reported():
+        answer = await ask(tenant, "--bucket", "jobs", "--key", "job")
+        return f"has not reached the mirror KV_jobs of account {reader.name}" in answer["cause"]
+
+    await until(is_reported)
+
+
+@with_tenant
+async def test_a_value_that_is_damaged_on_one_replica(tenant):
+    client = await make_bucket(tenant)
+    await write(client, "job", "intact value")
+    leader = (await buckets.request(client, "STREAM.INFO.KV_jobs"))["cluster"]["leader"]
+    follower = next(node for node in tenant.lab.nodes if node.name != leader)
+
+    async def is_damaged():
+        block = next(follower.directory.rglob(f"{tenant.key}/streams/KV_jobs/msgs/1.blk"))
+        content = block.read_bytes()
+        block.write_bytes(content.replace(b"intact value", b"broken value"))
+        return b"intact value" in content
+
+    async def is_readable_everywhere():
+        replies = [await client.request("$JS.API.DIRECT.GET.KV_jobs.$KV.jobs.job") for _ in range(20)]
+        return all(reply.data for reply in replies)
+
+    await until(is_damaged)
+    # the server reads the disk when its cache has been unused for 10 s
+    await asyncio.sleep(12)
+    assert not await is_readable_everywhere()
+    answer = await ask(tenant, "--bucket", "jobs", "--key", "job", is_alone=True)
+    place = f"Direct gets on {follower.name}" if has_ttl(client) else "Some direct gets"
+    assert_cause(answer, "copies", f"{place} find no message", "verify")
 
 
 @with_tenant
@@ -328,7 +382,7 @@ async def test_a_bucket_that_is_full_of_markers(tenant):
     with suppress(APIError):
         for number in range(100):
             await write(client, f"job.{number}", "", KV_Operation="DEL")
-    assert_cause(await ask(tenant, "--bucket", "jobs"), "stream", "keys are deleted", "nats kv compact jobs")
+    assert_cause(await ask(tenant, "--bucket", "jobs"), "stream", "are delete markers", "nats kv compact jobs")
     await make_bucket(tenant, "live", max_bytes=4000)
     await fill(client, (f"$KV.live.job.{number}" for number in range(100)))
     assert_cause(await ask(tenant, "--bucket", "live"), "stream", "$KV.live.job.>", "Delete the keys")
@@ -340,7 +394,8 @@ async def test_an_object_store_that_is_full_of_orphaned_chunks(tenant):
     await store.put("small", bytes(100))
     error = await fill(client, ["$O.files.C.aborted"] * 100, SECRET * 500)
     answer = await ask(tenant, error, "--bucket", "files")
-    assert_cause(answer, "stream", "belong to no object", "'$O.files.C.aborted'", "no upload runs")
+    assert_cause(answer, "stream", "belong to no object", "An upload may still run")
+    assert "nats stream purge" not in answer["text"]
     await buckets.request(client, "STREAM.PURGE.OBJ_files", {"filter": "$O.files.C.aborted"})
     await store.put("large", bytes(90_000))
     assert_cause(await ask(tenant, error, "--bucket", "files"), "stream", "The largest objects: large")
