@@ -12,6 +12,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
+from symphony_doctor.why.full_account import filling_of_account
 from symphony_doctor.why.responses import AccountUsage
 from symphony_doctor.why.way import Note, Way, failed, unchecked
 
@@ -46,6 +47,11 @@ def storage(way: Way) -> Iterator[Note]:
     for quota in quotas:
         if _applies(way, quota):
             yield from _judge(way, quota)
+
+
+def is_nearly_full(usage: AccountUsage) -> bool:
+    """Tell whether an account is near one of its limits."""
+    return any(quota.used >= _NEARLY_FULL * quota.limit for quota in _reported(usage))
 
 
 def _reported(usage: AccountUsage) -> Iterator[Quota]:
@@ -101,13 +107,14 @@ def _judge(way: Way, quota: Quota) -> Iterator[Note]:
         yield Note(f"it uses {amount} of its {kind} limit{tier}")
         return
     is_refusal = _RESOURCE_LIMITS_EXCEEDED in way.error.codes
-    may_be_write = not way.complaint.error and way.stream is not None and not way.complaint.consumer
+    may_be_write = not way.complaint.error and way.stream is not None and not way.complaint.is_read
     is_sure = is_full and (is_refusal or may_be_write)
     findings = [note for note in way.found("JS009", is_sure=is_sure) if _is_of_account(note)]
     title = f"Account {way.name()} uses {amount} of its {kind} limit{tier}"
-    detail = "At the limit in its JWT, the servers refuse all writes of the account. Each replica counts."
-    fix = "Remove data that is not needed, or raise the limit in the account JWT and push it"
-    yield from findings or [failed(title, fix, detail, is_sure=is_sure)]
+    filling = filling_of_account(way, is_file=quota.is_file, replicas=quota.replicas)
+    detail = f"At this limit, the servers refuse all its writes. Each replica counts. {filling.detail}".strip()
+    yield failed(title, f"{filling.fix}. Otherwise raise the limit in the account JWT", detail, is_sure=is_sure)
+    yield from findings
 
 
 def _is_of_account(note: Note) -> bool:

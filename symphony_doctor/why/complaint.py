@@ -54,6 +54,11 @@ class Complaint(Struct, frozen=True):
         """Return the name of the key or the object."""
         return self.key or self.object
 
+    @property
+    def is_read(self) -> bool:
+        """Tell whether the names are those of a read: a consumer, or a key or an object without a subject."""
+        return bool(self.consumer or (self.entry and not self.subject))
+
     def with_names_in(self, text: str) -> Complaint:
         """Add the names that a text contains. Those that were given stay."""
         matches = filter(None, (re.search(each, text[:LONGEST]) for each in reversed(_NAMES) if text.strip()))

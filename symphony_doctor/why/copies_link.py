@@ -7,14 +7,14 @@ from typing import Final
 
 from symphony_doctor.model import retention
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import items_of, reported_streams
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.why.entry_inquiry import origins_of
 from symphony_doctor.why.entry_link import age_of, label_of, now_of
 from symphony_doctor.why.stored import DirectRead, Entry, Operation, OriginEntry, Revision, StreamInfo
-from symphony_doctor.why.way import Note, Way, failed, possible, unseen
+from symphony_doctor.why.way import Note, Way, failed, possible, unchecked, unseen
 
 _COPYING: Final = 5.0
 """Seconds in which a healthy replica or mirror gets a message."""
@@ -35,10 +35,6 @@ def copies_link(way: Way) -> Iterator[Note]:
         yield from _mirrors(way, entry.last.value)
 
 
-def _not_read(what: str, why: str) -> Note:
-    return unseen(Missing.of(Reason.NOT_READ, what, why))
-
-
 def _result(sequence: int) -> str:
     return f"revision {sequence}" if sequence else "no message"
 
@@ -56,16 +52,17 @@ def _replicas(way: Way, entry: Entry, info: StreamInfo) -> Iterator[Note]:
         yield unseen(entry.direct_reads if isinstance(entry.direct_reads, Missing) else "response of the leader")
         return
     answering = sorted({info.cluster.leader or "its server", *followers} - {*unasked})
-    yield Note(f"{join_names(answering)} {'returns' if len(answering) == 1 else 'return'} {_result(expected)}")
+    agreement = f"{join_names(answering)} {'returns' if len(answering) == 1 else 'return'} {_result(expected)}"
+    yield Note(f"{agreement}; not seen: {', '.join(unasked)}" if unasked else agreement)
     if not unasked:
         return
     lacking = entry.direct_reads if isinstance(entry.direct_reads, Missing) else entry.direct_reads.lacking
     if lacking is not None:
         yield unseen(lacking)
     elif any(read.server for read in reads):
-        yield _not_read(join_names(unasked), "responded to no direct get")
+        yield unchecked(f"no direct get is known to have reached {join_names(unasked)}")
     else:
-        yield _not_read(f"{plural(len(reads), 'direct get')} agree,", "but they do not name their replica")
+        yield unchecked(f"{plural(len(reads), 'direct get')} agree, but they do not name their replica")
     if last is not None:
         yield from _by_sequence(way, entry, last, unasked)
 
@@ -129,7 +126,7 @@ def _origin(way: Way, entry: Entry, origin: OriginEntry) -> Note:
         return Note(f"{name} has {_result(copied)} too")
     if original is not None and original.sequence > copied:
         if original.stored_at + _COPYING > now:
-            return _not_read(name, "has just changed it, so the copy was not compared")
+            return unchecked(f"{name} has just changed it, so the copy was not compared")
         if copy is None and original.operation is not Operation.WRITTEN:
             return Note(f"{original.operation} in {name} {age_of(original, now)}")
         return _behind_origin(way, entry, name, original, copied)
@@ -169,9 +166,10 @@ def _mirrors(way: Way, last: Revision) -> Iterator[Note]:
         title = f"Revision {last.sequence} of {label_of(way)} has not reached the mirror {first_few(behind, 2)}"
         yield possible(title, "Ask again with --account and --stream of the mirror, to examine its connection")
     elif unknown:
-        yield _not_read(f"the mirror {first_few(unknown, 2)}", f"is not known to have revision {last.sequence}")
+        yield unchecked(f"the mirror {first_few(unknown, 2)} is not known to have revision {last.sequence}")
     elif mirrors:
-        yield Note(f"sequence {last.sequence} was reached by {plural(len(mirrors), 'mirror')}; --as reads it in one")
+        yield Note(f"sequence {last.sequence} was reached by {plural(len(mirrors), 'mirror')}")
+        yield unchecked("its mirrors were not asked for it; use --as with a user of the mirror's account")
 
 
 def _is_mirror_of(way: Way, stream: Stream) -> bool:

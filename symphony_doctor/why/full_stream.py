@@ -39,7 +39,7 @@ _MOST_NAMED: Final = 3
 _LONGEST_NAME: Final = 60
 
 
-class _Filling(Struct, frozen=True):
+class Filling(Struct, frozen=True):
     """What fills a stream, and the remedy for it."""
 
     detail: str
@@ -57,11 +57,10 @@ def full_stream(way: Way) -> Iterator[Note]:
     contents = way.live.contents or way.live.lacking
     if limit := reached_limit(state, way.error):
         yield from way.found("CO005") if _has_given_up(way) else ()
-        filling = _filling(way, state, contents, limit)
-        unread = f" Its subjects were not seen: {contents.why}." if isinstance(contents, Missing) else ""
-        is_sure = is_refused or not way.complaint.entry or bool(way.complaint.subject)
+        filling = filling_of(way, state, limit)
+        is_sure = is_refused or not way.complaint.is_read
         fix = f"{filling.fix}. Otherwise raise {limit}"
-        yield failed(_title(state, limit), fix, filling.detail + unread, is_sure=is_sure)
+        yield failed(_title(state, limit), fix, filling.detail, is_sure=is_sure)
     elif limit_of_subjects(state) and isinstance(contents, Missing):
         yield unseen(contents)
     elif limit_of_subjects(state) and isinstance(contents, Contents):
@@ -100,15 +99,20 @@ def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) 
     yield failed(title, f"{fix}. Otherwise raise max_msgs_per_subject", detail, is_sure=is_sure)
 
 
-def _filling(way: Way, state: StreamState, contents: Contents | Missing, limit: str) -> _Filling:
-    name, found = state.config.name, None
+def filling_of(way: Way, state: StreamState, limit: str) -> Filling:
+    """Return what fills the stream of the complaint. ``limit`` is ``max_bytes`` or ``max_msgs``."""
+    name, contents, found = state.config.name, way.live.contents or way.live.lacking, None
     if retention.removes_acknowledged(state.config):
         found = _of_queue(way, state, contents)
     elif name.startswith("OBJ_") and isinstance(contents, Contents):
         found = _of_object_store(state, contents)
     elif name.startswith("KV_") and isinstance(contents, Contents):
         found = _of_bucket(state, contents, limit)
-    return found or _of_plain_stream(way, state, contents)
+    found = found or _of_plain_stream(way, state, contents)
+    if isinstance(contents, Contents):
+        return found
+    reason = way.live.contents.why if isinstance(way.live.contents, Missing) else "that needs --as and running servers"
+    return Filling(f"{found.detail} Its subjects were not seen: {reason}.", found.fix)
 
 
 def _counts(contents: Contents | Missing) -> dict[str, int]:
@@ -147,18 +151,18 @@ def _oldest_sentence(way: Way, state: StreamState) -> str:
     return f"The oldest message is {duration(max(0.0, way.cluster.observed_at - state.first_at))} old, and {expiry}."
 
 
-def _of_plain_stream(way: Way, state: StreamState, contents: Contents | Missing) -> _Filling:
+def _of_plain_stream(way: Way, state: StreamState, contents: Contents | Missing) -> Filling:
     detail = f"{_subjects_sentence(contents)} {_oldest_sentence(way, state)}".strip()
     if state.config.name.startswith(("KV_", "OBJ_")):
-        return _Filling(detail, "Delete the keys or objects that are not needed")
+        return Filling(detail, "Delete the keys or objects that are not needed")
     if retention.removes_acknowledged(state.config):
-        return _Filling(detail, "Find out which consumer does not acknowledge, with --consumer")
+        return Filling(detail, "Find out which consumer does not acknowledge, with --consumer")
     verb = "lower" if retention.number(state.config, "max_age") else "set"
     fix = (
         f"If old messages are not needed, {verb} max_age or purge their subjects. "
         f"That deletes them for good, so save them first with {doctor_command('backup save')}"
     )
-    return _Filling(detail, fix)
+    return Filling(detail, fix)
 
 
 def _filters(consumer: ConsumerState) -> list[str]:
@@ -166,20 +170,21 @@ def _filters(consumer: ConsumerState) -> list[str]:
     return [single] if single else consumer.config.get("filter_subjects") or [">"]
 
 
-def _of_queue(way: Way, state: StreamState, contents: Contents | Missing) -> _Filling | None:
+def _of_queue(way: Way, state: StreamState, contents: Contents | Missing) -> Filling | None:
     evidence = consumers_of(way)
     consumers = items_of(evidence)
     are_all_known = isinstance(evidence, Seen) and evidence.lacking is None and len(consumers) >= state.consumers
     oldest = _oldest_sentence(way, state)
     if are_all_known and not consumers:
         detail = f"It has no consumer, so no message is removed. {_subjects_sentence(contents)}".strip()
-        return _Filling(detail, "Create a consumer and start its client: it then gets these messages")
+        return Filling(detail, "Create a consumer and start its client: it then gets these messages")
     unread = _unread_subjects(consumers, _counts(contents)) if are_all_known else {}
-    slowest = max(consumers, key=lambda consumer: consumer.num_pending + consumer.num_ack_pending, default=None)
+    counted = [consumer for consumer in consumers if not consumer.is_of_follower]
+    slowest = max(counted, key=lambda consumer: consumer.num_pending + consumer.num_ack_pending, default=None)
     backlog = slowest.num_pending + slowest.num_ack_pending if slowest else 0
     if sum(unread.values()) > backlog:
         detail = f"No consumer selects {sum(unread.values()):,} of its messages: {_most_frequent(unread)}. {oldest}"
-        return _Filling(detail, "Add a consumer for these subjects, and correct the publisher if they are a mistake")
+        return Filling(detail, "Add a consumer for these subjects, and correct the publisher if they are a mistake")
     if slowest is None or backlog < _NOTABLE * state.messages:
         return None
     detail = (
@@ -187,7 +192,7 @@ def _of_queue(way: Way, state: StreamState, contents: Contents | Missing) -> _Fi
         f"{slowest.num_ack_pending:,} were delivered. {oldest}"
     )
     action = f"Resume consumer {slowest.name}" if slowest.paused else f"Start or speed up the client of {slowest.name}"
-    return _Filling(detail, f"{action}: each acknowledgement makes room. Deleting the consumer can lose its messages")
+    return Filling(detail, f"{action}: each acknowledgement makes room. Deleting the consumer can lose its messages")
 
 
 def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, int]) -> dict[str, int]:
@@ -203,7 +208,7 @@ def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, 
     return {subject: count for subject, count in counts.items() if not is_selected(subject)}
 
 
-def _of_bucket(state: StreamState, contents: Contents, limit: str) -> _Filling | None:
+def _of_bucket(state: StreamState, contents: Contents, limit: str) -> Filling | None:
     bucket, samples = own_name(state.config.name), contents.samples
     markers = [sample for sample in samples if sample.operation is not Operation.WRITTEN]
     old = state.messages - contents.subject_count
@@ -219,16 +224,16 @@ def _of_bucket(state: StreamState, contents: Contents, limit: str) -> _Filling |
             f"Remove those older than 30 min with `{shell_line('nats', 'kv', 'compact', bucket)}`. "
             "The earlier values of deleted keys go with them, and a mirror that is behind misses the deletions"
         )
-        return _Filling(detail, fix)
+        return Filling(detail, fix)
     if old >= _NOTABLE * state.messages:
         history = retention.number(state.config, "max_msgs_per_subject") or "unlimited"
         detail = f"{old:,} of its {state.messages:,} messages are earlier revisions; the history is {history}."
         fix = "If clients do not read earlier revisions, lower the history. That deletes them for good"
-        return _Filling(f"{detail} {_subjects_sentence(contents)}", fix)
+        return Filling(f"{detail} {_subjects_sentence(contents)}", fix)
     return None
 
 
-def _of_object_store(state: StreamState, contents: Contents) -> _Filling | None:
+def _of_object_store(state: StreamState, contents: Contents) -> Filling | None:
     counts = _counts(contents)
     chunks = {subject: count for subject, count in counts.items() if is_chunk_subject(subject.encode())}
     objects = [(sample.subject, sample.description) for sample in contents.samples if sample.description]
@@ -239,26 +244,26 @@ def _of_object_store(state: StreamState, contents: Contents) -> _Filling | None:
         return _of_orphans(state, orphans, contents.orphan_age)
     if counts and (surplus := 2 * len(chunks) - len(counts)) >= max(1, _NOTABLE * len(chunks)):
         detail = f"At least {surplus:,} of its {len(chunks):,} uploads belong to no object: they failed, or still run."
-        return _Filling(detail, "Find out why uploads fail. Then copy the objects to a new store")
+        return Filling(detail, "Find out why uploads fail. Then copy the objects to a new store")
     if deleted >= _NOTABLE * state.messages and deleted:
         detail = f"{deleted:,} of its {state.messages:,} messages describe deleted objects."
-        return _Filling(detail, "Copy the objects to a new store: a deleted object keeps its description")
+        return Filling(detail, "Copy the objects to a new store: a deleted object keeps its description")
     if not objects or not counts:
         return None
     objects.sort(key=lambda described: -described[1].size)
     largest = [f"{cut_middle(name_in(subject), _LONGEST_NAME)} ({size_words(info.size)})" for subject, info in objects]
     among = "" if contents.has_all_descriptions else f" of {len(contents.samples):,} that were read"
     fix = f"Delete the objects that are not needed. {doctor_command('backup save')} keeps a copy"
-    return _Filling(f"The largest objects{among}: {', '.join(largest[:_MOST_NAMED])}.", fix)
+    return Filling(f"The largest objects{among}: {', '.join(largest[:_MOST_NAMED])}.", fix)
 
 
-def _of_orphans(state: StreamState, orphans: Counter[str], age: float | None) -> _Filling:
+def _of_orphans(state: StreamState, orphans: Counter[str], age: float | None) -> Filling:
     detail = f"{orphans.total():,} of its {state.messages:,} messages are chunks that belong to no object."
     if state.config.mirror or state.config.sources:
-        return _Filling(detail, "Examine the origin: a copy gets the chunks of an object before its description")
+        return Filling(detail, "Examine the origin: a copy gets the chunks of an object before its description")
     if age is None or age < _ABANDONED:
         fix = f"An upload may still run. Ask again in {duration(_ABANDONED)} for the command that deletes its chunks"
-        return _Filling(detail, fix)
+        return Filling(detail, fix)
     detail += f" The largest of {plural(len(orphans), 'upload')} stopped {duration(age)} ago."
     purge = shell_line("nats", "stream", "purge", state.config.name, "--subject", orphans.most_common(1)[0][0])
-    return _Filling(detail, f"If its client has given up, delete its chunks for good with `{purge}`")
+    return Filling(detail, f"If its client has given up, delete its chunks for good with `{purge}`")

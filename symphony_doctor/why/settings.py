@@ -12,6 +12,7 @@ from symphony_doctor.formats.nats.stream_meta import flatten
 from symphony_doctor.model import retention
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
+from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import by_key, items_of, reported_consumers
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.subjects import overlap, own_subjects
@@ -112,7 +113,21 @@ def _settings(way: Way) -> Iterator[tuple[str, object]]:
             yield "stream", {path: value.strip('"') for path, value in config.shown.items()}
             yield "state", state and {key: getattr(state, key) for key in _OF_STATE}
     yield "account", used
+    yield "account", _largest_streams(streams)
     yield from _of_nodes(way.cluster)
+
+
+def _largest_streams(streams: list[Stream]) -> dict[str, list[str]]:
+    """Return the streams that use or reserve the most, with all replicas, for each kind of storage."""
+    entries = []
+    for stream in streams:
+        stored = stream.state.stored_bytes if stream.state else 0
+        reserved = retention.number(stream.config, "max_bytes")
+        size = max(stored, reserved) * stream.config.num_replicas
+        if size:
+            words = f"{stream.name} ({'reserves' if reserved > stored else 'uses'} {size_words(size)})"
+            entries.append((size, f"used_most_of_{stream.config.storage}_by", words))
+    return by_key((key, words) for _, key, words in sorted(entries, reverse=True))
 
 
 def _of_nodes(cluster: Cluster) -> Iterator[tuple[str, object]]:

@@ -7,8 +7,9 @@ from collections.abc import Awaitable, Callable
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.model import retention
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.probe.client import Client
+from symphony_doctor.why.account_storage import is_nearly_full
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.contents_inquiry import limit_of_subjects, reached_limit, read_contents
 from symphony_doctor.why.entry_inquiry import read_entry
@@ -45,6 +46,7 @@ class StoredInquiry:
         if state is None:
             return
         is_full = reached_limit(state, known_error(complaint.error) or KnownError()) is not None
+        is_full |= isinstance(live.usage, Seen) and is_nearly_full(live.usage.value)
         if is_full or limit_of_subjects(state):
             reader = await self._open_reader(complaint.account, complaint.stream)
             # a mapping or a transform changes the subject, and a wildcard can match millions

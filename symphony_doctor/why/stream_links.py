@@ -99,7 +99,7 @@ def _stores(way: Way, found: Stream, state: StreamState) -> Iterator[Note]:
     elif subject and not (is_read or is_taken or config.mirror or config.sources):
         yield failed(f"{name} does not take {subject}", "Correct the subject", in_effect(way, "stream.subjects"))
     if not is_read and retention.refuses_when_full(config) and retention.reached_limit(state):
-        yield from way.found("JS009")
+        yield from way.found("JS009", is_sure=not way.complaint.is_read)
     yield from _traced(way, name)
     if retention.setting(config, "retention") == "interest" and not state.consumers:
         fix = "Create the consumers before clients publish, or use limits retention"

@@ -1,12 +1,24 @@
 """The names, headers and traces that `why` reads about a key or an object."""
 
 import math
+from datetime import UTC, datetime
 
 import pytest
+from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.known_errors import KnownError
+from symphony_doctor.model.evidence import NOT_ASKED, Seen
+from symphony_doctor.model.timing import NANOSECONDS
+from symphony_doctor.testing.healthy import healthy
+from symphony_doctor.testing.parts import stream_state
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.entry_link import key_link
+from symphony_doctor.why.full_stream import filling_of
 from symphony_doctor.why.responder import TraceEvent, TraceReport, TraceServer, responder_in
+from symphony_doctor.why.responses import LiveEvidence
+from symphony_doctor.why.stored import Contents, Entry, InfoConfig, InfoState, Revision, StreamInfo
 from symphony_doctor.why.stream_reader import ttl_seconds
+from symphony_doctor.why.way import Way
 from tests.support.program import doctor
 
 
@@ -84,3 +96,45 @@ def report(server, entered_by, *receivers):
 )
 def test_the_responder_is_named_only_if_the_trace_proves_it(reports, responder):
     assert responder_in(reports) == responder
+
+
+def way_with(**evidence):
+    complaint = Complaint(account="A", stream="KV_jobs", key="job")
+    return Way(complaint, KnownError(), healthy(), None, LiveEvidence(NOT_ASKED, **evidence))
+
+
+def causes_of_key(last, **config):
+    """The server's clock shows 1,000 s."""
+    info = StreamInfo(InfoConfig(**config), InfoState(), datetime.fromtimestamp(1000, UTC))
+    entry = Entry("KV_jobs", Seen(info, ""), Seen(last, ""), revisions=1)
+    return [note.text for note in key_link(way_with(entry=entry)) if note.cause]
+
+
+@pytest.mark.parametrize(
+    ("ttl", "config", "is_overdue"),
+    [
+        (0, {"max_age": 40 * NANOSECONDS}, True),
+        (40, {"allow_msg_ttl": True}, True),
+        (0, {"max_age": 95 * NANOSECONDS}, False),
+        (math.inf, {"max_age": 40 * NANOSECONDS, "allow_msg_ttl": True}, False),
+        (40, {"allow_msg_ttl": True, "subject_delete_marker_ttl": 300 * NANOSECONDS}, False),
+        (0, {}, False),
+    ],
+)
+def test_a_value_that_was_written_100_seconds_ago(ttl, config, is_overdue):
+    causes = causes_of_key(Revision("$KV.jobs.job", 1, 900, 1, ttl=ttl), **config)
+    assert causes == (["The key job should have expired 60 s ago"] if is_overdue else [])
+
+
+def test_a_key_that_is_listed_and_unreadable_is_not_called_absent():
+    assert causes_of_key(None) == ["KV_jobs lists key job, but a get finds no message"]
+
+
+@pytest.mark.parametrize(
+    ("age", "is_complete", "has_purge"), [(3600, True, True), (5, True, False), (3600, False, False)]
+)
+def test_only_chunks_that_are_old_and_surely_orphaned_get_a_purge(age, is_complete, has_purge):
+    contents = Contents(1, Seen({"$O.files.C.aborted": 3}, ""), has_all_descriptions=is_complete)
+    way = way_with(contents=replace(contents, orphan_age=age))
+    fix = filling_of(way, stream_state("OBJ_files", "A", ["node1"]), "max_bytes").fix
+    assert ("nats stream purge OBJ_files --subject '$O.files.C.aborted'" in fix) == has_purge

@@ -410,3 +410,30 @@ async def test_a_full_stream_with_very_many_subjects_is_sampled(tenant):
             await until_sequence(client, "ORDERS", number)
     await until_sequence(client, "ORDERS", 21_000)
     assert_cause(await ask(tenant, "--stream", "ORDERS"), "stream", "21,000 subjects", "orders.trace.> (48)")
+
+
+@with_tenant
+async def test_a_full_account_names_its_largest_streams(tenant):
+    await tenant.push({"disk_storage": 600_000})
+    client = await tenant.stream(retention="workqueue", num_replicas=1)
+    await tenant.consumer(client)
+    await make_bucket(tenant, max_bytes=10_000)
+    await write(client, "job")
+    error = await fill(client, ["orders.new"] * 200, SECRET * 400)
+
+    async def is_reported():
+        answer = await ask(tenant, error, "--bucket", "jobs", is_alone=True)
+        return "The largest streams: ORDERS" in answer["cause"] and "--stream ORDERS" in answer["cause"]
+
+    # the servers exchange their usage
+    await until(is_reported)
+    assert_cause(await ask(tenant, "--stream", "ORDERS"), "account", "Consumer worker has not acknowledged")
+    assert (await ask(tenant, "--bucket", "jobs", "--key", "job"))["failed_link"] is None
+
+
+@with_tenant
+async def test_a_refused_reservation_names_the_streams_that_reserve_the_most(tenant):
+    await tenant.push({"disk_storage": 4 * 2**20})
+    await tenant.stream(max_bytes=2**20)
+    answer = await ask(tenant, "insufficient storage resources available", "--stream", "MORE")
+    assert_cause(answer, "stream", "ORDERS (reserves 3 MB)")

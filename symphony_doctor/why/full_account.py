@@ -1,0 +1,42 @@
+"""Says which streams use or reserve the storage of an account."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from symphony_doctor.model import retention
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.sizes import size_words
+from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
+from symphony_doctor.why.full_stream import Filling, filling_of
+from symphony_doctor.why.way import Way
+
+_MOST_NAMED: Final = 3
+
+
+def filling_of_account(way: Way, *, is_file: bool, replicas: int) -> Filling:
+    """Return the largest streams in one kind of storage, and the remedy. ``replicas`` names the tier, or is 0."""
+    states, are_all_seen = [], not gaps_in_streams(way) and not unanswered_streams(way)
+    for stream in way.cluster.streams:
+        is_counted = stream.config.is_file is is_file and replicas in {0, stream.config.num_replicas}
+        if stream.account == way.complaint.account and is_counted:
+            state = retention.led_state(stream)
+            are_all_seen &= state is not None
+            if state is not None and state.stored_bytes:
+                states.append(state)
+    if not states:
+        return Filling("", "Remove data that is not needed")
+    states.sort(key=_size, reverse=True)
+    named = ", ".join(f"{state.config.name} ({size_words(_size(state))})" for state in states[:_MOST_NAMED])
+    detail = f"The largest streams{'' if are_all_seen else ' that were seen'}: {named}."
+    largest = states[0]
+    if largest.config.name != way.complaint.stream:
+        option = shell_line("--stream", largest.config.name)
+        return Filling(detail, f"Ask again with {option} to see what fills it, and remove what is not needed")
+    filling = filling_of(way, largest, "max_bytes")
+    return Filling(f"{detail} In {largest.config.name}: {filling.detail}", filling.fix)
+
+
+def _size(state: StreamState) -> int:
+    return state.stored_bytes * state.config.num_replicas
