@@ -34,6 +34,7 @@ from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.why.complaint import LONGEST, Complaint
+from symphony_doctor.why.pasted_secrets import MASK, has_secret
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.diagnose import new_secrets
 
@@ -57,12 +58,15 @@ _RULES = {
     "key": "Expected one key, without wildcards",
     "object": "Expected printable text",
 }
+_USE_A_FILE = "To ask as a user, give the path of the credentials file with --as"
 _PATTERNS = {"account": r".+", "subject": r"[^\s.]+(\.[^\s.]+)*", "key": r"(?!(.*\.)?[*>](\.|$)).+", "object": r".+"}
 
 
 def _complaint(**options: str | None) -> Complaint:
     names = {key.removeprefix("of_"): name for key, name in options.items() if name is not None}
     for kind, name in names.items():
+        if has_secret(name):
+            raise UsageError(f"--{kind}: {MASK} is a seed or a JWT, not a name. {_USE_A_FILE}")
         pattern = _PATTERNS.get(kind, r"[^\s.*>]+")
         if len(name) > LONGEST // 4 or not name.isprintable() or not re.fullmatch(pattern, name):
             raise UsageError(f"--{kind}: {name!r} is not a valid {kind} name. {_RULES.get(kind, _RULE)}")
@@ -176,6 +180,8 @@ def command(
     from symphony_doctor.why.report import to_document, to_screen
     from symphony_doctor.workflows.why import find_cause
 
+    if as_user is not None and has_secret(str(as_user)):
+        raise UsageError(f"--as: {MASK} is a seed or a JWT, not a path. {_USE_A_FILE}")
     known = new_secrets()
     complaint = complaint_of(_error_text(words, has_names=names != Complaint() or as_user is not None), names)
     if complaint == Complaint() and as_user is None:

@@ -8,15 +8,19 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.formats.secrets.find import FINGERPRINT
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.jetstream import Stream, own_name
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.why.entry_names import entry_in
+from symphony_doctor.why.pasted_secrets import MASK
 
 LONGEST: Final = 4000
 """The most characters of one error."""
 
+_MASKED_WORD: Final = lazy_pattern(rf"(?<![\w.$-])[\w.$-]*(?:{re.escape(MASK)}|{FINGERPRINT.pattern})[\w.$*>-]*")
 _NAME: Final = r"""[^\s"'`\\.,:;()\[\]{}*>]+"""
 _QUOTED: Final = r"""(?:[ _]?name)?(?:\\?"?[ :=] ?\\?["'`]|=)"""
 _NAMES: Final = (
@@ -61,11 +65,13 @@ class Complaint(Struct, frozen=True):
 
     def with_names_in(self, text: str) -> Complaint:
         """Add the names that a text contains. Those that were given stay."""
-        matches = filter(None, (re.search(each, text[:LONGEST]) for each in reversed(_NAMES) if text.strip()))
+        # what is left of a name with a masked part is not a name
+        text = _MASKED_WORD.sub(",", text[:LONGEST])
+        matches = filter(None, (re.search(each, text) for each in reversed(_NAMES) if text.strip()))
         found = {kind: name for each in matches for kind, name in each.groupdict().items() if name}
         given = {kind for kind in found if getattr(self, kind) or (kind == "stream" and self.bucket)}
         named = replace(self, **{kind: name for kind, name in found.items() if kind not in given})
-        return named.with_entry_in(text[:LONGEST])
+        return named.with_entry_in(text)
 
     def with_entry_in(self, text: str) -> Complaint:
         """Add the key or the object that a text names. Without a bucket, these words mean other things."""

@@ -13,6 +13,7 @@ from symphony_doctor.why.answer import LINKS
 from symphony_doctor.why.complaint import LONGEST, Complaint
 from symphony_doctor.why.pasted_error import complaint_of
 from symphony_doctor.why.without_cluster import QUESTIONS
+from tests.measure.client_errors.failures import COPIES, mistakes, recordings
 from tests.support.program import call
 from tests.surface import RELEASED
 
@@ -70,14 +71,6 @@ TRACEBACKS = {
     "ruby": (RUBY, "no responders"),
     "rust": (RUST, "no responders"),
 }
-COPIES = {
-    "as it is": str,
-    "from Windows": lambda text: text.replace("\n", "\r\n"),
-    "from the journal": lambda text: "".join(f"Jan 02 03:04:05 host app[7]: {line}\n" for line in text.splitlines()),
-    "from a JSON log": lambda text: json.dumps({"level": "error", "stack": text}),
-    "from a chat": lambda text: "\n".join(line.strip() for line in text.splitlines()),
-    "without quotes": lambda text: " ".join(text.split()),
-}
 
 
 def assert_is_like(pasted: str, like: str) -> None:
@@ -96,6 +89,18 @@ def test_frames_and_source_lines_give_no_error_and_no_name(language: str) -> Non
 def test_a_traceback_can_be_copied_in_any_way(language: str, copy: str) -> None:
     traceback, like = TRACEBACKS[language]
     assert_is_like(COPIES[copy](traceback), like)
+
+
+@pytest.mark.parametrize("copy", COPIES)
+def test_the_output_of_real_clients(copy: str) -> None:
+    outputs = recordings()
+    found = {case: mistakes(*case[:2], COPIES[copy](output)) for case, output in outputs.items()}
+    assert {case: wrong for case, wrong in found.items() if wrong} == {}
+    assert {client for client, _, _ in outputs} == {"go", "python", "java", "javascript-2", "javascript-3"}
+
+
+def test_a_line_of_the_program_does_not_explain_its_timeout() -> None:
+    assert_is_like(f"loaded the certificate\n{GO.replace('no responders available for request', 'timeout')}", "timeout")
 
 
 def test_an_error_that_the_program_handled_does_not_count() -> None:
