@@ -31,7 +31,6 @@ def advisories(way: Way) -> Iterator[Note]:
     if summary := "; ".join(_summary(way, found, listened)):
         yield Note(f"in {listened.seconds:g} s: {summary}")
     yield from _causes(way, found)
-    yield from _unreceived(way, listened)
     if isinstance(found, Seen) and not found.lacking and not any(event.error for event in events):
         yield Note(_NOT_REPORTED, state=LinkState.NOT_SEEN)
 
@@ -96,17 +95,3 @@ def _api_errors(cluster: Cluster, account: str) -> int | None:
             return None
         counts += [counter.errors for counter in node.jetstream.value.account_api if counter.account == account]
     return max(counts)
-
-
-def _unreceived(way: Way, listened: Listened) -> Iterator[Note]:
-    about = way.complaint
-    is_publish = about.subject and not about.subject.startswith("$")
-    if not listened.unreceived or is_publish or (about.consumer and count_of_pulls(way, about.consumer)):
-        return
-    title = f"Clients of account {way.name()} pull from a consumer that is missing, or read a missing stream"
-    detail = (
-        f"No consumer or stream of this cluster received {listened.unreceived:,} or more of their pulls and direct "
-        "gets. A consumer without a leader and a stream without allow_direct have the same effect."
-    )
-    fix = "Check the names of the stream and the consumer in the client. If the consumer was deleted, create it again"
-    yield possible(title, fix, detail)

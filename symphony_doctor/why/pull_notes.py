@@ -22,13 +22,29 @@ def refused_pulls(way: Way, *, is_sure: bool) -> Iterator[Note]:
         for rule, refusal in watched.refusals.items():
             title = f"Consumer {name} refuses pulls: {refusal.reason}"
             detail = (
-                f"It refused {watched.refused[rule]:,} of {plural(watched.pulls, 'pull')}. "
-                f"{_HIDDEN}{_receivers(watched)}"
+                f"It refused {watched.refused[rule]} of {plural(watched.pulls, 'pull')}. {_HIDDEN}{_receivers(watched)}"
             )
             yield failed(title, refusal.fix, detail, is_sure=is_sure)
     for name, watched in consumers.items():
         if watched.was_full and watched.pulls and watched.state is not None:
             yield _full(name, watched.state)
+
+
+def unreceived_pulls(way: Way) -> Iterator[Note]:
+    """Yield the pulls that had no responders during `--listen`, unless the request is known to be another one."""
+    about, listened = way.complaint, way.live.listened
+    is_publish = about.subject and not about.subject.startswith("$")
+    if listened is None or not listened.unreceived or is_publish:
+        return
+    if about.consumer and count_of_pulls(way, about.consumer):
+        return
+    title = f"Pulls or direct gets in account {way.name()} reach no consumer or stream"
+    detail = (
+        f"That happened to at least {listened.unreceived:,} in this cluster. Their consumer or stream is misspelt, "
+        "deleted or without a leader, or the stream lacks allow_direct."
+    )
+    fix = "Check the names of the stream and the consumer in the client. If the consumer was deleted, create it again"
+    yield possible(title, fix, detail)
 
 
 def without_delivery(way: Way, consumer: ConsumerState) -> Iterator[Note]:

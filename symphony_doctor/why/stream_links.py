@@ -203,6 +203,7 @@ def consumer(way: Way) -> Iterator[Note]:
     # a consumer works without the replica on a node that is down
     is_led = found and all(it.cluster.get("leader") for it in found) and any(it.is_down for it in way.cluster.nodes)
     yield from pull_notes.refused_pulls(way, is_sure=is_sure)
+    yield from pull_notes.unreceived_pulls(way)
     codes = f"CO002{'?' if is_led else ''} {_CONSUMER}"
     lacking = gaps([("", every)])
     if not about.consumer and (way.stream is None or not items_of(every)):

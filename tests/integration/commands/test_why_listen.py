@@ -10,6 +10,8 @@ from nats.errors import Error
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.why.pull_rules import pull_in, refusal_of
+from tests.support.diagnosing import Doctor
+from tests.support.program import doctor
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.support.tenants import Tenant
 
@@ -60,7 +62,7 @@ async def pull(client, body, consumer="ORDERS.worker"):
     if reply.data:
         await reply.ack()
         return "message"
-    return reply.headers.get("Description") or {"503": "no responders"}[reply.headers["Status"]]
+    return "no responders" if reply.headers["Status"] == "503" else reply.headers["Description"]
 
 
 async def listen(tenant, attempt, *words, seconds=1.5):
@@ -174,7 +176,7 @@ async def test_pulls_for_missing_names_keep_their_error(tenant, client):
         return await pull(client, b"1", "ORDERS.wroker"), await pull(client, b"1", "ORDRES.worker")
 
     for names, cause in (
-        (("--stream", "ORDERS"), "pull from a consumer that is missing"),
+        (("--stream", "ORDERS"), "reach no consumer or stream"),
         (("--stream", "ORDERS", "--consumer", "wroker"), "has no consumer wroker"),
         (("--stream", "ORDRES", "--consumer", "worker"), "has no stream ORDRES"),
     ):
@@ -268,6 +270,12 @@ async def test_the_last_connection_is_left_to_the_user(tenant, client):
     await tenant.push({"conn": 2})
     answer, _ = await listen(tenant, nothing, "--stream", "ORDERS", "--as", tenant.creds)
     assert ("would take the last connection" in answer["text"], client.is_connected) == (True, True)
+
+
+def test_a_user_that_is_made_from_a_seed_can_listen(lab):
+    names = ("--account", "symphony", "--bucket", "symphony_roles")
+    done = doctor("why", *names, "--listen", "1s", "--json", *Doctor(lab).arguments("both"))
+    assert ("no API error was reported" in done.out, done.status) == (True, 0), done.out
 
 
 def test_the_error_returns_when_the_watched_consumer_loses_its_leader(start):
