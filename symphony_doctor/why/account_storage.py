@@ -13,6 +13,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.full_account import filling_of_account
+from symphony_doctor.why.full_stream import ahead_of
 from symphony_doctor.why.responses import AccountUsage
 from symphony_doctor.why.way import Note, Way, failed, unchecked
 
@@ -113,7 +114,8 @@ def _judge(way: Way, quota: Quota) -> Iterator[Note]:
     title = f"Account {way.name()} uses {amount} of its {kind} limit{tier}"
     filling = filling_of_account(way, is_file=quota.is_file, replicas=quota.replicas)
     detail = f"At this limit, the servers refuse all its writes. Each replica counts. {filling.detail}".strip()
-    yield failed(title, f"{filling.fix}. Otherwise raise the limit in the account JWT", detail, is_sure=is_sure)
+    fix = f"{filling.fix}. Otherwise raise the limit in the account JWT"
+    yield ahead_of(findings, failed(title, fix, detail, is_sure=is_sure))
     yield from findings
 
 

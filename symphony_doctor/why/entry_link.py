@@ -119,7 +119,10 @@ def _possible_removals(entry: Entry) -> str:
         return "It was never written, or was removed without a marker, or this replica or mirror lacks it."
     config, state = entry.info.value.config, entry.info.value.state
     if state.messages == state.last_seq:
-        return "The bucket still has every message that it stored, so no expiry or purge has removed it."
+        return (
+            "The sequences have no gap, so no expiry or purge has removed it. "
+            "It was never stored here, unless the bucket has started empty again or was restored."
+        )
     causes = []
     if config.max_age:
         causes.append(f"max_age ({duration(config.max_age / NANOSECONDS)})")

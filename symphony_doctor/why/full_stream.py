@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.buckets import is_chunk_subject
 from symphony_doctor.model import retention
 from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.jetstream import StreamState, own_name
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.sizes import size_words
@@ -60,11 +62,19 @@ def full_stream(way: Way) -> Iterator[Note]:
         filling = filling_of(way, state, limit)
         is_sure = is_refused or not way.complaint.is_read
         fix = f"{filling.fix}. Otherwise raise {limit}"
-        yield failed(_title(state, limit), fix, filling.detail, is_sure=is_sure)
+        yield ahead_of(way.found("JS009"), failed(_title(state, limit), fix, filling.detail, is_sure=is_sure))
     elif limit_of_subjects(state) and isinstance(contents, Missing):
         yield unseen(contents)
     elif limit_of_subjects(state) and isinstance(contents, Contents):
         yield from _full_subjects(state, contents, is_refused=is_refused)
+
+
+def ahead_of(findings: Iterable[Note], note: Note) -> Note:
+    """Make a note as severe as the findings about its limit, so that its remedy comes before their higher limit."""
+    if note.cause is None:
+        return note
+    severity = max([note.cause.severity, *(finding.cause.severity for finding in findings if finding.cause)])
+    return replace(note, cause=replace(note.cause, severity=min(severity, Severity.ERROR)))
 
 
 def _title(state: StreamState, limit: str) -> str:
@@ -153,8 +163,11 @@ def _oldest_sentence(way: Way, state: StreamState) -> str:
 
 def _of_plain_stream(way: Way, state: StreamState, contents: Contents | Missing) -> Filling:
     detail = f"{_subjects_sentence(contents)} {_oldest_sentence(way, state)}".strip()
-    if state.config.name.startswith(("KV_", "OBJ_")):
-        return Filling(detail, "Delete the keys or objects that are not needed")
+    if state.config.name.startswith("KV_"):
+        compact = shell_line("nats", "kv", "compact", own_name(state.config.name))
+        return Filling(detail, f"Delete the keys that are not needed. 30 min later, `{compact}` removes their markers")
+    if state.config.name.startswith("OBJ_"):
+        return Filling(detail, "Delete the objects that are not needed")
     if retention.removes_acknowledged(state.config):
         return Filling(detail, "Find out which consumer does not acknowledge, with --consumer")
     verb = "lower" if retention.number(state.config, "max_age") else "set"

@@ -135,7 +135,7 @@ async def test_deleted_purged_and_unknown_keys(tenant):
     answer = await ask(tenant, "--bucket", "jobs", "--key", "deleted")
     assert_cause(answer, "key", "was deleted by a client", "the value of revision 1")
     answer = await ask(tenant, "--bucket", "jobs", "--key", "delted", is_alone=True)
-    assert_cause(answer, "key", "no message for key delted", "The nearest: deleted", "still has every message")
+    assert_cause(answer, "key", "no message for key delted", "The nearest: deleted", "have no gap")
     await write(client, "purged")
     await write(client, "purged", "", KV_Operation="PURGE", Nats_Rollup="sub")
     assert_cause(await ask(tenant, "get $KV.jobs.purged: nats: key not found"), "key", "was purged by a client")
@@ -386,6 +386,7 @@ async def test_a_bucket_that_is_full_of_markers(tenant):
     await make_bucket(tenant, "live", max_bytes=4000)
     await fill(client, (f"$KV.live.job.{number}" for number in range(100)))
     assert_cause(await ask(tenant, "--bucket", "live"), "stream", "$KV.live.job.>", "Delete the keys")
+    assert_cause(await ask(tenant, "--bucket", "live", "--key", "job.1"), None, "$KV.live.job.>")
 
 
 @with_tenant
