@@ -5,7 +5,7 @@ import json
 from contextlib import AsyncExitStack, suppress
 
 import pytest
-from nats.js.errors import APIError
+from nats.js.errors import APIError, NoStreamResponseError
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
@@ -71,7 +71,16 @@ async def make_bucket(tenant, name="jobs", **config):
 
 async def write(client, key, value=SECRET, **headers):
     fields = {name.replace("_", "-"): text for name, text in headers.items()}
-    return await client.jetstream().publish(f"$KV.jobs.{key}", value.encode(), headers=fields | {"Note": SECRET})
+    await publish(client, f"$KV.jobs.{key}", value, fields | {"Note": SECRET})
+
+
+async def publish(client, subject, value, headers=None):
+    """The client's server can learn of a new stream a moment after its creation."""
+    async for _ in poll(10, 0.1):
+        with suppress(NoStreamResponseError):
+            await client.jetstream().publish(subject, value.encode(), headers=headers)
+            return
+    pytest.fail(f"no stream takes {subject}")
 
 
 async def until(condition):
@@ -205,7 +214,7 @@ async def test_a_mirror_and_a_source_are_compared_with_their_origin(tenant):
     client = await make_bucket(tenant)
     for key in ("early", "kept", "late"):
         await write(client, key)
-    await make_bucket(tenant, "view", subjects=[], mirror={"name": "KV_jobs", "opt_start_seq": 2}, num_replicas=1)
+    await make_bucket(tenant, "view", subjects=[], mirror={"name": "KV_jobs", "opt_start_seq": 2})
     renaming = [{"src": "$KV.jobs.>", "dest": "$KV.all.>"}]
     await make_bucket(tenant, "all", sources=[{"name": "KV_jobs", "subject_transforms": renaming}])
     await until_sequence(client, "KV_view", 3)
@@ -279,7 +288,7 @@ async def test_a_value_that_is_damaged_on_one_replica(tenant):
 
 @with_tenant
 async def test_direct_gets_that_differ_from_the_leader(tenant):
-    client = await make_bucket(tenant, num_replicas=1)
+    client = await make_bucket(tenant)
     await write(client, "early")
     await write(client, "late")
     mirror = {"name": "KV_jobs", "opt_start_seq": 2}
@@ -339,7 +348,7 @@ async def fill(client, subjects, payload=SECRET):
     """Publish until the stream refuses, and return its error."""
     for subject in subjects:
         try:
-            await client.jetstream().publish(subject, payload.encode())
+            await publish(client, subject, payload)
         except APIError as error:
             return str(error)
     return pytest.fail("the stream is not full")
