@@ -42,7 +42,7 @@ def account(way: Way) -> Iterator[Note]:
         owners = [way.name(each.account) for each in way.complaint.streams(cluster)]
         yield unseen("account was named; use --account" + f" with one of {first_few(owners, 3)}" * bool(owners))
         return
-    yield from way.checked("AC001 AC003 AC008 AC009! AC012 AC002? AC010?")
+    yield from way.found("AC001 AC003 AC008 AC009! AC012 AC002? AC010?")
     lacking = gaps((node.name, node.accounts) for node in cluster.nodes if not node.is_down)
     known, states = cluster.account(key), way.live.in_effect(key)
     if known is None and not states and cluster.accounts and way.live.user is None:
@@ -219,7 +219,7 @@ def _needed(way: Way, rights: Permissions) -> Iterator[tuple[str, str, bool]]:
 def client(way: Way) -> Iterator[Note]:
     """Name the account's clients, those that the servers have disconnected, and the requests that they refused."""
     live = way.live
-    yield from way.checked("SV005? SV013? SV010? SV015? SV017? SV011? SV018?")
+    yield from way.found("SV005? SV013? SV010? SV015? SV017? SV011? SV018?")
     for node, peer, _ in _closed(way):
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
         error = known_error(peer.reason)

@@ -8,7 +8,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import State
 from symphony_doctor.model.finding import Severity
@@ -20,8 +19,8 @@ from symphony_doctor.why.copies_link import copies_link
 from symphony_doctor.why.entry_link import key_link, object_link
 from symphony_doctor.why.full_stream import full_stream
 from symphony_doctor.why.history import past_events
+from symphony_doctor.why.link_checks import checks_of_link, findings_on_path, skipped_checks
 from symphony_doctor.why.log_search import contains
-from symphony_doctor.why.related_findings import findings_on_path
 from symphony_doctor.why.settings import in_effect
 from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible, unseen
 
@@ -33,18 +32,11 @@ _OF_SERVERS: Final = (
 
 def _servers(way: Way) -> Iterator[Note]:
     """Yield the faults that can delay or fail any request."""
-    own_checks = way.error.checks if way.error.links.startswith("servers") else ""
-    yield from way.checked(_OF_SERVERS, is_sure=False)
-    yield from (note for note in way.checked(own_checks) if note.is_unchecked)
+    yield from way.found(_OF_SERVERS, is_sure=False)
     if way.error.is_transient:
         yield from past_events(way)
     yield from gaps((node.name, node.server) for node in way.cluster.nodes)
-    families = [code.rstrip("!?") for code in f"{_OF_SERVERS} {own_checks}".split()]
-    results = Counter(
-        result.status
-        for result in way.report.applicable
-        if any(is_of_family(result.code, family) for family in families)
-    )
+    results = Counter(result.status for result in checks_of_link(way, "servers"))
     words = ", ".join(f"{count} {status}" for status, count in results.most_common())
     yield Note(f"checks of nodes and routes: {words}") if results[Status.PASSED] else unseen("check could run")
 
@@ -142,6 +134,8 @@ def answer_to(way: Way) -> Answer:
     for name, note in findings_on_path(way):
         if note.cause is not None and note.cause.id not in noted:
             notes_of.setdefault(name, []).append(note)
+    for name, notes in notes_of.items():
+        notes.extend(skipped_checks(way, name) if notes else ())
     links = tuple(Link(name, tuple(sorted(notes_of[name], key=_rank))) for name in LINKS if notes_of.get(name))
     return Answer(links, _causes([note for link in links for note in link.notes]))
 
@@ -166,7 +160,7 @@ def _causes(notes: list[Note]) -> tuple[ReportedFinding, ...]:
 
 def _of_error(way: Way) -> Iterator[Note]:
     error = way.error
-    yield from way.found(error.checks) if error.links.startswith("servers") else way.checked(error.checks)
+    yield from way.found(error.checks)
     if in_effect(way, error.needs):
         yield failed(
             error.cause, error.advice, in_effect(way, f"{error.needs} {error.shows}"), is_sure=not error.is_transient

@@ -33,9 +33,9 @@ _CONSUMER = "JS028 CO006 CO001 CO005 CO004 CO007 CO003?"
 def stream(way: Way) -> Iterator[Note]:
     """Judge whether the stream exists, has a leader, and would store a message."""
     about, found = way.complaint, way.stream
-    yield from way.checked(_STREAM) if about.stream or not about.subject else ()
+    yield from way.found(_STREAM) if about.stream or not about.subject else ()
     # wrong content causes no error, except those whose entries name these checks
-    yield from way.checked("JS016 JS025 JS026", is_sure=not about.error)
+    yield from way.found("JS016 JS025 JS026", is_sure=not about.error)
     if not about.stream:
         yield from [unseen("stream was named; use --bucket or --stream")] * (not about.subject)
         for name in unanswered_streams(way):
@@ -161,7 +161,6 @@ def mirror(way: Way) -> Iterator[Note]:
         api, deliver = (retention.setting(found.config, f"{path}.external.{key}") for key in ("api", "deliver"))
         upstream = next((each for each in state.upstreams if each.name == name), None) if state else None
         findings = [*way.found(_MIRROR)]
-        yield from (note for note in way.checked(_MIRROR) if note.is_unchecked)
         is_broken = bool(findings or (upstream and (upstream.error or upstream.active < 0)))
         if is_broken and not api and name not in listed_streams(way) and not gaps_in_streams(way):
             yield from way.found("JS005", Complaint(stream=name))
@@ -204,12 +203,10 @@ def consumer(way: Way) -> Iterator[Note]:
     is_led = found and all(it.cluster.get("leader") for it in found) and any(it.is_down for it in way.cluster.nodes)
     yield from pull_notes.refused_pulls(way, is_sure=is_sure)
     yield from pull_notes.unreceived_pulls(way)
-    codes = f"CO002{'?' if is_led else ''} {_CONSUMER}"
-    lacking = gaps([("", every)])
+    yield from way.found(f"CO002{'?' if is_led else ''} {_CONSUMER}", is_sure=is_sure)
     if not about.consumer and (way.stream is None or not items_of(every)):
-        yield from way.found(codes, is_sure=is_sure)
         return
-    yield from way.checked(codes, is_sure=is_sure)
+    lacking = gaps([("", every)])
     if found:
         yield from (note for each in found[:20] for note in _delivers(way, each))
         yield from () if about.consumer else lacking

@@ -97,6 +97,7 @@ def subscriber(way: Way) -> Iterator[Note]:
     ):
         return  # a copy has subjects that are not published in its account
     lacking = gaps(it for hop in live.hops for it in hop.subscriptions.items()) if live.hops else [unseen(live.lacking)]
+    lacking += gaps(clients for hop in live.hops for clients in hop.clients.items())
     unread = (it.account for it in live.hops if it.account and live.declared(it.account) is None)
     lacking += (unseen(f"JWT of {way.name(each)}, which has its imports") for each in unread)
     found = [note for hop in live.hops for note in _receivers(way, hop)]

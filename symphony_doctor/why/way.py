@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from enum import StrEnum
-from typing import Final
 
 from msgspec import Struct
 
@@ -15,16 +14,13 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject, account_of
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.model.lookup import account_name, by_key, items_of
-from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.model.words import cut_middle, first_few
+from symphony_doctor.model.lookup import account_name, items_of
+from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.words import cut_middle
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.responses import LiveEvidence, clients_in
 from symphony_doctor.why.users import user_in
-
-_ONLY_ON_REQUEST: Final = frozenset({Reason.NOT_REQUESTED, Reason.ONE_SAMPLE, Reason.NOT_GIVEN})
-"""Evidence for which the operator has to ask, such as a second sample or the contents of the stores."""
 
 
 class LinkState(StrEnum):
@@ -88,14 +84,6 @@ def nearest(name: str, names: Iterable[str], least: float = 0.0) -> str:
     return f"The nearest: {', '.join(known[each] for each in found)}." if found else ""
 
 
-def _reasons_of_skipping(result: CheckResult) -> list[str]:
-    """Return why a check lacks evidence that a diagnosis with full access has."""
-    if result.status is Status.CRASHED:
-        return [result.reason]
-    missing = (gap.missing for gap in result.gaps)
-    return sorted({gap.why for gap in missing if not gap.is_absence and gap.reason not in _ONLY_ON_REQUEST})
-
-
 class Way(Struct, frozen=True):
     """Everything that the links judge. ``error`` is empty if the complaint has no known one."""
 
@@ -137,15 +125,6 @@ class Way(Struct, frozen=True):
             for each in (it for it in self.report.findings if is_of_family(it.code, code.rstrip("!?"))):
                 if each.severity >= least and self.is_about(each, about or self.complaint):
                     yield Note(each.finding.title, "", state, each)
-
-    def checked(self, codes: str, *, is_sure: bool = True) -> Iterator[Note]:
-        """Yield what ``found`` does, and the gaps of these checks: a check that lacks evidence rules nothing out."""
-        yield from self.found(codes, is_sure=is_sure)
-        families = [code.rstrip("!?") for code in codes.split()]
-        results = (result for result in self.report.applicable if any(is_of_family(result.code, it) for it in families))
-        reasons = ((reason, result.code) for result in results for reason in _reasons_of_skipping(result))
-        for reason, skipped in by_key(reasons).items():
-            yield unchecked(f"{first_few(skipped, 3)} skipped: {reason}")
 
     def is_about(self, found: ReportedFinding, about: Complaint) -> bool:
         """Tell whether a finding is not about another account, stream, consumer or client than a complaint."""

@@ -86,7 +86,7 @@ class Tenant:
             count, stronger = await asyncio.to_thread(violations, arguments)
             print(f"{count} answers with dropped responses")  # noqa: T201
             assert count > 0
-            assert stronger == {}
+            assert not stronger, stronger
         answer = json.loads(done.out)
         causes = (f"{it['title']} {it['detail']} {it['remedies'][0]['title']}" for it in answer["findings"])
         states = {each["name"]: each["state"] for each in answer["links"]}

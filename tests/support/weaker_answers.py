@@ -131,7 +131,7 @@ def stronger_statements(full, partial):
     said = {text for _, text in _notes(full, "passed") | _notes(full, "failed")}
     titles = {_without_numbers(finding["title"]) for finding in partial["findings"] if finding["code"]}
     for name, text in _notes(partial, "passed") | _notes(partial, "failed"):
-        if _DENIAL.search(text) and text not in said | titles and not text.startswith("not traced"):
+        if name in states and _DENIAL.search(text) and text not in said | titles and not text.startswith("not traced"):
             yield f"denies in {name}: {text}"
     if not full["findings"]:
         yield from (f"blames {cause}" for cause in _causes(partial))
