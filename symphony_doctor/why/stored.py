@@ -175,7 +175,12 @@ class Contents(Struct, frozen=True):
         used = [sample.description.chunk_subject for sample in objects if sample.description]
         if isinstance(self.subjects, Missing) or not self.has_all_descriptions or len(used) < len(objects):
             return Counter()
-        unused = self.subjects.value.keys() - used
-        return Counter(
-            {subject: self.subjects.value[subject] for subject in unused if is_chunk_subject(subject.encode())}
-        )
+        # the chunks of a store that was restored under another name keep the former name in their subject
+        uploads = {subject.rpartition(".")[2] for subject in used}
+        orphans = Counter[str]()
+        for subject, count in self.subjects.value.items():
+            # a subject with a wildcard would make a purge delete other chunks
+            is_chunk = is_chunk_subject(subject.encode()) and not {"*", ">"} & set(subject.split("."))
+            if is_chunk and subject.rpartition(".")[2] not in uploads:
+                orphans[subject] = count
+        return orphans

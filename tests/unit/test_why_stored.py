@@ -138,3 +138,8 @@ def test_only_chunks_that_are_old_and_surely_orphaned_get_a_purge(age, is_comple
     way = way_with(contents=replace(contents, orphan_age=age))
     fix = filling_of(way, stream_state("OBJ_files", "A", ["node1"]), "max_bytes").fix
     assert ("nats stream purge OBJ_files --subject '$O.files.C.aborted'" in fix) == has_purge
+
+
+@pytest.mark.parametrize("subject", ["$O.files.C.>", "$O.files.C.*"])
+def test_chunks_on_a_subject_with_a_wildcard_get_no_purge(subject):
+    assert Contents(1, Seen({subject: 3}, ""), has_all_descriptions=True).orphaned_chunks() == {}

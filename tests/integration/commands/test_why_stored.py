@@ -2,7 +2,10 @@
 
 import asyncio
 import json
+import shlex
+import shutil
 from contextlib import AsyncExitStack, suppress
+from unittest.mock import patch
 
 import pytest
 from nats.js.errors import APIError, NoStreamResponseError
@@ -11,9 +14,10 @@ from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.polling import poll
+from symphony_doctor.why import full_stream
 from symphony_doctor.why.entry_names import subject_of
 from tests.support.diagnosing import Doctor
-from tests.support.program import doctor
+from tests.support.program import call, doctor
 from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.support.tenants import Tenant
 
@@ -37,6 +41,7 @@ def with_tenant(case):
 
         asyncio.run(run())
 
+    test.has_tenant = True
     return test
 
 
@@ -447,3 +452,19 @@ async def test_a_refused_reservation_names_the_streams_that_reserve_the_most(ten
     await tenant.stream(max_bytes=2**20)
     answer = await ask(tenant, "insufficient storage resources available", "--stream", "MORE")
     assert_cause(answer, "stream", "ORDERS (reserves 3 MB)")
+
+
+@pytest.mark.skipif(shutil.which("nats") is None, reason="needs the nats command line")
+@with_tenant
+async def test_the_printed_purge_deletes_only_the_orphaned_chunks(tenant):
+    client, store = await make_store(tenant, max_bytes=100_000)
+    await store.put("kept", b"x" * 1000)
+    error = await fill(client, ["$O.files.C.aborted"] * 100, SECRET * 500)
+    arguments = ("why", error, "--bucket", "files", "--as", tenant.creds, *Doctor(tenant.lab).arguments("both"))
+    with patch.object(full_stream, "_ABANDONED", 0.0):
+        answer = json.loads((await asyncio.to_thread(call, *arguments, "--json")).stdout)
+    purge = shlex.split(answer["findings"][0]["remedies"][0]["title"].split("`")[1])
+    process = await asyncio.create_subprocess_exec(*purge, "-f", "-s", tenant.lab.urls()[0], "--creds", tenant.creds)
+    assert await process.wait() == 0
+    await store.put("new", bytes(50_000))
+    assert (await store.get("kept")).data == b"x" * 1000
