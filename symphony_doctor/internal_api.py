@@ -40,7 +40,7 @@ from symphony_doctor.model.lookup import (
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.server import ClientLoad
-from symphony_doctor.model.steps import ScaleStream
+from symphony_doctor.model.steps import ChangeOwner, MoveTorn, ScaleStream
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
 from symphony_doctor.model.units import unit_of
 from symphony_doctor.safety.file_damage import (
@@ -54,9 +54,11 @@ from symphony_doctor.safety.file_damage import (
 from symphony_doctor.safety.lost_machines import has_moved, is_host_unreachable, name_of, stored_peers, voters
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
-from symphony_doctor.safety.node_store import assignments_in, denied_data, held_by, meta_logs
+from symphony_doctor.safety.node_store import assignments_in, denied_data, has_vanished_store, held_by, meta_logs
+from symphony_doctor.safety.only_copies import OnlyCopy
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
+from symphony_doctor.safety.vanished_stores import CATCH_UP, VanishedStores
 from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
 from symphony_doctor.steps.rebuild import rebuild
 from symphony_doctor.steps.rebuild_data import owner_repair
@@ -122,22 +124,27 @@ def one_sample(reason: str) -> Callable[[Check], Check]:
 
 __all__ = [
     "ALL_INTERFACES",
+    "CATCH_UP",
     "DEFAULT_UI_PORT",
     "NEW_CREDENTIALS",
     "OWN_NAME",
     "QUOTA",
     "ROUTE_ENDED",
     "SLOW_CLIENT",
+    "ChangeOwner",
     "ClientLoad",
     "CopySamples",
     "EntryKind",
     "KnownError",
     "MetaStore",
+    "MoveTorn",
+    "OnlyCopy",
     "RefusedLogin",
     "ScaleStream",
     "Share",
     "StoreDamage",
     "StoreDamages",
+    "VanishedStores",
     "action_of_edits",
     "assignments_in",
     "by_key",
@@ -153,6 +160,7 @@ __all__ = [
     "gaps_of",
     "has_moved",
     "has_newer_settings",
+    "has_vanished_store",
     "held_by",
     "host_port",
     "is_absent",

@@ -37,7 +37,7 @@ FULL_DISK = Because("JS009", Same.NODES, kind="file", severity=Severity.ERROR)
 STORE_FAILS = (
     FULL_DISK,
     *on_same_node("JS009", kind="node", severity=Severity.ERROR),
-    *on_same_node("JS037", "JS038", "JS017"),
+    *on_same_node("DL008", "JS037", "JS038", "JS017"),
     *on_same_node("SV006", kind="node"),
     *on_same_node("SV007"),
     *on_same_node("SV009", kind="node"),
@@ -57,7 +57,7 @@ DOWN = on_same_node("QU001", "QU002", "QU004")
 LESS_REDUNDANT = anywhere("QU002", "QU004")
 """Some node is down, and the majority is up all the same."""
 
-AT_RISK = (*on_same_node("DL001", "DL003"), *anywhere("DL002", "DL004", "DL005", "JS013", "JS020"))
+AT_RISK = (*on_same_node("DL001", "DL003"), *anywhere("DL002", "DL004", "DL005", "DL008", "JS013", "JS020"))
 """Data that the next step could destroy: no stream is changed before it is safe."""
 
 UNCHANGEABLE = (*AT_RISK, *DIVIDED, *anywhere("RT004", "QU001", "JS006"))

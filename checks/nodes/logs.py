@@ -36,7 +36,7 @@ _QUORUM = (
     *anywhere("QU001"),
     *DIVIDED,
     *anywhere("CF006"),
-    *on_same_node("CF002", "RT007", "RT008", "JS037", "JS038"),
+    *on_same_node("CF002", "RT007", "RT008", "DL008", "JS037", "JS038"),
     REJECTED,
     *anywhere("RT001", "RT004", "RT006", "RT003", "RT011", "JS006"),
     *on_same_node("SV003", severity=Severity.ERROR),

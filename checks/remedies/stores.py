@@ -48,13 +48,6 @@ def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False)
     commands: list[AnyStep] = []
     every = tuple(changes)
     for name, used, configured in every:
-        if used == configured:
-            commands += step(
-                f"Mount or link the former store of {name} at {parent(used)} again",
-                Inspect(("findmnt", "-T", NodePath(parent(used)))),
-                node=name,
-            )
-            continue
         if is_set:
             commands.append(_set_store_dir("", name, parent(configured)))
         commands += _in_turn(

@@ -37,7 +37,6 @@ from symphony_doctor.api import (
     will_be_clustered,
 )
 from symphony_doctor.internal_api import (
-    StoreDamages,
     by_key,
     gaps_in,
     gaps_of,
@@ -49,14 +48,12 @@ from symphony_doctor.internal_api import (
     node_finding,
     node_of,
     one_sample,
-    rebuild,
     require,
     retention,
     timing,
-    with_condition,
 )
 
-from ..common.causes import DIVIDED, on_same_node
+from ..common.causes import DIVIDED, anywhere, on_same_node
 from ..common.ongoing_complaints import logged_lines
 from ..common.streams import logged_stream
 from ..common.unread import find_out, read_first, unread
@@ -217,7 +214,7 @@ def _saved(
     severity=Severity.CRITICAL,
     needs=(Kind.STORE, Kind.RUNNING),
     # nodes of another identity do not vote, and its remedy copies the storage too
-    explained_by=DIVIDED,
+    explained_by=(*DIVIDED, *anywhere("DL008")),
     protects_data=True,
     compares=True,
 )
@@ -518,14 +515,11 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _store_change_remedies(cluster: Cluster, changes: Mapping[str, tuple[str, str]]) -> Iterator[Remedy]:
     names = sorted(changes)
-    node, (used, configured) = node_of(cluster, names[0]), changes[names[0]]
+    node, (used, _) = node_of(cluster, names[0]), changes[names[0]]
     if len(names) == 1 and (intended := intended_store_dir(cluster, node)) and _is_store_of(intended, used):
         yield set_key(names, "jetstream.store_dir", intended)
         return
     yield move_store((name, *changes[name]) for name in names)
-    has_vanished = used == configured and StoreDamages(cluster).of(node).can_refill
-    if has_vanished and (remedy := rebuild(cluster, node)):
-        yield with_condition("If the former store is lost:", remedy)
 
 
 def _is_store_of(store_dir: str, store: str) -> bool:

@@ -62,7 +62,7 @@ _NO_LEADER = (
         *anywhere("RT001"),
         *on_same_node("RT006", "RT011"),
         *anywhere("JS033", severity=Severity.ERROR),
-        *on_same_node("JS037", "JS038", "JS017", "DL003"),
+        *on_same_node("JS037", "JS038", "JS017", "DL003", "DL008"),
         *LESS_REDUNDANT,
     ),
 )

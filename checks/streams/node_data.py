@@ -22,14 +22,17 @@ from symphony_doctor.internal_api import (
     StoreDamages,
     denied_data,
     gaps_of,
+    has_vanished_store,
     items_of,
     node_finding,
     one_sample,
     owner_repair,
     rebuild,
+    retention,
 )
 
 from ..common.causes import AT_RISK, DIVIDED, FULL_DISK, ISOLATED, anywhere, on_same_node
+from ..common.unread import read_first
 from ..common.wording import listing, short_key
 
 _MOST_EVIDENCE = 10
@@ -113,16 +116,27 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         # a copy of the node's directory can lack any part
         is_original = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
-        damage = damages.of(node) if node.is_up and is_original else StoreDamage()
-        if not damage.exists or _is_left_to_streams(cluster, node, damage) or _lacks_only_jwts(cluster, node, damage):
+        is_gone = has_vanished_store(node)
+        damage = damages.of(node) if (node.is_up and is_original) or is_gone else StoreDamage()
+        if not damage.exists or _lacks_only_jwts(cluster, node, damage):
             continue
-        remedy = rebuild(cluster, node) if damage.can_refill else None
+        reading = read_first(cluster, Kind.STORE, "which stores are intact") if is_gone and damage.obstacle else ()
+        is_whole_loss = is_gone and not _has_interest_stream(cluster, damage)
+        if not reading and not is_whole_loss and _is_left_to_streams(cluster, node, damage):
+            continue
+        remedy = rebuild(cluster, node) if damage.can_refill else reading
         yield node_finding(
             title=f"The store of {node.name} {'is incomplete' if _has_content(node) else 'has vanished'}",
             detail=f"{damage.store} lacks {_lacking(damage)}. A plain restart of {node.name} can lose messages.",
             evidence=list(_evidence(node, damage))[:_MOST_EVIDENCE],
             remedies=remedy or Remedy(f"Do not restart {node.name} yet: {damage.obstacle}. Repair that first", ()),
         )
+
+
+def _has_interest_stream(cluster: Cluster, damage: StoreDamage) -> bool:
+    """Tell whether a torn stream needs the repair of JS002 before its node can be rebuilt."""
+    streams = filter(None, (cluster.stream(torn.key.account, torn.key.name) for torn in damage.streams))
+    return any(retention.setting(stream.config, "retention") == "interest" for stream in streams)
 
 
 def _is_left_to_streams(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:

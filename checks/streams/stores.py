@@ -34,6 +34,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import (
     gaps_in,
+    has_vanished_store,
     items_of,
     node_finding,
     node_of,
@@ -71,7 +72,7 @@ _WORDS = {
     name="store-failure",
     severity=Severity.ERROR,
     needs=(Kind.HEALTH,),
-    explained_by=(*DIVIDED, FULL_DISK, *on_same_node("JS037", "JS038")),
+    explained_by=(*DIVIDED, FULL_DISK, *on_same_node("DL008", "JS037", "JS038")),
 )
 def store_failure(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A running server cannot read or write its store, or is too old for one of its streams.
@@ -272,7 +273,9 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `findmnt --target DIRECTORY` names the disk, and `nats server report jetstream` shows all streams.
     """
     stores = yield from require(cluster, lambda node: node.store)
-    places = {name: (seen.value.unmounted, seen.value.path) for name, seen in stores.items() if seen.value.unmounted}
+    # a server that lost its disk while it ran has stored nothing on another one: DL008 reports it
+    used = {name: seen.value for name, seen in stores.items() if not has_vanished_store(node_of(cluster, name))}
+    places = {name: (store.unmounted, store.path) for name, store in used.items() if store.unmounted}
     if not places:
         return
     names = tuple(sorted(places))

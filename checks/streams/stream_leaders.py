@@ -87,7 +87,10 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
         nodes = tuple(sorted(stream.listed_by or stream.assigned))
         where = "JSZ" if stream.listed_by else "STREAM.LIST"
         detail = "The servers refuse writes until a majority of its replicas is up and connected."
-        remedies = [Remedy("Find the nodes that are down and start them", (REPORT_JETSTREAM, LIST_SERVERS))]
+        advice = "Find the nodes that are down and start them"
+        if all(node.is_up for node in cluster.nodes):
+            advice = "Find the replicas that do not respond, and check the logs of their nodes"
+        remedies = [Remedy(advice, (REPORT_JETSTREAM, LIST_SERVERS))]
         if stream.config.num_replicas == PAIR < cluster.size:
             detail = f"{detail} {TWO_REPLICAS}"
             remedies.append(Remedy("When it has a leader again, scale it to 3 replicas", ()))

@@ -330,7 +330,10 @@ def _from_whole_copy(cluster: Cluster, stream: Stream, lacking: tuple[str, ...],
     whole = [name for name in members_of(cluster, stream) if name not in lacking and name in stream.directories]
     if not whole:
         return _save_open_files(cluster, stream)
-    source = node_of(cluster, whole[0]).peer_name
+    running = [name for name in whole if not node_of(cluster, name).is_down]
+    if not running:
+        return Remedy(f"Start {listing(whole)}, which has all files. Do not restart {listing(lacking)} before that", ())
+    source = node_of(cluster, running[0]).peer_name
     move = nats("stream", "cluster", "step-down", name=stream.name, options=(*option("--preferred", source), "-f"))
     parameters = (("account", stream.account), ("leader", source), ("stream", stream.name))
     action = ("stream.move-leader", parameters)

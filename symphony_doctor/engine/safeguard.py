@@ -16,6 +16,7 @@ from symphony_doctor.model.copies import Copies
 from symphony_doctor.model.finding import Remedy, Risk, with_condition
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.safety.prediction import Loss, Prediction
+from symphony_doctor.safety.premises import check_premises
 from symphony_doctor.safety.refusal import condition, copy_condition, copy_refusal, operations, refusal
 from symphony_doctor.steps.earlier_commands import with_procedure
 
@@ -34,13 +35,23 @@ def safeguard(
 
     @cache
     def checked(remedy: Remedy, *, repairs_start: bool) -> Remedy:
-        kept = _checked(_with_copies_kept(with_procedure(remedy), copies), prediction, procedures)
+        possible = _with_true_premises(with_procedure(remedy), cluster)
+        kept = _checked(_with_copies_kept(possible, copies), prediction, procedures)
         return gating.remedy(kept, COMING_BACK if repairs_start else ())
 
     return tuple(
         each.with_remedies(checked(remedy, repairs_start=each.code in starting) for remedy in each.finding.remedies)
         for each in every
     )
+
+
+def _with_true_premises(remedy: Remedy, cluster: Cluster) -> Remedy:
+    """Withhold a remedy that needs something which the evidence shows to be missing."""
+    premises = check_premises(cluster, remedy.procedure)
+    if premises.false_premise:
+        title = f"This repair is not possible, because {premises.false_premise}: {remedy.title}"
+        return Remedy(title, (), refused_action=remedy.action)
+    return replace(remedy, procedure=premises.steps)
 
 
 def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:

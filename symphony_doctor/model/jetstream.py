@@ -222,6 +222,8 @@ class Store(Struct, frozen=True):
     not_at_boot: str = ""
     layout: StoreLayout | None = None
     """``None`` if the store was not listed completely"""
+    is_absent: bool = False
+    """the directory is known not to exist, as opposed to empty"""
 
 
 class Replica(Struct, frozen=True, gc=False):

@@ -25,6 +25,7 @@ _DANGERS: Final = {
     Danger.UNASSIGNED: "The meta group does not know {streams} on {node}: the server deletes them after its next start",
     Danger.EMPTY_MAJORITY: "{node} has no data and would outvote the only copy of {streams}",
     Danger.LAST_COPY: "{node} has the only copy of {streams}",
+    Danger.STORE_GONE: "The store of {node} has vanished, and a plain restart can lose messages",
     Danger.SEPARATION: "{node} would leave the cluster at its next start, because its nats.config was changed",
 }
 _DANGER: Final = "The next start of {node} would delete {streams}"

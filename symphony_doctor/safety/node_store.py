@@ -10,16 +10,19 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.instance import DeniedData
-from symphony_doctor.model.jetstream import Assignment, MetaStore, UnusedStore
+from symphony_doctor.model.jetstream import Assignment, MetaStore, StreamState, UnusedStore
 from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.safety.next_start import configured_system_account
+from symphony_doctor.safety.next_start import configured_system_account, store_in_use
 
 _CLUSTERED: Final = 2
 """The smallest number of nodes that has a meta group."""
 
 _SEVERAL: Final = 2
 """The least number of missing streams that indicates a replaced store."""
+
+_READ_APART: Final = 10.0
+"""Seconds of messages that a busy stream can get between the reading of its disk and the response of its server."""
 
 YOUNG: Final = timing.NEW_STREAM + timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
 """Seconds after which a new stream has its leader, and its directories on all nodes."""
@@ -123,20 +126,53 @@ def store_change(node: Node) -> tuple[str, str] | None:
         is_same = f"/{_normal(used)}".endswith(f"/{_normal(configured)}")
     elif not used.startswith("/"):
         is_same = f"/{_normal(configured)}".endswith(f"/{_normal(used)}")
-    return _replaced(node, used) if is_same else (used, configured)
+    return _replaced(node) if is_same else (used, configured)
 
 
-def _replaced(node: Node, used: str) -> tuple[str, str] | None:
-    """Return the former and the current store, if a link or a mount replaced the store of a running server."""
-    if isinstance(node.store, Missing) or isinstance(node.stream_directories, Missing) or node.stream_directories.value:
+def _replaced(node: Node) -> tuple[str, str] | None:
+    """Return the former and the current store, if the store of a running server is now in another directory."""
+    if isinstance(node.store, Missing) or node.store.value.accounts:
         return None
-    served = {(each.account, each.config.name) for each in node.jetstream.get().streams if each.config.is_file}
-    if len(served) < _SEVERAL or node.store.value.accounts:
-        return None
-    former = [
-        each.path for each in node.store.value.unused if served & {(it.account, it.stream) for it in each.streams}
-    ]
-    return (former[0] if former else used, used)
+    served = _served_files(node)
+    moved = (unused.path for unused in node.store.value.unused if _is_current(unused, served))
+    return (path, node.store.value.path) if (path := next(moved, "")) else None
+
+
+def _is_current(store: UnusedStore, served: dict[StreamKey, StreamState]) -> bool:
+    """Tell whether a directory has the streams of a running server, and is not an older copy of its store."""
+    positions = {StreamKey(position.account, position.stream): position for position in store.streams}
+    if not served or not served.keys() <= positions.keys():
+        return False
+    for key, state in served.items():
+        position = positions[key]
+        is_behind = 0 <= position.last_sequence < state.last_sequence and state.messages > 0
+        if is_behind and state.last_at - position.written_at > _READ_APART:
+            return False
+    return True
+
+
+def _served_files(node: Node) -> dict[StreamKey, StreamState]:
+    on_disk = (stream for stream in reported_streams(node) if stream.config.is_file)
+    return {StreamKey(stream.account, stream.config.name): stream for stream in on_disk}
+
+
+def has_vanished_store(node: Node) -> bool:
+    """Tell whether the store that a running server uses is missing or empty, and was not found elsewhere."""
+    store = node.store
+    is_empty = not store.value.accounts if isinstance(store, Seen) else store.is_absence
+    if not is_empty or not node.is_up or not store.where.endswith("/jetstream") or store_change(node) is not None:
+        return False
+    used = store_in_use(node)
+    if not used or _normal(used).split("/")[-2:] != _normal(store.where).split("/")[-2:]:
+        return False
+    # a copy of the node's directory can lack the store
+    is_original = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
+    if isinstance(node.jetstream, Seen):
+        has_data = node.jetstream.value.meta is not None or bool(_served_files(node))
+        return (is_original and has_data) or (isinstance(store, Seen) and len(_served_files(node)) >= _SEVERAL)
+    # a server in a cluster creates the directory of the meta group when it starts
+    config = node.nats_config
+    return is_original and isinstance(config, Seen) and config.value.cluster is not None
 
 
 def _stopped_change(node: Node) -> tuple[str, str] | None:

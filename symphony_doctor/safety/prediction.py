@@ -30,6 +30,7 @@ from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.safety.node_store import (
     YOUNG,
     StreamKey,
+    has_vanished_store,
     held_by,
     held_streams,
     is_elsewhere,
@@ -55,6 +56,8 @@ class Danger(StrEnum):
     """no other node has a whole copy"""
     STORE_CHANGE = "other store"
     """the server starts with another store"""
+    STORE_GONE = "store gone"
+    """the store of the running server has vanished: it starts empty, and votes like a node with data"""
     RENAME = "other name"
     """the server starts under another name, and deletes its copies"""
     FILES_GONE = "files gone"
@@ -193,7 +196,9 @@ class Prediction(WholeCopies):
             yield Loss(name, Danger.RENAME, self.renamed[name])
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
-        if name in self.files_gone:
+        if (node := self._cluster.node(name)) is not None and has_vanished_store(node):
+            yield Loss(name, Danger.STORE_GONE, ())
+        elif name in self.files_gone:
             yield Loss(name, Danger.FILES_GONE, self.files_gone[name])
         contested = tuple(
             StreamKey(vote.stream.account, vote.stream.name)

@@ -49,6 +49,7 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
         Danger.EMPTY_MAJORITY: "nodes with empty stores would outvote the only copy of the data",
         Danger.LAST_COPY: f"{what} would be lost",
         Danger.STORE_CHANGE: "the server would start with a different store",
+        Danger.STORE_GONE: "its store has vanished, and a plain restart can lose messages",
         Danger.RENAME: f"the server would start under a different name, and {what} would be lost",
         Danger.FILES_GONE: f"it leads {what} but has no files for {'them' if len(loss.streams) != 1 else 'it'}",
         Danger.OTHER_HISTORY: f"a replica with different messages could replace {what}",

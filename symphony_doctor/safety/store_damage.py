@@ -27,6 +27,7 @@ from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_store import (
     StreamKey,
     denied_data,
+    has_vanished_store,
     held_streams,
     is_elsewhere,
     stream_directories,
@@ -81,7 +82,23 @@ class StoreDamages:
         damage = self._torn_parts(node)
         if not damage.exists:
             return damage
-        return StoreDamage(damage.store, damage.streams, damage.is_meta_torn, next(self._obstacles(node, damage), ""))
+        obstacle = self.replication_obstacle(node)
+        if not obstacle and (single := self.single_streams(node)):
+            obstacle = f"{node.name} has the only copy of {single[0].name}"
+        return StoreDamage(damage.store, damage.streams, damage.is_meta_torn, obstacle)
+
+    def replication_obstacle(self, node: Node) -> str:
+        """Return why the other nodes cannot refill the meta group and the replicated streams of a node."""
+        return next(self._obstacles(node, self._torn_parts(node)), "")
+
+    def single_streams(self, node: Node) -> list[StreamKey]:
+        """Return the torn streams with one replica. Mirrors are omitted, because their origin refills them."""
+        streams = (self._cluster.stream(torn.key.account, torn.key.name) for torn in self._torn_parts(node).streams)
+        return [
+            StreamKey(stream.account, stream.name)
+            for stream in streams
+            if stream is not None and stream.config.num_replicas == 1 and stream.config.mirror is None
+        ]
 
     def _torn_parts(self, node: Node) -> StoreDamage:
         if node.name not in self._torn:
@@ -100,7 +117,7 @@ class StoreDamages:
             return ""
         if not will_be_clustered(node, self._cluster) or is_elsewhere(node):
             return ""
-        if unused_stores(node) and not stream_directories(node):
+        if unused_stores(node) and not stream_directories(node) and not has_vanished_store(node):
             return ""
         used = store_in_use(node)
         is_used = not used or used.split("/")[-2:] == path.split("/")[-2:] or used == "jetstream"
@@ -144,6 +161,10 @@ class StoreDamages:
         voters = [other for other in others if self._is_sound(other) and not self._torn_parts(other).is_meta_torn]
         if damage.is_meta_torn and len(voters) < self._cluster.majority:
             yield f"the meta group has no quorum of intact nodes without {node.name}"
+        # a server without a store still lists its streams
+        unseen = [voter.name for voter in voters if isinstance(voter.store, Missing)]
+        if damage.is_meta_torn and _runs(node) and len(voters) - len(unseen) < self._cluster.majority:
+            yield f"the store of {join_names(unseen)} was not read"
         for torn in damage.streams:
             stream = self._cluster.stream(torn.key.account, torn.key.name)
             if stream is not None and (obstacle := self._stream_obstacle(node, stream, torn)):
@@ -152,8 +173,7 @@ class StoreDamages:
     def _stream_obstacle(self, node: Node, stream: Stream, torn: TornStream) -> str:
         replicas = stream.config.num_replicas
         if replicas == 1:
-            # the origin fills a mirror
-            return "" if stream.config.mirror is not None else f"{node.name} has the only copy of {stream.name}"
+            return ""
         if not re.fullmatch(GROUP_NAME, torn.group):
             return f"the Raft group of {stream.name} is unknown"
         if retention.setting(stream.config, "retention") == "interest" and not torn.has_messages:

@@ -64,6 +64,6 @@ def _title(node: Node, files: Part, data: Part) -> str:
 def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> bool:
     """Tell whether the start of a node would destroy data, even after the rebuild."""
     removed = _FROM_FILES if files.steps else frozenset()
-    removed |= {Danger.FILES_GONE, Danger.STORE_CHANGE} if data.refills else set()
+    removed |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE} if data.refills else set()
     risks = Prediction(cluster).forecast(Operation.START, (node.name,)).risks
     return any(not isinstance(risk, Loss) or risk.danger not in removed for risk in risks)

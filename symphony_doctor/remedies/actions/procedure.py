@@ -91,8 +91,11 @@ class FormerOwners(Struct, frozen=True):
     kept: str
 
 
-def _stays_down(node: str) -> str:
-    return f"{node} stays stopped, because its store may still be torn. {doctor_command('run')} shows the next step"
+def _stays_down(nodes: Sequence[str]) -> str:
+    state = f"{nodes[0]} stays stopped, because its store may still be torn"
+    if len(nodes) > 1:
+        state = f"{join_names(nodes)} stay stopped, because a store may still be torn"
+    return f"{state}. {doctor_command('run')} shows the next step"
 
 
 def is_repeatable(steps: str) -> bool:
@@ -269,7 +272,7 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
         if isinstance(error, GateRefused):
             nodes, running = tuple(stopped), tuple(name for name in running if name in stopped)
         if stopped and _moves_torn_parts(every):
-            raise RepairFailed(f"{error}. {_stays_down(stopped[0])}") from None
+            raise RepairFailed(f"{error}. {_stays_down(stopped)}") from None
         if replaced or stopped:
             await _put_back(replaced, nodes, running, action_io)
         raise RepairFailed(f"{error}; all files were restored" if replaced else str(error)) from None
@@ -420,6 +423,8 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     replaced = msgspec.convert(before["replaced"], type=tuple[Replaced, ...])
     owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
     is_refilled = is_repeatable(step["steps"]) and _moves_torn_parts(_decoded(step["steps"]))
+    if not is_refilled and _moves_torn_parts(_decoded(step["steps"])):
+        raise RepairRefused("an undo would start these nodes with empty stores, which can outvote the data")
     if not replaced and not owners and not is_refilled:
         raise RepairRefused("nothing to undo: no file was replaced")
     action_io.began(before)
@@ -436,7 +441,7 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     if is_refilled:
         results.append("the torn parts of the store stay aside, because a server could lead with them")
     if is_refilled and replaced:
-        results.append(_stays_down(nodes[0]))
+        results.append(_stays_down(nodes))
     return "; ".join(results)
 
 

@@ -355,7 +355,7 @@ class NodeReader:
         if isinstance(found, Missing):
             # the configured store does not exist yet, and the streams are in an unused one
             path = str(self._store.path)
-            return Seen(Store(path, (), None, unused=self._unused), path) if found.is_absence else found
+            return Seen(Store(path, (), None, unused=self._unused, is_absent=True), path) if found.is_absence else found
         return replace(found, value=replace(found.value, unused=self._unused))
 
     def _symphony_config(self, path: Path, content: bytes) -> Evidence[SymphonyConfig]:

@@ -138,6 +138,7 @@ class StoreDirectory(PartialRead):
                 real_path=self._real_path,
                 unmounted=self._unmounted,
                 not_at_boot=self._not_at_boot,
+                is_absent=self._place != self.path,
             )
             return Seen(found, str(self.path))
         return self._unlisted(over)

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.cluster
 
 Report = dict[str, Any]
 NODES = ("node1", "node2", "node3")
-AT_RISK = {"DL001", "DL002", "DL003", "DL004", "DL005", "DL006", "JS013"}
+AT_RISK = {"DL001", "DL002", "DL003", "DL004", "DL005", "DL006", "DL008", "JS013"}
 
 
 def finding(report: Report, code: str) -> dict[str, Any]:

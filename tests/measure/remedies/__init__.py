@@ -5,6 +5,6 @@ lost* means that something existed after the fault, and does not exist at the en
 so use one file for one commit.
 
 Every remedy that changes something needs a scenario in `tests/measure/remedies/proofs.py`.
-`tests/measure/remedies/test_proofs.py` checks this without servers; `NOT_FOLLOWED` lists the two that lack one. Some
+`tests/measure/remedies/test_proofs.py` checks this without servers; `NOT_FOLLOWED` lists the three that lack one. Some
 scenarios are part of the test suite.
 """

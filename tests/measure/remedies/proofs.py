@@ -185,6 +185,10 @@ ELSEWHERE: Mapping[str, str] = {
     "DL001 keep_one": "tests/integration/checks/test_copies.py",
     "DL007 rejoin": "tests/integration/checks/test_copies.py",
     "JS003 refill": "tests/integration/checks/test_replica_content.py",
+    **dict.fromkeys(
+        ("DL008 _restart_with_copy", "DL008 _restart_empty"),
+        "tests/integration/checks/test_vanished_stores.py",
+    ),
     "JS020 mount_volume": "tests/integration/checks/test_stores.py",
     "JS021 store_mount_temporary": "tests/integration/checks/test_stores.py",
     "CF014 restore_in_file": "tests/integration/checks/test_next_start.py",
@@ -217,5 +221,6 @@ ELSEWHERE: Mapping[str, str] = {
 NO_DATA = frozenset(f"LB00{code} change#{number}" for code in (1, 2, 3, 4, 8, 9) for number in (1, 2, 3))
 """They change a load balancer, which has no data: see `test_load_balancers.py` and `test_real_proxies.py`."""
 
-NOT_FOLLOWED = frozenset({"CO002 _unhealthy", "JS002 _from_whole_copy#2"})
-"""No scenario follows these. The second reuses the commands of `_from_whole_copy#1`."""
+NOT_FOLLOWED = frozenset({"CO002 _unhealthy", "JS002 _from_whole_copy#2", "DL008 _try_backup"})
+"""No scenario follows these. The second reuses the commands of `_from_whole_copy#1`, and the third the
+backup of `_save_open_files`."""

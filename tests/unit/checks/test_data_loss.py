@@ -534,18 +534,17 @@ def test_dl004_fault_changed_while_the_server_is_stopped(tree: Tree) -> None:
     assert finding.nodes == ("node2",)
 
 
-def test_dl004_fault_another_disk_is_mounted_over_the_store() -> None:
-    """The server runs on with the files that it has open: after the next start it has an empty disk."""
+def test_dl004_near_miss_the_store_is_empty_and_the_former_one_is_not_found() -> None:
+    """There is no directory to move. DL008 and JS038 report a store that has vanished."""
     store_of_node = replace(node_of(healthy(), "node2").store.get(), accounts=())
     cluster = changed(
         healthy(),
         "node2",
-        store=Seen(store_of_node, "storage"),
+        store=Seen(store_of_node, store_of_node.path),
         stream_directories=Seen((), "/node2/storage/jetstream"),
     )
-    finding = only("DL004", cluster)
-    assert finding.nodes == ("node2",)
-    assert "findmnt -T /node2/storage" in finding.remedies[0].lines
+    assert silent("DL004", cluster)
+    assert only("JS038", cluster).title == "The store of node2 has vanished"
 
 
 def test_dl004_absent_in_a_running_cluster() -> None:

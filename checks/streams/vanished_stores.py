@@ -1,0 +1,71 @@
+"""Stores that vanished under running servers, where the other nodes cannot simply replace them."""
+
+from __future__ import annotations
+
+from symphony_doctor.api import Cluster, EvidenceEntry, Finding, Gap, Iterator, Kind, Seen, Severity, Subject, check
+from symphony_doctor.internal_api import VanishedStores, gaps_of, node_finding, one_sample
+
+from ..common.causes import DIVIDED
+from ..common.wording import listing, verb
+from ..remedies.paths import storage_of
+from ..remedies.vanished import vanished_store_remedies
+
+
+@one_sample("a server never removes its own store while it runs")
+@check(
+    "DL008",
+    name="store-vanished",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE, Kind.STREAMS),
+    explained_by=DIVIDED,
+    protects_data=True,
+)
+def store_vanished(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """The store of a running server has vanished, and a plain restart would lose data.
+
+    What it means: the store was deleted, moved or unmounted. The server works for a while with the files that it has
+    open, and then its writes fail. If a majority restarts with empty stores, even one node at a time, it can outvote
+    the node with the data.
+
+    How it is seen: the directory that a running server uses is missing or empty. This concerns so many nodes that the
+    others have no quorum, or only this node had a stream or a consumer, or its disk in /etc/fstab is not mounted.
+    JS038 reports a vanished store that the other nodes can fill again, and DL004 one that the doctor finds elsewhere.
+
+    What else it could be: another disk is mounted over the store.
+
+    By hand: if the store still exists somewhere, put it back. Otherwise stop the nodes without a store, and then an
+    intact one. Copy its store to the others, and start all of them. Streams that only the vanished stores had are
+    lost: try to back them up first.
+
+    Verify: `nats server report jetstream` shows all streams, and all replicas current.
+    """
+    yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
+    vanished = VanishedStores(cluster)
+    if not vanished.nodes or not (risk := _risk(cluster, vanished)):
+        return
+    names, count = listing(vanished.names), len(vanished.names)
+    yield node_finding(
+        title=f"The {verb(count, 'store', 'stores')} of {names} {verb(count, 'has', 'have')} vanished",
+        detail=f"{storage_of(vanished.nodes[0])}/jetstream is missing or empty under the running server. {risk}.",
+        subject=Subject("cluster", "vanished stores"),
+        evidence=(EvidenceEntry(node.name, node.store.where, "a store", "missing or empty") for node in vanished.nodes),
+        remedies=vanished_store_remedies(cluster, vanished),
+    )
+
+
+def _risk(cluster: Cluster, vanished: VanishedStores) -> str:
+    """Return why the nodes must not restart empty. Empty if they may, or if that is unknown: JS038 reports these."""
+    stores = [node.store.value for node in vanished.nodes if isinstance(node.store, Seen)]
+    if mounts := [store.unmounted for store in stores if store.unmounted]:
+        return f"The disk for {listing(dict.fromkeys(mounts))} is not mounted"
+    if not vanished.others:
+        return "No node has the data on its disk, so a restart loses it"
+    others = listing(node.name for node in vanished.others)
+    if len(vanished.others) < cluster.majority:
+        return f"After a plain restart, even of one node at a time, empty stores can outvote {others}"
+    if lost := vanished.only_copies():
+        return f"A restart loses {listing((copy.words for copy in lost), 3)}"
+    is_read = all(isinstance(node.store, Seen) for node in vanished.others)
+    if len(vanished.nodes) > 1 and is_read and not vanished.can_peers_refill:
+        return f"Some streams have no quorum of intact replicas on {others}"
+    return ""

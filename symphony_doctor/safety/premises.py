@@ -1,0 +1,152 @@
+"""The premises of a remedy: what its steps read must not be known to be missing or damaged."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import Struct
+
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.identity import Token
+from symphony_doctor.model.jetstream import unlisted_accounts
+from symphony_doctor.model.steps import (
+    AnyStep,
+    CopyConfiguration,
+    CopyFiles,
+    DeriveConfiguration,
+    Edit,
+    MakeDirectory,
+    Move,
+    MoveAside,
+    Nats,
+    Restart,
+    Run,
+    Start,
+    Verbatim,
+)
+from symphony_doctor.safety.node_store import has_vanished_store
+
+_STREAM_DIRECTORY: Final = re.compile(r"/([^/]+)/streams/([^/]+)")
+
+
+class Premises(Struct, frozen=True):
+    """The ``steps`` of a remedy without those that have nothing to do, and its first false premise, if any."""
+
+    steps: tuple[AnyStep, ...]
+    false_premise: str = ""
+
+
+def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
+    """Compare some steps with the evidence. Evidence on a node counts until a step can have created files there."""
+    needed: list[AnyStep] = []
+    changed: set[str | None] = set()
+    for step in steps:
+        source = step.source if isinstance(step, CopyConfiguration) else step.node
+        node = None if source in changed else cluster.node(source or "")
+        if isinstance(step, MoveAside) and node is not None and _is_absent(node, step.path):
+            continue
+        false_premise = _false_leader(cluster, step, changed) or (_false_premise(node, step) if node else "")
+        if false_premise:
+            return Premises((), false_premise)
+        needed.append(step)
+        if isinstance(step, CopyFiles):
+            changed.add(step.to)
+        elif _can_create_files(step):
+            changed.add(step.node)
+    return Premises(tuple(needed))
+
+
+def _can_create_files(step: AnyStep) -> bool:
+    if isinstance(step, Move):
+        return not isinstance(step, MoveAside)
+    kinds = (Start, Restart, MakeDirectory, CopyConfiguration, DeriveConfiguration, Run, Verbatim)
+    return isinstance(step, kinds) and not step.only_reads
+
+
+def _false_premise(node: Node, step: AnyStep) -> str:
+    if isinstance(step, CopyConfiguration):
+        return _absent_file(node, ("nats.config", "symphony.config"))
+    if isinstance(step, Edit) and step.change is not None:
+        return _absent_file(node, step.files)
+    if isinstance(step, Nats) and isinstance(step.input, str):
+        return _unusable_jwt(node, step.input)
+    if not isinstance(step, Move | CopyFiles) or isinstance(step, MoveAside) or not isinstance(step.path, str):
+        return ""
+    members = step.members if isinstance(step, CopyFiles) else ()
+    paths = [posixpath.join(step.path, member) for member in members] or [step.path]
+    for path in paths:
+        if _is_absent(node, path):
+            return f"{path} does not exist on {node.name}"
+        if has_vanished_store(node) and _is_same_tree(path, node.store.where):
+            return f"the store of {node.name} has vanished"
+    return ""
+
+
+def _absent_file(node: Node, names: Iterable[str]) -> str:
+    files = {"nats.config": node.nats_config, "symphony.config": node.symphony_config}
+    for name in names:
+        if isinstance(file := files.get(name), Missing) and file.is_absence:
+            return f"{name} does not exist on {node.name}"
+    return ""
+
+
+def _unusable_jwt(node: Node, path: str) -> str:
+    """Return why a file in the resolver directory of a node cannot be pushed."""
+    files = node.account_files
+    if (
+        isinstance(files, Missing)
+        or files.lacking
+        or not (path.startswith(f"{files.where}/") and path.endswith(".jwt"))
+    ):
+        return ""
+    account = posixpath.basename(path).removesuffix(".jwt")
+    tokens = [file.token for file in files.value if file.account == account]
+    if not tokens:
+        return f"{path} does not exist on {node.name}"
+    return "" if isinstance(tokens[0], Token) else f"{path} on {node.name} is not a readable JWT"
+
+
+def _false_leader(cluster: Cluster, step: AnyStep, changed: set[str | None]) -> str:
+    """Return why a node cannot take over as the leader of a stream, if a step requests that."""
+    if not isinstance(step, Nats) or "--preferred" not in step.options:
+        return ""
+    server_name = step.options[step.options.index("--preferred") + 1]
+    for node in cluster.nodes:
+        if node.peer_name == server_name and node.name not in changed:
+            if node.is_down:
+                return f"{node.name} is down"
+            if has_vanished_store(node):
+                return f"the store of {node.name} has vanished"
+    return ""
+
+
+def _is_absent(node: Node, path: str) -> bool:
+    """Tell whether the evidence shows that a path does not exist on a node."""
+    listings = (node.store, node.stream_directories, node.account_files)
+    absent = [listing.where for listing in listings if isinstance(listing, Missing) and listing.is_absence]
+    if isinstance(node.store, Seen) and node.store.value.is_absent:
+        absent.append(node.store.value.path)
+    return any(directory and _is_within(path, directory) for directory in absent) or _lacks_stream(node, path)
+
+
+def _lacks_stream(node: Node, path: str) -> bool:
+    directories = node.stream_directories
+    if isinstance(directories, Missing) or not path.startswith(f"{directories.where}/"):
+        return False
+    named = _STREAM_DIRECTORY.match(path.removeprefix(directories.where))
+    if named is None or named[1] in unlisted_accounts(directories):
+        return False
+    return not any((directory.account, directory.name) == named.groups() for directory in directories.value)
+
+
+def _is_within(path: str, directory: str) -> bool:
+    return f"{posixpath.normpath(path)}/".startswith(f"{posixpath.normpath(directory)}/")
+
+
+def _is_same_tree(path: str, store: str) -> bool:
+    """Tell whether a path is a store, a part of it, or its store_dir."""
+    return _is_within(path, store) or posixpath.normpath(path) == posixpath.dirname(posixpath.normpath(store))
