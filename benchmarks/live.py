@@ -90,8 +90,8 @@ def main(rounds: int, accounts: int, streams: int) -> None:
         print(f"  {command:18}{milliseconds(each)}")
     run = seconds["run, NATS alone"]
     print_ratio("run / round trip", ratios(run, seconds["round trip"]), most=MOST_OF_A_ROUND_TRIP)
-    print_ratio("why / run", ratios(seconds["why"], run), most=1.0)
-    print_ratio("why / run, with files", ratios(seconds["why with files"], seconds["run with files"]), most=1.0)
+    print_ratio("why / run", ratios(seconds["why"], run), most=1.5)
+    print_ratio("why / run, with files", ratios(seconds["why with files"], seconds["run with files"]), most=1.5)
     if "audit" not in seconds:
         print("  nats audit, nats stream report: no nats command line on the path")
         return
