@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import State
 from symphony_doctor.model.finding import Severity
@@ -42,7 +43,7 @@ def _servers(way: Way) -> Iterator[Note]:
 
 
 def _logs(way: Way) -> Iterator[Note]:
-    """Yield the lines that contain an unknown error, and the findings that quote one of them."""
+    """Yield the lines that contain the error, and the findings that quote one of them."""
     if way.live.log_lines is None:
         return
     for node in way.cluster.nodes:
@@ -55,12 +56,18 @@ def _logs(way: Way) -> Iterator[Note]:
                 if any(contains(each.actual, way.complaint.error) for each in it.finding.evidence)
             )
             yield from (Note(it.finding.title, "", LinkState.FAILED, it) for it in quoting)
-            fix = f"See what happened at that time with {doctor_command('timeline')}"
-            yield possible(
-                f"The log of {node.name} has this text in {plural(len(lines), 'line')}", fix, f"The last: {lines[-1]}"
-            )
+            yield _logged(way, node.name, lines)
         else:
             yield Note("the end of the log does not contain this text", node.name)
+
+
+def _logged(way: Way, node: str, lines: list[str]) -> Note:
+    found = f"The log of {node} has this text in {plural(len(lines), 'line')}"
+    if way.error.is_exact and known_error(lines[-1]) == way.error:
+        return failed(way.error.cause, way.error.advice, f"{found}. The last: {lines[-1]}", node, is_sure=False)
+    return possible(
+        found, f"See what happened at that time with {doctor_command('timeline')}", f"The last: {lines[-1]}"
+    )
 
 
 LINKS: Final[dict[str, Callable[[Way], Iterator[Note]]]] = {

@@ -90,7 +90,7 @@ async def find_cause(
         report, cluster = await diagnose_with_snapshot(
             asking, checks, known, problems=problems, stoppable=True, hosts=hosts, confirms=True
         )
-        if about.error and not error.text:
+        if about.error and (error.is_exact or not error.text):
             live.log_lines = await asyncio.to_thread(search, about.error, cluster, logs, request.bundles, known.redact)
     about = _resolved(about, user, cluster)
     if request.network and not report.is_interrupted and await inquire(cluster, lambda it: it.follow(about, user)):
