@@ -61,6 +61,13 @@ def account(way: Way) -> Iterator[Note]:
             )
         else:
             yield unseen(node.accounts if isinstance(node.accounts, Missing) else f"JWT of {way.name()}", node.name)
+    yield from _jetstream(way)
+
+
+def _jetstream(way: Way) -> Iterator[Note]:
+    """Judge whether the account may use JetStream and has room, if the request needs that."""
+    key, cluster = way.complaint.account, way.cluster
+    known = cluster.account(key)
     uses_jetstream = way.complaint.stream or way.complaint.subject.startswith("$JS.") or "AC004" in way.error.checks
     if uses_jetstream and key == system_account(cluster):
         yield failed(f"{way.name()} is the system account, which has no JetStream", "Use a user of another account")
@@ -68,6 +75,10 @@ def account(way: Way) -> Iterator[Note]:
         yield from way.found("AC004")
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it"
         yield failed(f"The JWT of account {way.name()} does not allow JetStream", fix)
+    elif uses_jetstream and account_storage.lacks_jetstream(way):
+        fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it to all servers"
+        detail = "The JWT that the server has grants no storage. Retries help only if a newer JWT is on its way."
+        yield failed(f"JetStream is not enabled for account {way.name()}", fix, detail)
     elif uses_jetstream or way.error.links.startswith("stream"):
         yield from account_storage.storage(way)
 

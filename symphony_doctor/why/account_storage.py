@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.model import retention
-from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
@@ -48,6 +48,12 @@ def storage(way: Way) -> Iterator[Note]:
     for quota in quotas:
         if _applies(way, quota):
             yield from _judge(way, quota)
+
+
+def lacks_jetstream(way: Way) -> bool:
+    """Tell whether a server has just reported to a user that the account has no JetStream."""
+    usage = way.live.usage
+    return isinstance(usage, Missing) and usage.reason is Reason.ACCOUNT_LIMIT
 
 
 def is_nearly_full(usage: AccountUsage) -> bool:

@@ -14,16 +14,16 @@ from symphony_doctor.model.evidence import State
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding, Status
-from symphony_doctor.model.words import plural
+from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
 from symphony_doctor.why.copies_link import copies_link
 from symphony_doctor.why.entry_link import key_link, object_link
 from symphony_doctor.why.full_stream import full_stream
 from symphony_doctor.why.history import past_events
 from symphony_doctor.why.link_checks import checks_of_link, findings_on_path, skipped_checks
-from symphony_doctor.why.log_search import contains
+from symphony_doctor.why.log_search import contains, searched_phrases
 from symphony_doctor.why.settings import in_effect
-from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible, unseen
+from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible, unchecked, unseen
 
 _OF_SERVERS: Final = (
     "QU001 JS006 ID001 ID002 ID004 CF002 SV009 SV007 SV014 SV008 SV006 QU002 QU004 RT006 RT010 RT011 RT012 JS019"
@@ -38,7 +38,8 @@ def _servers(way: Way) -> Iterator[Note]:
         yield from past_events(way)
     yield from gaps((node.name, node.server) for node in way.cluster.nodes)
     results = Counter(result.status for result in checks_of_link(way, "servers"))
-    words = ", ".join(f"{count} {status}" for status, count in results.most_common())
+    # a failed check is a cause, or about another request
+    words = ", ".join(f"{results[status]} {status}" for status in (Status.PASSED, Status.SKIPPED) if results[status])
     yield Note(f"checks of nodes and routes: {words}") if results[Status.PASSED] else unseen("check could run")
 
 
@@ -58,7 +59,8 @@ def _logs(way: Way) -> Iterator[Note]:
             yield from (Note(it.finding.title, "", LinkState.FAILED, it) for it in quoting)
             yield _logged(way, node.name, lines)
         else:
-            yield Note("the end of the log does not contain this text", node.name)
+            phrases = join_names([f'"{phrase}"' for phrase in searched_phrases(way.complaint.error)])
+            yield Note(f"the end of the log lacks {phrases}", node.name)
 
 
 def _logged(way: Way, node: str, lines: list[str]) -> Note:
@@ -137,14 +139,25 @@ def answer_to(way: Way) -> Answer:
         notes_of[name] = [*_of_error(way), *notes_of[name]] if is_rule else [*notes_of[name], *_of_error(way)]
     if "stream" in notes_of:
         notes_of["stream"] = [*full_stream(way), *notes_of["stream"]]
-    noted = {note.cause.id for notes in notes_of.values() for note in notes if note.cause}
     for name, note in findings_on_path(way):
-        if note.cause is not None and note.cause.id not in noted:
-            notes_of.setdefault(name, []).append(note)
+        notes = notes_of.setdefault(name, [])
+        if all(other.cause is not note.cause for other in notes):
+            notes.append(note)
+    for name in _links_of_origin(way):
+        if notes_of.get(name):
+            notes_of[name].append(unchecked("it shows no fault now, but the error comes from this link"))
     for name, notes in notes_of.items():
         notes.extend(skipped_checks(way, name) if notes else ())
     links = tuple(Link(name, tuple(sorted(notes_of[name], key=_rank))) for name in LINKS if notes_of.get(name))
     return Answer(links, _causes([note for link in links for note in link.notes]))
+
+
+def _links_of_origin(way: Way) -> list[str]:
+    """Return the links that the error is about. Their present state cannot rule them out."""
+    if not way.error.cause or way.error.is_transient:
+        return []
+    first = way.error.links.split()[:1]
+    return [*first, "key", "object"] if first == ["stream"] else first
 
 
 def _rank(note: Note) -> int:

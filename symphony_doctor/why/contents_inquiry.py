@@ -16,9 +16,6 @@ from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.why.stored import Contents, Revision, StreamInfo
 from symphony_doctor.why.stream_reader import StreamReader
 
-STREAM_IS_FULL: Final = 10077
-"""The code of the known error "maximum bytes exceeded", which stands for all limits of a stream."""
-
 _MOST_SAMPLES: Final = 48
 _MOST_DESCRIPTIONS: Final = 1000
 _MOST_BYTES: Final = 4 * 1024**2
@@ -35,7 +32,7 @@ def reached_limit(state: StreamState, error: KnownError) -> str | None:
     if not retention.refuses_when_full(state.config):
         return None
     is_half_full = 2 * state.stored_bytes >= retention.limit(state.config, "max_bytes")
-    return retention.reached_limit(state) or ("max_bytes" if is_half_full and STREAM_IS_FULL in error.codes else None)
+    return retention.reached_limit(state) or ("max_bytes" if is_half_full and error.is_of_full_stream else None)
 
 
 def limit_of_subjects(state: StreamState) -> int:

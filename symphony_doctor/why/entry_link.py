@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -15,10 +16,12 @@ from symphony_doctor.model.words import cut_middle, plural
 from symphony_doctor.reports._words import clock, duration
 from symphony_doctor.why.entry_names import is_valid_key
 from symphony_doctor.why.stored import Entry, InfoConfig, ObjectDescription, Operation, Revision
-from symphony_doctor.why.way import Note, Way, failed, nearest, possible, unseen
+from symphony_doctor.why.way import Note, Way, failed, nearest, possible, unchecked, unseen
 
 _NO_MESSAGE: Final = 10037
 """The code of the known error "key not found"."""
+
+_WRONG_LAST_SEQUENCE: Final = 10071
 
 _EXPIRY_DELAY: Final = 10.0
 """Seconds by which a healthy server can be late with the removal of a message."""
@@ -35,7 +38,14 @@ _REMOVALS: Final = {
 
 def key_link(way: Way) -> Iterator[Note]:
     """Tell the story of the key."""
-    return _judge(way) if way.complaint.key and not _is_object(way) else iter(())
+    if not way.complaint.key or _is_object(way):
+        return
+    yield from _judge(way)
+    entry = way.live.entry
+    if _WRONG_LAST_SEQUENCE not in way.error.codes or not isinstance(entry, Entry):
+        return
+    if entry.is_from_leader and isinstance(entry.last, Seen):
+        yield from _wrong_revision(way, entry, entry.last.value)
 
 
 def object_link(way: Way) -> Iterator[Note]:
@@ -94,6 +104,23 @@ def _judge(way: Way) -> Iterator[Note]:
         yield from _present(way, entry, entry.last.value)
     else:
         yield _removed(way, entry, entry.last.value)
+
+
+def _wrong_revision(way: Way, entry: Entry, last: Revision | None) -> Iterator[Note]:
+    """Compare the revision in a refusal of a write with the last one."""
+    label = label_of(way)
+    if last is None:
+        title = f"{entry.stream} has no revision of {label}, so it refuses an update"
+        yield failed(title, "Let the client create or put the key", _possible_removals(entry), is_sure=False)
+        return
+    reported = re.search(r"(?i)wrong last sequence: (\d{1,19})", way.complaint.error)
+    is_same = reported is not None and int(reported[1]) == last.sequence
+    title = f"The {label} has revision {last.sequence}, so a create or an update of another revision is refused"
+    detail = f"That revision was {last.operation} {age_of(last, now_of(way, entry))}."
+    if reported is not None and int(reported[1]) < last.sequence:
+        detail += f" The error names {reported[1]}, so a client has changed the key since."
+    fix = "Let the client get the key and update it with its revision, or put it without one"
+    yield failed(title, fix, detail, is_sure=is_same)
 
 
 def _fault_of_reading(way: Way, title: str, fix: str, detail: str, *, is_sure: bool = True) -> Note:
@@ -237,4 +264,6 @@ def _content(way: Way, entry: Entry, description: ObjectDescription | None) -> I
         title = f"{name} has {plural(entry.stored_chunks.value, 'chunk')}; expected {description.chunks}"
         yield possible(title, fix, "A client that repeats a chunk causes this. A get can fail with a wrong digest.")
     else:
-        yield Note("its content was not read, so its digest was not checked")
+        text = "its content was not read, so its digest was not checked"
+        # only the content can explain an error in reading a complete object
+        yield unchecked(text) if way.complaint.error else Note(text)

@@ -20,7 +20,7 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.subjects import covers
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.reports._words import duration
-from symphony_doctor.why.contents_inquiry import STREAM_IS_FULL, limit_of_subjects, reached_limit
+from symphony_doctor.why.contents_inquiry import limit_of_subjects, reached_limit
 from symphony_doctor.why.entry_names import has_wildcard, name_in
 from symphony_doctor.why.responses import ConsumerState
 from symphony_doctor.why.settings import consumers_of
@@ -51,7 +51,7 @@ class Filling(Struct, frozen=True):
 def full_stream(way: Way) -> Iterator[Note]:
     """Yield the limit at which the stream refuses messages, with what fills it."""
     state = retention.led_state(way.stream)
-    is_refused = STREAM_IS_FULL in way.error.codes
+    is_refused = way.error.is_of_full_stream
     is_read = bool(way.complaint.consumer) or way.complaint.subject.startswith("$JS.")
     # a full stream does not explain another rule of the server
     if state is None or ((is_read or way.error.needs) and not is_refused):

@@ -23,7 +23,7 @@ from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.keys import operator_keys, system_account
-from symphony_doctor.model.lookup import items_of, meta_leader, node_of, reported_consumers
+from symphony_doctor.model.lookup import items_of, meta_view, node_of, reported_consumers
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.probe import NOT_TRIED, ProbeStep
 from symphony_doctor.model.subjects import covers, overlap
@@ -56,6 +56,7 @@ T = TypeVar("T")
 
 NO_USER: Final = Missing.of(Reason.NOT_GIVEN, detail="credentials of the user; use --as CREDS")
 _ACCOUNT_INFO: Final = "$JS.API.INFO"
+_NOT_ENABLED_FOR_ACCOUNT: Final = 10039
 _LOADING: Final = 1.0
 _MOST_HOPS, _MOST_CLIENTS = 8, 200
 
@@ -95,7 +96,7 @@ class Inquiry:
         clients = await self._as_user(
             account, given, [_ACCOUNT_INFO, *[listing] * bool(complaint.stream), *[subject] * is_traceable]
         )
-        if clients and self._has_meta_leader():
+        if clients and self._may_have_meta_leader():
             live.usage = await _usage(next(iter(clients.values())))
         if is_traceable:
             live.traces = await _each({node: _trace(client, subject) for node, client in clients.items()})
@@ -105,10 +106,11 @@ class Inquiry:
         if self._cluster.stream(account, complaint.stream) is not None:
             await self._read_consumers(complaint, listing, clients)
 
-    def _has_meta_leader(self) -> bool:
-        """Tell whether the JetStream API has just responded, so that a request will not wait for the timeout."""
-        is_listed = any(isinstance(listing.streams, Seen) for listing in self._cluster.listings)
-        return is_listed or any(map(meta_leader, self._nodes))
+    def _may_have_meta_leader(self) -> bool:
+        """Tell whether a request to the JetStream API is worth its wait: without a leader, it times out."""
+        if views := [view for node in self._nodes if (view := meta_view(node))]:
+            return any(view.leader for view in views)
+        return all(isinstance(listing.streams, Seen) for listing in self._cluster.listings)
 
     async def _read_consumers(self, complaint: Complaint, listing: str, clients: dict[str, Client]) -> None:
         live, account = self._live, complaint.account
@@ -309,7 +311,11 @@ async def _usage(client: Client) -> Evidence[AccountUsage]:
         usage = parsed((await client.request(_ACCOUNT_INFO)).data, AccountUsage)
     except StepError as error:
         return error.failure
-    return Seen(usage, _ACCOUNT_INFO) if usage else Missing.of(Reason.UNEXPECTED_RESPONSE, _ACCOUNT_INFO, "no limits")
+    if usage is not None and usage.error.get("err_code") == _NOT_ENABLED_FOR_ACCOUNT:
+        return Missing.of(Reason.ACCOUNT_LIMIT, _ACCOUNT_INFO, "JetStream is not enabled")
+    if usage is None or usage.error:
+        return Missing.of(Reason.UNEXPECTED_RESPONSE, _ACCOUNT_INFO, "no limits")
+    return Seen(usage, _ACCOUNT_INFO)
 
 
 async def _trace(client: Client, subject: str) -> Evidence[list[Event]]:

@@ -18,21 +18,28 @@ from symphony_doctor.sources.logs.parts import tail_of
 _WITHOUT_NUMBERS = str.maketrans("", "", '0123456789\\"')
 
 
+_LEAST_WORDS = 3
+"""The words that the last part of an error needs, so that it does not match unrelated lines."""
+
+
 @cache
-def _wanted(error: str) -> str:
-    """Return the longest part of an error: each program adds its own prefix, time and numbers."""
+def searched_phrases(error: str) -> tuple[str, ...]:
+    """Return the longest part of an error, and its last: each program adds its own prefix, time and numbers."""
     message = unwrap(error)
-    parts = re.split(r": |\] |\n", (read_complaint(message) or ("", message))[1])
-    return max(
-        (each.lower().translate(_WITHOUT_NUMBERS).strip(" …") for each in parts),
-        key=lambda it: sum(map(str.isalpha, it)),
-    )
+    parts = re.split(r": |\] |\n|\bdescription=", (read_complaint(message) or ("", message))[1])
+    phrases = [part.lower().translate(_WITHOUT_NUMBERS).strip(" …'") for part in parts]
+    longest = max(phrases, key=lambda phrase: (phrase.count(" ") > 0, sum(map(str.isalpha, phrase))))
+    if " " not in longest:
+        return (error.lower(),)
+    is_last_telling = len(phrases[-1].split()) >= _LEAST_WORDS
+    return tuple(dict.fromkeys((longest, phrases[-1]))) if is_last_telling else (longest,)
 
 
 def contains(line: str, error: str) -> bool:
     """Tell whether a line has the words of an error, or the number if it is only that."""
-    wanted = _wanted(error)
-    return wanted in line.lower().translate(_WITHOUT_NUMBERS) if wanted.count(" ") else error.lower() in line.lower()
+    lower = line.lower()
+    without_numbers = lower.translate(_WITHOUT_NUMBERS)
+    return any(phrase in without_numbers or phrase in lower for phrase in searched_phrases(error))
 
 
 def search(

@@ -144,7 +144,7 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) ->
         mark = (
             ("?", "bold yellow")
             if is_cause and state is LinkState.PASSED
-            else _MARKS[link.state if is_list or not verbose else state]
+            else _MARKS[link.state if state is LinkState.PASSED and (is_list or not verbose) else state]
         )
         shown = line if verbose else cut(line, (page.width - 15) * (1 + is_list))
         page.wrap([mark, (f" {'' if at else link.name:<11}", ""), (shown, "")], indent=2, hanging=13)

@@ -104,10 +104,12 @@ class ConsumerState(Struct, frozen=True):
 
 
 class AccountLimits(Struct, frozen=True):
-    """The bytes that an account may store; -1 without a limit."""
+    """The bytes, streams and consumers that an account may have; -1 without a limit."""
 
     max_memory: int = -1
     max_storage: int = -1
+    max_streams: int = -1
+    max_consumers: int = -1
 
 
 class AccountUsage(Struct, frozen=True):
@@ -117,6 +119,7 @@ class AccountUsage(Struct, frozen=True):
     memory: int = 0
     storage: int = 0
     tiers: dict[str, AccountUsage] = {}
+    error: dict[str, Any] = {}
 
 
 class Event(Struct, frozen=True):

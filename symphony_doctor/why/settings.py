@@ -18,7 +18,7 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few
-from symphony_doctor.why.responses import ConsumerState, clients_in, parsed
+from symphony_doctor.why.responses import AccountLimits, AccountUsage, ConsumerState, clients_in, parsed
 from symphony_doctor.why.users import rights_of
 from symphony_doctor.why.way import Way
 
@@ -93,7 +93,8 @@ def _settings(way: Way) -> Iterator[tuple[str, object]]:
     request = parsed(refused.rpartition("\r\n\r\n")[2], dict[str, Any]) or {}
     subjects = [str(each) for each in it] if isinstance(it := request.get("subjects"), list) else [about.subject or ">"]
     clients = sorted((it for _, it in clients_in(live.clients)), key=lambda it: -it.subscriptions)
-    yield "account", claims.get("limits")
+    yield "account", claims.get("limits") or _reported_limits(live.usage)
+    yield "object", about.entry if about.stream.startswith("OBJ_") else None
     yield "user", live.user and rights_of(live.user, claims)
     yield "request", request.get("config", request)
     yield "subscriptions", [f"{each.subscriptions:,} of {each.label}" for each in clients[:2]]
@@ -128,6 +129,24 @@ def _largest_streams(streams: list[Stream]) -> dict[str, list[str]]:
             words = f"{stream.name} ({'reserves' if reserved > stored else 'uses'} {size_words(size)})"
             entries.append((size, f"used_most_of_{stream.config.storage}_by", words))
     return by_key((key, words) for _, key, words in sorted(entries, reverse=True))
+
+
+def _reported_limits(usage: Evidence[AccountUsage] | None) -> dict[str, object] | None:
+    """Return the JetStream limits that the servers report to a user, by their names in an account JWT."""
+    if not isinstance(usage, Seen):
+        return None
+    if tiers := usage.value.tiers:
+        return {"tiered_limits": {name: _as_claims(tier.limits) for name, tier in tiers.items()}}
+    return _as_claims(usage.value.limits)
+
+
+def _as_claims(limits: AccountLimits) -> dict[str, object]:
+    return {
+        "disk_storage": limits.max_storage,
+        "mem_storage": limits.max_memory,
+        "streams": limits.max_streams,
+        "consumer": limits.max_consumers,
+    }
 
 
 def _of_nodes(cluster: Cluster) -> Iterator[tuple[str, object]]:

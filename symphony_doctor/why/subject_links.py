@@ -102,7 +102,7 @@ def subscriber(way: Way) -> Iterator[Note]:
     lacking += (unseen(f"JWT of {way.name(each)}, which has its imports") for each in unread)
     found = [note for hop in live.hops for note in _receivers(way, hop)]
     takers = Complaint(account=about.account, subject=about.subject).streams(way.cluster)
-    found += [Note(f"stream {each.name} takes it") for each in takers if not live.hops]
+    found += [Note(f"stream {each.name} has this subject") for each in takers if not live.hops]
     found += _importers(way)
     yield from way.found("JS027") if about.stream else ()
     traces = {node: each.value for node, each in live.traces.items() if isinstance(each, Seen)}
@@ -147,7 +147,9 @@ def _receivers(way: Way, hop: Hop) -> Iterator[Note]:
     place = f" in account {way.name(hop.account)}" * (hop.account != way.complaint.account)
     for stream in Complaint(account=hop.account, subject=hop.subject).streams(way.cluster):
         yield from way.found("JS004 JS036", Complaint(account=stream.account, stream=stream.name)) if place else ()
-        yield Note(f"stream {stream.name}{place} takes it")
+        yield Note(f"stream {stream.name}{place} has this subject")
+        if not subscriptions_in(hop.subscriptions) and not gaps(hop.subscriptions.items()):
+            yield unchecked(f"no server reports a subscription of {stream.name}")
     peers = {(node, each.cid): each for node, each in clients_in(hop.clients)}
     subscriptions = {(node, each.cid): each for node, each in subscriptions_in(hop.subscriptions)}
     for key, peer in peers.items():

@@ -20,6 +20,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import Threshold
 from symphony_doctor.model.log import Log
+from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.reports._problems import root_id
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.file_system import LogFiles
@@ -129,15 +130,25 @@ def _result(way: Way, request: Request, given: Complaint, user: Credentials | No
     others = sum(each.severity > Severity.INFO and each.id not in roots for each in usual)
     error, meaning, settings = way.error, "", ""
     if not any(each.finding.title == error.cause for each in causes):
-        shown = error.shows or ("" if causes else _OF_CONSUMER if way.complaint.consumer else _OF_STREAM)
-        meaning, settings = error.meaning, in_effect(way, shown)
+        patterns = error.shows or ("" if causes else _OF_CONSUMER if way.complaint.consumer else _OF_STREAM)
+        meaning, settings = error.meaning, in_effect(way, patterns)
     step = _next_step(replace(way, report=report), request, given, user)
-    report = replace(report, findings=(*(by_id[each] for each in roots), *related))
+    shown = (_with_own_restarts(by_id[root]) for root in roots)
+    report = replace(report, findings=(*shown, *related))
     named = replace(way.complaint, account=way.name())
     has_other_access = any(access.means is not Means.ACCOUNT_CREDENTIALS for access in way.cluster.access)
     user_file = user.label if user is not None and not (has_other_access or request.credentials) else ""
     old_release = old_patch_release(way.cluster)
     return Result(named, answer, report, meaning, settings, others, step, old_release, user_file)
+
+
+def _with_own_restarts(found: ReportedFinding) -> ReportedFinding:
+    """Return a finding whose remedies are complete without the other findings, with which `run` shares a restart."""
+    remedies = []
+    for remedy in found.finding.remedies:
+        alone = remedy.alone
+        remedies.append(remedy if alone is None else replace(alone, fix_arguments=remedy.fix_arguments))
+    return found.with_remedies(remedies)
 
 
 def _next_step(way: Way, request: Request, given: Complaint, user: Credentials | None) -> tuple[str, tuple[str, ...]]:

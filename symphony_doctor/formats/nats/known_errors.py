@@ -32,6 +32,7 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     is_routine: bool = False
     is_transient: bool = False
     is_exact: bool = False
+    is_of_full_stream: bool = False
     symptoms: str = ""
 
     @property
