@@ -14,7 +14,7 @@ from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.why.entry_inquiry import origins_of
 from symphony_doctor.why.entry_link import age_of, label_of, now_of
 from symphony_doctor.why.stored import DirectRead, Entry, Operation, OriginEntry, Revision, StreamInfo
-from symphony_doctor.why.way import Note, Way, failed, possible, unchecked, unseen
+from symphony_doctor.why.way import LinkState, Note, Way, failed, possible, unchecked, unseen
 
 _COPYING: Final = 5.0
 """Seconds in which a healthy replica or mirror gets a message."""
@@ -114,7 +114,7 @@ def _origin(way: Way, entry: Entry, origin: OriginEntry) -> Note:
         name += f" of account {way.name(origin.account)}"
     if isinstance(origin.last, Missing):
         reason = origin.last
-        return unseen(Missing(reason.state, f"{name} was not read: {reason.why}"))
+        return Note(f"{name} was not read: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
     original, copy, now = origin.last.value, entry.last.get(), now_of(way, entry)
     is_mirror = entry.info.get().config.mirror is not None
     copied = copy.sequence if copy else 0

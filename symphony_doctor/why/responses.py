@@ -115,7 +115,7 @@ class AccountLimits(Struct, frozen=True):
 class AccountUsage(Struct, frozen=True):
     """The bytes that an account stores with all replicas ($JS.API.INFO). ``tiers`` have the same form."""
 
-    limits: AccountLimits
+    limits: AccountLimits = AccountLimits()
     memory: int = 0
     storage: int = 0
     tiers: dict[str, AccountUsage] = {}

@@ -17,16 +17,17 @@ from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.judging import Threshold
 from symphony_doctor.model.log import Log
-from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.report import Report
 from symphony_doctor.reports._problems import root_id
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.render import Renderer
 from symphony_doctor.why.answer import answer_to
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.inquiry import Inquiry
@@ -37,7 +38,7 @@ from symphony_doctor.why.report import Result
 from symphony_doctor.why.responses import LiveEvidence
 from symphony_doctor.why.settings import in_effect
 from symphony_doctor.why.way import Way
-from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, surroundings_of
 from symphony_doctor.workflows.gather import observe, until_stopped
 from symphony_doctor.workflows.next_command import with_next_command
 
@@ -121,7 +122,10 @@ def _result(way: Way, request: Request, given: Complaint, user: Credentials | No
     causes = [it if it.code else replace(it, id=f"request-{at}") for at, it in enumerate(answer.causes, 1)]
     # all findings decide how `fix` selects one of them
     is_planned = any(each.code for each in causes)
-    report = (for_people if is_planned else with_next_command)(way.report, way.cluster, request)
+    if is_planned:
+        report = for_people(_with_own_restarts(way.report, way.cluster, request), way.cluster, request)
+    else:
+        report = with_next_command(way.report, way.cluster, request)
     by_id = {each.id: each for each in (*report.findings, *(it for it in causes if not it.code))}
     roots = dict.fromkeys(root_id(each, by_id) for each in causes)
     related = (replace(it, cause=root_id(it, by_id)) for it in causes if it.id not in roots)
@@ -133,8 +137,7 @@ def _result(way: Way, request: Request, given: Complaint, user: Credentials | No
         patterns = error.shows or ("" if causes else _OF_CONSUMER if way.complaint.consumer else _OF_STREAM)
         meaning, settings = error.meaning, in_effect(way, patterns)
     step = _next_step(replace(way, report=report), request, given, user)
-    shown = (_with_own_restarts(by_id[root]) for root in roots)
-    report = replace(report, findings=(*shown, *related))
+    report = replace(report, findings=(*(by_id[root] for root in roots), *related))
     named = replace(way.complaint, account=way.name())
     has_other_access = any(access.means is not Means.ACCOUNT_CREDENTIALS for access in way.cluster.access)
     user_file = user.label if user is not None and not (has_other_access or request.credentials) else ""
@@ -142,13 +145,20 @@ def _result(way: Way, request: Request, given: Complaint, user: Credentials | No
     return Result(named, answer, report, meaning, settings, others, step, old_release, user_file)
 
 
-def _with_own_restarts(found: ReportedFinding) -> ReportedFinding:
-    """Return a finding whose remedies are complete without the other findings, with which `run` shares a restart."""
-    remedies = []
-    for remedy in found.finding.remedies:
-        alone = remedy.alone
-        remedies.append(remedy if alone is None else replace(alone, fix_arguments=remedy.fix_arguments))
-    return found.with_remedies(remedies)
+def _with_own_restarts(report: Report, cluster: Cluster, request: Request) -> Report:
+    """Give each remedy its own restart. In `run` several findings share one, but `why` shows only the first."""
+    if not any(remedy.alone for found in report.findings for remedy in found.finding.remedies):
+        return report
+    renderer = Renderer(cluster, surroundings_of(request, cluster))
+    findings = []
+    for found in report.findings:
+        remedies: list[Remedy] = []
+        for remedy in found.finding.remedies:
+            remedies += (
+                renderer.remedies(replace(found.finding, remedies=(remedy.alone,))) if remedy.alone else [remedy]
+            )
+        findings.append(found.with_remedies(remedies))
+    return replace(report, findings=tuple(findings))
 
 
 def _next_step(way: Way, request: Request, given: Complaint, user: Credentials | None) -> tuple[str, tuple[str, ...]]:

@@ -3,54 +3,25 @@
 import asyncio
 import json
 import time
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 
 import pytest
 from nats.errors import Error
 
 from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets
-from symphony_doctor.lab.cluster import Lab
 from tests.support.diagnosing import Doctor
 from tests.support.program import doctor
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
-from tests.support.tenants import Tenant
+from tests.support.servers import MIDDLE, NEWEST, OLDEST
+from tests.support.why_cases import DROPPING, assert_cause, assert_no_cause, lab_of, with_tenant
 
 pytestmark = pytest.mark.cluster
 
 
-@pytest.fixture(scope="module", params=[NEWEST, MIDDLE, OLDEST])
-def version(request):
-    return request.param
-
-
-@pytest.fixture(scope="module")
-def lab(version, tmp_path_factory):
-    made = asyncio.run(Lab.create(tmp_path_factory.mktemp("why") / "lab", server=server_of(version)))
-    yield made
-    asyncio.run(made.stop())
-
-
-def with_tenant(case):
-    def test(lab):
-        async def run():
-            async with AsyncExitStack() as stack:
-                await case(await Tenant(lab, stack).push())
-
-        asyncio.run(run())
-
-    test.has_tenant = True
-    return test
-
-
-def assert_cause(answer, link, *words):
-    """Without a link, the cause is a possible one."""
-    assert (answer["failed_link"], answer["status"]) == (link, 1 if link else 0), answer["cause"]
-    assert [each for each in words if each not in answer["cause"]] == [], answer["cause"]
-
-
-def assert_no_cause(answer):
-    assert (answer["cause"], answer["status"]) == ("", 0), answer["links"]
+@pytest.fixture(scope="module", params=[NEWEST, MIDDLE, OLDEST, DROPPING])
+def lab(request, tmp_path_factory):
+    with lab_of(request.param, tmp_path_factory.mktemp("why")) as made:
+        yield made
 
 
 async def error_of(work):
@@ -198,6 +169,8 @@ async def test_an_account_without_jetstream(tenant):
     await tenant.push(dict.fromkeys(("disk_storage", "mem_storage", "streams", "consumer"), 0))
     assert_cause(await tenant.why("10039"), "account", "JetStream")
     assert_no_cause(await tenant.why("10039", "--account", "alice"))
+    access = ("--server", ",".join(tenant.lab.urls()))
+    assert_cause(await tenant.why("10039", "--as", tenant.creds, access=access), "account", "storage limits")
 
 
 @with_tenant
@@ -259,6 +232,7 @@ async def test_an_unknown_text_is_found_in_logs_and_bundles(tenant):
         assert_cause(answer, None, "node2", "widget 17")
         assert tenant.seed not in answer["text"]
         assert "confidential" not in answer["text"]
+    assert_cause(await tenant.why("some.very.long.package.ClientException: widget 4 is out of tune"), None, "widget 17")
     assert_no_cause(await tenant.why("the gadget is upside down"))
 
 

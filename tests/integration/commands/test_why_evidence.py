@@ -1,28 +1,18 @@
 """`why` takes no missing response for an absence, and finds what happened to a stream in memory."""
 
 import asyncio
-from contextlib import AsyncExitStack
 
 import pytest
 from nats.errors import Error
 
 from symphony_doctor.lab import buckets
-from tests.integration.commands.test_why import assert_cause, assert_no_cause
 from tests.support.servers import NEWEST, OLDEST, server_of
-from tests.support.tenants import Tenant
+from tests.support.why_cases import assert_cause, assert_no_cause, run_with_tenant
 
 pytestmark = pytest.mark.cluster
 
 ORDERS = ("--stream", "ORDERS")
 WORKER = (*ORDERS, "--consumer", "worker")
-
-
-def run_with_tenant(lab, case, **limits):
-    async def run():
-        async with AsyncExitStack() as stack:
-            await case(await Tenant(lab, stack).push(limits))
-
-    asyncio.run(run())
 
 
 async def as_user(tenant, *words):

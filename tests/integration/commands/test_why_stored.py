@@ -4,45 +4,31 @@ import asyncio
 import json
 import shlex
 import shutil
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
 from nats.js.errors import APIError, NoStreamResponseError
 
 from symphony_doctor.lab import buckets
-from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.polling import poll
 from symphony_doctor.why import full_stream
 from symphony_doctor.why.entry_names import subject_of
 from tests.support.diagnosing import Doctor
 from tests.support.program import call, doctor
-from tests.support.servers import NEWEST, OLDEST, server_of
-from tests.support.tenants import Tenant
+from tests.support.servers import NEWEST, OLDEST
+from tests.support.why_cases import DROPPING, assert_cause, assert_no_cause, lab_of, with_tenant
 
 pytestmark = pytest.mark.cluster
 
 SECRET = "confidential"
 
 
-@pytest.fixture(scope="module", params=[NEWEST, OLDEST])
+@pytest.fixture(scope="module", params=[NEWEST, OLDEST, DROPPING])
 def lab(request, tmp_path_factory):
-    made = asyncio.run(Lab.create(tmp_path_factory.mktemp("why") / "lab", server=server_of(request.param)))
-    yield made
-    asyncio.run(made.stop())
-
-
-def with_tenant(case):
-    def test(lab):
-        async def run():
-            async with AsyncExitStack() as stack:
-                await case(await Tenant(lab, stack).push())
-
-        asyncio.run(run())
-
-    test.has_tenant = True
-    return test
+    with lab_of(request.param, tmp_path_factory.mktemp("why")) as made:
+        yield made
 
 
 async def ask(tenant, *words, creds=None, is_alone=False):
@@ -51,16 +37,6 @@ async def ask(tenant, *words, creds=None, is_alone=False):
     answer = await tenant.why(*words, "--as", creds or tenant.creds, access=access)
     assert SECRET not in answer["text"]
     return answer
-
-
-def assert_cause(answer, link, *words):
-    """Without a link, the cause is a possible one."""
-    assert answer["failed_link"] == link, answer["links"]
-    assert [word for word in words if word not in answer["cause"]] == [], answer["cause"]
-
-
-def assert_no_cause(answer):
-    assert (answer["cause"], answer["status"]) == ("", 0), answer["links"]
 
 
 def evidence(answer, name):
@@ -468,3 +444,33 @@ async def test_the_printed_purge_deletes_only_the_orphaned_chunks(tenant):
     assert await process.wait() == 0
     await store.put("new", bytes(50_000))
     assert (await store.get("kept")).data == b"x" * 1000
+
+
+@with_tenant
+async def test_a_refused_revision_is_compared_with_the_key(tenant):
+    client = await make_bucket(tenant)
+    await write(client, "order")
+    key = ("--bucket", "jobs", "--key", "order")
+    assert_cause(await ask(tenant, "wrong last sequence: 1", *key), "key", "has revision 1", "a create")
+    await write(client, "order")
+    assert_cause(await ask(tenant, "wrong last sequence: 1", *key), None, "has revision 2", "changed the key since")
+    assert_no_cause(await ask(tenant, *key))
+
+
+@with_tenant
+async def test_an_error_about_the_content_of_an_object_does_not_rule_it_out(tenant):
+    _, store = await make_store(tenant)
+    await store.put("report", bytes(100))
+    report = ("--bucket", "files", "--object", "report")
+    assert_cause(await ask(tenant, "SHA-256 digest mismatch", *report), "object", "Put the object again")
+    assert (await ask(tenant, "the file is garbled", *report))["states"]["object"] == "not seen"
+
+
+@with_tenant
+async def test_a_failed_store_is_not_a_full_stream(tenant):
+    await tenant.stream(max_bytes=2**20)
+    for description in ("expected sequence does not match store", "another reason"):
+        error = f"ServiceUnavailableError: code=503 err_code=10077 description='{description}'"
+        answer = await ask(tenant, error, "--stream", "ORDERS", is_alone=True)
+        assert_no_cause(answer)
+        assert answer["states"]["stream"] == "not seen"

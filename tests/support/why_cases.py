@@ -1,0 +1,49 @@
+"""What the cases of `why` on real servers share: a lab for each module, an account for each case, and assertions."""
+
+import asyncio
+from contextlib import AsyncExitStack, contextmanager
+from unittest.mock import patch
+
+from symphony_doctor.lab.cluster import Lab
+from tests.support.servers import NEWEST, server_of
+from tests.support.tenants import Tenant
+
+DROPPING = "dropping"
+"""In place of a version: the newest server, with each question repeated without each response."""
+
+
+@contextmanager
+def lab_of(version, directory):
+    is_dropping = version == DROPPING
+    lab = asyncio.run(Lab.create(directory / "lab", server=server_of(NEWEST if is_dropping else version)))
+    try:
+        with patch.object(Tenant, "drops_responses", is_dropping):
+            yield lab
+    finally:
+        asyncio.run(lab.stop())
+
+
+def run_with_tenant(lab, case, **limits):
+    async def run():
+        async with AsyncExitStack() as stack:
+            await case(await Tenant(lab, stack).push(limits))
+
+    asyncio.run(run())
+
+
+def with_tenant(case):
+    def test(lab):
+        run_with_tenant(lab, case)
+
+    return test
+
+
+def assert_cause(answer, link, *words):
+    """Without a link, the cause is a possible one."""
+    assert answer["failed_link"] == link, answer["links"]
+    assert answer["status"] == (1 if link else 0), answer["cause"]
+    assert [word for word in words if word not in answer["cause"]] == [], answer["cause"]
+
+
+def assert_no_cause(answer):
+    assert (answer["cause"], answer["status"]) == ("", 0), answer["links"]
