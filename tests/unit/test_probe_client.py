@@ -52,8 +52,8 @@ def reply_to(response: bytes) -> Message | StepError:
     ("response", "expected"),
     [
         (b"PING\r\nINFO {}\r\nMSG other 1 1\r\nx\r\nMSG INBOX 1 4\r\na\r\nb\r\n", Message(b"a\r\nb")),
-        (b"HMSG INBOX 1 16 16\r\nNATS/1.0 503\r\n\r\n\r\n", Message(b"", NO_RESPONDERS)),
-        (b"HMSG INBOX 1 reply 18 20\r\nNATS/1.0\r\nA: b\r\n\r\nhi\r\n", Message(b"hi")),
+        (b"HMSG INBOX 1 16 16\r\nNATS/1.0 503\r\n\r\n\r\n", Message(b"", NO_RESPONDERS, b"NATS/1.0 503\r\n\r\n")),
+        (b"HMSG INBOX 1 reply 18 20\r\nNATS/1.0\r\nA: b\r\n\r\nhi\r\n", Message(b"hi", 0, b"NATS/1.0\r\nA: b\r\n\r\n")),
     ],
 )
 def test_a_reply(response: bytes, expected: Message) -> None:
