@@ -11,6 +11,7 @@ from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.probe import login
 from symphony_doctor.probe.client import Client, StepError
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ResolverPack, ServerAnswers
+from symphony_doctor.why import inquiry
 from symphony_doctor.workflows import second_sample
 from tests.support.program import call
 
@@ -43,6 +44,7 @@ class _Run:
             patch.object(second_sample, "gather", gather_once),
             patch.object(second_sample.Sampler, "_pause", do_not_wait),
             patch.object(login, "wait_for_turn", do_not_wait),
+            patch.object(inquiry, "_LOADING", 0.0),
             patch.object(Client, "request", self._dropping(Client.request)),
             patch.object(Client, "trace", self._dropping(Client.trace)),
         ):

@@ -41,7 +41,8 @@ def with_tenant(case):
 def assert_cause(answer, link, *words):
     """Without a link, the cause is a possible one."""
     assert answer["failed_link"] == link, answer["links"]
-    assert answer["status"] == (1 if link else 0), answer["cause"]
+    has_error = any(finding["severity"] in {"error", "critical"} for finding in answer["findings"])
+    assert answer["status"] == (1 if link or has_error else 0), answer["cause"]
     assert [word for word in words if word not in answer["cause"]] == [], answer["cause"]
 
 

@@ -132,7 +132,7 @@ async def test_deleted_purged_and_unknown_keys(tenant):
     assert_cause(await ask(tenant, "--bucket", "jobs", "--key", "other"), "key", "never stored here, or")
     # a write does not need the key
     answer = await ask(tenant, "wrong last sequence: 2", "--subject", "$KV.jobs.deleted")
-    assert_no_cause(answer)
+    assert_cause(answer, "key", "has revision 2", "was deleted")
     assert "revision 2" in evidence(answer, "key")
 
 
