@@ -210,6 +210,8 @@ def consumer(way: Way) -> Iterator[Note]:
     if found:
         yield from (note for each in found[:20] for note in _delivers(way, each))
         yield from () if about.consumer else lacking
+        if not isinstance(way.live.consumers, Seen):
+            yield unchecked("the configuration and the waiting pulls were not read")
     elif lacking:
         yield from lacking
         if similar := nearest(about.consumer, (each.name for each in items_of(every)), _SIMILAR):
