@@ -16,7 +16,14 @@ from symphony_doctor.api import (
     Seen,
     is_address,
 )
-from symphony_doctor.internal_api import items_of, node_of, route_addresses, routes_between
+from symphony_doctor.internal_api import (
+    ALL_INTERFACES,
+    format_address,
+    items_of,
+    node_of,
+    route_addresses,
+    routes_between,
+)
 
 _REFUSED_WITHIN = 2.0
 """Seconds in which a busy server reads that its route was refused."""
@@ -59,6 +66,31 @@ def route_port(node: Node) -> int | None:
 def address_of(cluster: Cluster, name: str) -> str | None:
     """Return the route address of a node, as any node is configured with it."""
     return next(iter(route_addresses(cluster, name)), None)
+
+
+def listen_address(cluster: Cluster, name: str) -> str | None:
+    """Return the address on which a node listens for routes, if all routes of the cluster use such addresses.
+
+    Otherwise a name, a NAT or a certificate can demand another address.
+    """
+    addresses = {node.name: _listen_address(node) for node in cluster.nodes}
+    routes = [route for node in cluster.nodes for route in items_of(node.configured_routes)]
+    used = {route.address for route in routes}
+    if not used or not used <= set(addresses.values()) or addresses[name] in used:
+        return None
+    return addresses[name]
+
+
+def _listen_address(node: Node) -> str | None:
+    block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
+    if block is None or block.listen is None or block.advertise is not None:
+        return None
+    host = block.listen.host
+    if not host or host in ALL_INTERFACES:
+        return None
+    if is_loopback(host) and (node.directory or "").startswith("ssh://"):
+        return None
+    return format_address(host, block.listen.port)
 
 
 def are_connected(one: Node, other: Node) -> bool:

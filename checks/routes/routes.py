@@ -42,6 +42,7 @@ from ..common.route_targets import (
     is_loopback,
     is_misspelt,
     is_open,
+    listen_address,
     wrong_routes,
 )
 from ..common.unread import read_first
@@ -159,29 +160,44 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         if len(targets) != 1:
             yield _through_balancer(cluster, only, values)
             return
-    apart = _apart(cluster) if not gaps else False
+    groups = _configured_groups(cluster) if not gaps else []
     for node in cluster.nodes:
         if node.name not in values:
             continue
         for other in wrong_routes(cluster, node)[1]:
-            address = address_of(cluster, other)
+            address = address_of(cluster, other) or listen_address(cluster, other)
             listed = ", ".join(route.address for route in values[node.name].value) or "no routes"
-            never_met = _never_met(cluster, node, other)
+            detail, severity = _consequence(cluster, node, node_of(cluster, other), groups)
             yield node_finding(
-                title=f"{node.name} has no route to {other}",
-                detail=(
-                    "The configured routes do not connect all nodes, so the cluster is split."
-                    if apart
-                    else "The two nodes have no route to each other and are not connected. A third node sends them "
-                    "only IP addresses, which their certificates may not contain."
-                    if never_met
-                    else f"{node.name} finds {other} only while a third node is up."
-                ),
+                title=f"The configuration of {node.name} lists no route to {other}",
+                detail=detail,
                 subject=Subject("route", f"{node.name} -> {other}"),
                 evidence=EvidenceEntry(node.name, values[node.name].where, f"a route to {address or other}", listed),
                 remedies=_add_route(node.name, other, address),
-                severity=Severity.ERROR if apart or never_met else None,
+                severity=severity,
             )
+
+
+def _consequence(
+    cluster: Cluster, node: Node, other: Node, groups: list[tuple[str, ...]]
+) -> tuple[str, Severity | None]:
+    """Return the detail and the severity of a route that the configuration of ``node`` lacks."""
+    if any(node.name in group and other.name not in group for group in groups):
+        if are_connected(node, other):
+            return "The nodes are connected now, but no chain of configured routes joins them.", Severity.ERROR
+        if isinstance(node.routes, Seen) or isinstance(other.routes, Seen):
+            return "The configured routes do not connect all nodes, so the cluster is split.", Severity.ERROR
+        return "The configured routes do not connect all nodes, so the cluster cannot form from them.", Severity.ERROR
+    if _never_met(cluster, node, other.name):
+        return (
+            "The two nodes are not connected, and neither lists the other. A third node sends them only IP addresses, "
+            "which their certificates may not contain."
+        ), Severity.ERROR
+    if any(node.name in route.targets for route in items_of(other.configured_routes)):
+        return f"{other.name} lists a route to {node.name}, so their connection depends on that one route.", None
+    if not isinstance(other.configured_routes, Seen):
+        return f"Unless {other.name} lists a route to {node.name}, they meet only while a third node is up.", None
+    return f"{node.name} finds {other.name} only while a third node is up.", None
 
 
 def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tuple[ConfiguredRoute, ...]]]) -> Finding:
@@ -190,7 +206,7 @@ def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tup
     is_split = not all(are_connected(one, other) for one, other in combinations(reporting, 2))
     is_split |= any(lacks_connections(cluster, pair) for pair in route_ends(cluster))
     return node_finding(
-        title=f"The nodes have no routes to each other, only to {address}",
+        title=f"The configurations list no routes between the nodes, only to {address}",
         detail="A load balancer or a name for all nodes can lead a server to itself, and the server then stops trying. "
         + ("Connections are missing now." if is_split else "The cluster can split at any restart."),
         subject=Subject("route", address),
@@ -227,13 +243,14 @@ def _add_route(node: str, other: str, address: str | None) -> Remedy:
     return edit("nats.config", (node,), f"add {route} to cluster.routes", setting=setting, is_choice=False)
 
 
-def _apart(cluster: Cluster) -> bool:
+def _configured_groups(cluster: Cluster) -> list[tuple[str, ...]]:
+    """Return the groups of nodes that chains of configured routes join."""
     names = frozenset(node.name for node in cluster.nodes)
     ends = {
         node.name: names & {node.name, *(name for route in items_of(node.configured_routes) for name in route.targets)}
         for node in cluster.nodes
     }
-    return len(related_nodes(ends)) > 1
+    return related_nodes(ends)
 
 
 @check(

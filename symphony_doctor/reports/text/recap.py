@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._next_steps import first_command
@@ -60,8 +62,15 @@ def _next_step(problem: Problem, report: Report, width: int) -> Page:
     if repair is None:
         head.wrap([("Next: ", "bold green"), (f"Read {problem.code} above", "")])
         return head
+    title = repair.title
+    # the first remedies belong to different findings, so a manual one does not have to come first
+    needed = [each for each in repairs if each.is_first]
+    offered = [each for each in needed if first and first[1] in each.fix_commands]
+    if offered and len(needed) > 1:
+        repair = replace(offered[0], caution=next((each.caution for each in needed if each.caution), ""))
+        title = f"Let the doctor repair {problem.code}. It shows its plan first"
     caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
-    head.wrap([("Next: ", "bold green"), (cut(repair.title, 2 * width), ""), *caution], hanging=2)
+    head.wrap([("Next: ", "bold green"), (cut(title, 2 * width), ""), *caution], hanging=2)
     if repair.fix_lead and repair.fix_commands:
         commands.wrap([(repair.fix_lead, "")])
     for line in repair.fix_commands:

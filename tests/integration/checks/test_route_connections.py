@@ -146,4 +146,4 @@ def test_rt002_fault_the_only_route_is_a_load_balancer(start: Callable[..., Lab]
 
         for mode in ("both", "nats", "files"):
             titles = [each["title"] for each in findings(lab, "RT002,RT005,QU003", mode)]
-            assert titles == [f"The nodes have no routes to each other, only to {front}"]
+            assert titles == [f"The configurations list no routes between the nodes, only to {front}"]

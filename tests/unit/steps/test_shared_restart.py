@@ -38,7 +38,9 @@ def shared(*remedies: Remedy, causes: tuple[str | None, ...] = ()) -> list[Remed
 
 def test_one_restart_of_each_node_comes_with_the_last_change() -> None:
     first, last = shared(edit("nats.config", "node1", "node2"), edit("symphony.config", "node2"))
-    assert first.title == "Edit nats.config on node1 and node2: change it. The last change below includes the restart"
+    assert first.title == (
+        "Edit nats.config on node1 and node2: change it. The last change of this report includes the restart"
+    )
     assert (first.risk, first.lines) == (Risk.SAFE, ("# Edit nats.config",))
     assert last.title == (
         "Edit symphony.config on node2: change it. Then restart Symphony on node1 and node2, one node at a time"
