@@ -45,7 +45,7 @@ _PACKETS = (1472, 1172)
 _META_LEADER = Subject("cluster", "meta leader")
 _NO_LEADER = (
     "The meta group has no leader",
-    "Streams cannot be created or changed until a majority of the peers is up and connected.",
+    "Streams cannot be created or changed until a majority of the peers is up, connected and able to store.",
 )
 
 
@@ -64,6 +64,8 @@ _NO_LEADER = (
         *anywhere("JS033", severity=Severity.ERROR),
         *on_same_node("JS037", "JS038", "JS017", "DL003", "DL008"),
         *LESS_REDUNDANT,
+        # a node without JetStream has no vote, like one that is down
+        *anywhere("CF002"),
     ),
 )
 def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator[Finding | Gap]:
@@ -194,7 +196,7 @@ def _never_formed(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Find
     explained_by=(*DIVIDED, *anywhere("RT004")),
 )
 def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """A removed node is still a peer of the meta group.
+    """A removed or renamed node is still a peer of the meta group.
 
     What it means: a removed node still counts toward the quorum. With 3 nodes and a stale peer, 3 nodes must be up
     instead of 2. The replicas on that node are missing. Removing a node from the routes (specification, Removing a
@@ -237,9 +239,10 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     for replica in strangers:
         label = replica.label if replica.has_name else name_of_peer(_id(replica), at_home_names) or replica.label
         yield node_finding(
-            title=f"Removed node {label} is still a peer of the meta group"
+            title=f"Stale peer {label} still counts in the meta group"
             + ("; no other node may fail" if is_tight else ""),
             detail=(
+                "No node has this name: its node was removed, renamed or lost. "
                 f"With this peer, the quorum is {needed} of {meta.size} peers, and {up} nodes are up. "
                 + ("If one more node fails, all writes stop." if is_tight else "Its replicas are missing.")
             ),

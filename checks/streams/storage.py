@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.api import (
+    AnyStep,
     Cluster,
     Disk,
     EvidenceEntry,
@@ -14,10 +15,14 @@ from symphony_doctor.api import (
     Iterator,
     JetStream,
     Kind,
+    LogKind,
+    Node,
     NodePath,
     Remedy,
+    Risk,
     Seen,
     Severity,
+    Store,
     Stream,
     StreamState,
     Subject,
@@ -26,13 +31,15 @@ from symphony_doctor.api import (
     plural,
     size_words,
 )
-from symphony_doctor.internal_api import edit_stream, gaps_of, node_finding, node_of, require, retention
+from symphony_doctor.internal_api import edit_stream, gaps_of, items_of, node_finding, node_of, require, retention
 
 from ..common.causes import of_same_subject, on_same_node
 from ..common.failure_causes import NEARLY_FULL, fatal_line
+from ..common.ongoing_complaints import events_of
 from ..common.streams import largest_reservations, subject_of
 from ..common.wording import account_words, login
-from ..remedies.commands import REPORT_JETSTREAM, push_commands, report
+from ..remedies.commands import REPORT_JETSTREAM, RESTART, push_commands, report
+from ..remedies.procedures import step
 from ..remedies.requests import with_request
 from ..remedies.settings import raise_limit
 
@@ -67,7 +74,8 @@ def storage_nearly_full(
 
     What else it could be: the storage directory is a copy on the disk of another machine.
 
-    By hand: raise the limit, remove data that is not needed, or free disk space.
+    By hand: raise the limit, remove data that is not needed, or free disk space. If the server has disabled JetStream
+    or stopped replicas, restart it afterwards.
 
     Verify: `nats server report jetstream`, `df -h` and `df -i` show free space.
     """
@@ -89,9 +97,9 @@ def storage_nearly_full(
         if disk is not None and disk.used_percent >= most_percent and disk.free < least_free_bytes:
             held = servers[node].value.streams if node in servers else ()
             largest = _largest(cluster, (each for each in held if each.config.is_file), disk.size - disk.free)
-            yield _disk(node, store.value.path, disk, full_percent, largest)
+            yield _disk(there, store.value, disk, full_percent, largest)
         elif disk is not None and disk.used_files_percent >= most_percent and disk.free_files < least_free_files:
-            yield _files(node, store.value.path, disk, full_percent)
+            yield _files(there, store.value, disk, full_percent)
 
 
 def _severity(percent: float, full: float) -> Severity:
@@ -106,7 +114,11 @@ _FIND_LARGEST = Remedy(
     "Find the accounts and streams that use the most space, with system-account credentials",
     (REPORT_JETSTREAM, report("accounts")),
 )
-_LIMIT_STREAM = Remedy("Set max_bytes or max_age on the largest stream, if its oldest messages may be deleted", ())
+_LIMIT_STREAM = Remedy(
+    "Set max_bytes or max_age on the largest stream, if its oldest messages may be deleted. Then restart Symphony on "
+    "each node whose replicas stay stopped, one node at a time",
+    (),
+)
 
 _MOST_NAMED = 3
 _NOTABLE = 0.05
@@ -146,7 +158,7 @@ def _limits(cluster: Cluster, node: str, seen: Seen[JetStream], most: float, ful
         is_file = name == "max_file"
         held = (each for each in jetstream.streams if each.config.is_file is is_file)
         largest = _largest(cluster, held, stored) if what == "stored" else ""
-        raising = raise_limit(cluster, node, name, used, "to the same value as on all other nodes")
+        raising = raise_limit(cluster, node, name, used, "above the used size, and give all nodes that new value")
         yield node_finding(
             title=f"JetStream on {node} is at {percent:.0f} % of {name}: {size_words(used)} {what} of "
             f"{size_words(limit)}",
@@ -235,23 +247,25 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
         )
 
 
-def _disk(node: str, path: str, disk: Disk, full: float, largest: str) -> Finding:
+def _disk(node: Node, store: Store, disk: Disk, full: float, largest: str) -> Finding:
     free, percent = disk.free, disk.used_percent
+    severity = _severity(percent, full)
+    commands = [Inspect(("df", "-h", NodePath(store.path)))]
+    if volume := _own_volume(store, disk):
+        commands.append(Inspect(("du", "-axh", "-d", "1", NodePath(volume))))
+    # accounts, and the streams of each
+    commands.append(Inspect(("du", "-xh", "-d", "3", NodePath(store.path))))
     return node_finding(
-        title=f"The storage disk of {node} is {percent:.0f} % full: {size_words(free)} left",
+        title=f"The storage disk of {node.name} is {percent:.0f} % full: {size_words(free)} left",
         detail=f"If the disk is full, the server disables JetStream until it restarts.{largest}",
-        subject=Subject("file", f"{node}/storage"),
-        evidence=EvidenceEntry(node, path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"),
-        remedies=Remedy(
-            f"Free disk space on {node}. These commands show what uses it",
-            on_each(
-                (node,),
-                Inspect(("df", "-h", NodePath(path))),
-                # accounts, and the streams of each
-                Inspect(("du", "-xh", "-d", "3", NodePath(path))),
-            ),
+        subject=Subject("file", f"{node.name}/storage"),
+        evidence=EvidenceEntry(
+            node.name, store.path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"
         ),
-        severity=_severity(percent, full),
+        remedies=_make_room(node, severity, f"Free disk space on {node.name}", "what uses it", commands),
+        severity=severity,
+        # another limit makes no room, and a finding on it must not hide this node
+        is_independent=severity is Severity.ERROR,
     )
 
 
@@ -259,21 +273,53 @@ _FILES_OF_A_STREAM = 100
 """More files than a new stream with a few consumers needs."""
 
 
-def _files(node: str, path: str, disk: Disk, full: float) -> Finding:
+def _files(node: Node, store: Store, disk: Disk, full: float) -> Finding:
     left = plural(disk.free_files, "free inode") if disk.free_files else "no free inodes"
+    severity = Severity.ERROR if disk.free_files < _FILES_OF_A_STREAM else _severity(disk.used_files_percent, full)
+    commands = (
+        Inspect(("df", "-i", NodePath(store.path))),
+        Inspect(("du", "--inodes", "-xd", "3", NodePath(_own_volume(store, disk) or store.path))),
+    )
+    task = f"Delete files that are not needed on {node.name}"
     return node_finding(
-        title=f"The storage disk of {node} has {left}",
+        title=f"The storage disk of {node.name} has {left}",
         detail="Each new file needs an inode. Without one, no bucket can be created, "
         f"although {size_words(disk.free)} are free.",
-        subject=Subject("file", f"{node}/storage"),
-        evidence=EvidenceEntry(node, path, "free inodes", f"{disk.free_files} of {disk.files}"),
-        remedies=Remedy(
-            f"Delete files that are not needed on {node}. These commands show where the most files are",
-            on_each(
-                (node,),
-                Inspect(("df", "-i", NodePath(path))),
-                Inspect(("du", "--inodes", "-xd", "3", NodePath(path))),
-            ),
-        ),
-        severity=Severity.ERROR if disk.free_files < _FILES_OF_A_STREAM else _severity(disk.used_files_percent, full),
+        subject=Subject("file", f"{node.name}/storage"),
+        evidence=EvidenceEntry(node.name, store.path, "free inodes", f"{disk.free_files} of {disk.files}"),
+        remedies=_make_room(node, severity, task, "where the most files are", commands),
+        severity=severity,
+        is_independent=severity is Severity.ERROR,
     )
+
+
+def _own_volume(store: Store, disk: Disk) -> str:
+    """Return the mount point of a store; empty if it is unknown or the root, which takes too long to measure."""
+    mount = disk.mount.rstrip("/")
+    return mount if f"{store.real_path or store.path}/".startswith(f"{mount}/") else ""
+
+
+def _make_room(node: Node, severity: Severity, task: str, shown: str, commands: Iterable[AnyStep]) -> Remedy:
+    """Return the remedy for a full disk, with a restart if the server has stopped something that stays stopped."""
+    stopped = _stopped_part(node) if severity is Severity.ERROR else ""
+    if not stopped:
+        return Remedy(f"{task}. These commands show {shown}", on_each((node.name,), *commands))
+    return Remedy(
+        f"{task}. Then restart Symphony there, because {stopped} until then",
+        (
+            *step(f"1. {task}. These commands show {shown}", *commands, node=node.name),
+            *step("2. When there is room, restart Symphony", RESTART, node=node.name),
+        ),
+        Risk.DISRUPTIVE,
+    )
+
+
+def _stopped_part(node: Node) -> str:
+    """Return a clause on what a running server may have stopped after a failed write; empty if nothing."""
+    if not node.is_up:
+        return ""
+    if isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value:
+        return "JetStream stays off"
+    is_unhealthy = isinstance(node.health, Seen) and not node.health.value.ok
+    has_failed_write = any(events_of(items_of(node.log), LogKind.STORE))
+    return "replicas that could not write stay stopped" if is_unhealthy or has_failed_write else ""

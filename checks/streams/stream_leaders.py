@@ -58,7 +58,8 @@ from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM
 def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator[Finding | Gap]:
     """A stream has no leader: the servers refuse writes to it.
 
-    What it means: most replicas of the stream are down or disconnected, or an election is in progress.
+    What it means: most replicas of the stream are down, disconnected or unable to store, or an election is in
+    progress.
 
     How it is seen: none of the servers with the stream reports a leader. Without the system account, no leader
     responds for the stream when its account's streams are listed.
@@ -86,10 +87,10 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     for stream in leaderless if not young else ():
         nodes = tuple(sorted(stream.listed_by or stream.assigned))
         where = "JSZ" if stream.listed_by else "STREAM.LIST"
-        detail = "The servers refuse writes until a majority of its replicas is up and connected."
+        detail = "The servers refuse writes until a majority of its replicas is up, connected and able to store."
         advice = "Find the nodes that are down and start them"
         if all(node.is_up for node in cluster.nodes):
-            advice = "Find the replicas that do not respond, and check the logs of their nodes"
+            advice = "Look for replicas that do not respond or whose storage is full, and check their logs"
         remedies = [Remedy(advice, (REPORT_JETSTREAM, LIST_SERVERS))]
         if stream.config.num_replicas == PAIR < cluster.size:
             detail = f"{detail} {TWO_REPLICAS}"
