@@ -18,12 +18,14 @@ from symphony_doctor.api import (
     Stream,
     Subject,
     check,
+    plural,
 )
 from symphony_doctor.internal_api import by_key, gaps_of, node_finding, require
 
 from ..common.causes import DIVIDED
+from ..common.consumer_tiers import COUNTS_BY_TIER, ConsumerCount, consumer_counts
 from ..common.trust import account_holders
-from ..common.wording import account_words
+from ..common.wording import account_words, listing, verb
 from ..remedies.commands import option, reissue, report
 
 
@@ -45,7 +47,9 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
     consumers. The limits are those of the newest JWT of the account; they apply to all servers together, and the limit
     of consumers to each stream. At the limit it is an error; at most_percent or more it is a warning. An account that
     may have no connections at all is information only, because this can be a lock. JS009 reports the storage
-    of an account.
+    of an account. With limits by tier, the replicas of the new consumer select the tier; an ephemeral consumer has one
+    replica by default. Servers before 2.14.6 count all consumers of the stream against the limit of that tier. If only
+    a tier other than the stream's own is full, the finding is a warning.
 
     What else it could be: an account that is limited to one client on purpose.
 
@@ -97,33 +101,58 @@ def _streams(cluster: Cluster, account: Account, streams: list[Stream], most: fl
 
 
 def _consumers(cluster: Cluster, account: Account, streams: list[Stream], most: float) -> Iterator[Finding]:
-    """Report the limit of each tier that a stream reaches: the server counts the consumers of one stream."""
+    """Report the fullest stream of each tier: the server counts the consumers of one stream."""
+    if not any(tier.max_consumers > 0 for tier in account.token.tiers):
+        return
+    counts = consumer_counts(cluster, account, streams)
     for tier in account.token.tiers:
-        limit = tier.max_consumers
         full = [
-            (each.state.consumers, each)
-            for each in streams
-            if each.state is not None
-            and tier.replicas in {0, each.config.num_replicas}
-            and limit > 0
-            and 100 * each.state.consumers >= most * limit
+            count
+            for count in counts
+            if tier.replicas in {0, count.stream.config.num_replicas} and 100 * count.used >= most * count.limit
         ]
         if full:
-            used, fullest = max(full, key=lambda pair: (pair[0], pair[1].name))
-            yield _finding(
-                cluster,
-                account,
-                "consumers",
-                used,
-                limit,
-                "new consumers of this stream fail with err_code 10026",
-                tuple(
-                    EvidenceEntry(node, f"JSZ {each.name}", f"fewer than {limit}", str(count))
-                    for count, each in sorted(full, key=lambda pair: pair[1].name)
-                    for node in each.leaders or sorted(each.listed_by)[:1]
-                ),
-                place=f" on stream {fullest.name}",
+            yield _consumer_finding(cluster, account, full)
+
+
+def _consumer_finding(cluster: Cluster, account: Account, full: list[ConsumerCount]) -> Finding:
+    fullest = max(full, key=lambda count: (count.is_own_tier, count.used, count.stream.name))
+    stream = fullest.stream
+    evidence = []
+    for count in sorted(full, key=lambda count: count.stream.name):
+        expected = f"fewer than {count.limit}" + (f" in tier {count.tier_name}" if count.replicas else "")
+        nodes = count.stream.leaders or sorted(count.stream.listed_by)[:1]
+        evidence += [EvidenceEntry(node, f"JSZ {count.stream.name}", expected, str(count.used)) for node in nodes]
+    refused = "new consumers of this stream"
+    place = f" on stream {stream.name}"
+    if fullest.replicas:
+        refused += f" with {plural(fullest.replicas, 'replica')}"
+        place += f" in tier {fullest.tier_name}"
+    consequence = f"{refused} fail with err_code 10026"
+    finding = _finding(
+        cluster, account, "consumers", fullest.used, fullest.limit, consequence, tuple(evidence), place=place
+    )
+    if not fullest.replicas:
+        return finding
+    of_stream = [count for count in full if count.stream is stream]
+    detail = finding.detail
+    for count in of_stream:
+        if count is not fullest:
+            detail += (
+                f" Tier {count.tier_name}, for consumers with {plural(count.replicas, 'replica')}, allows "
+                f"{count.limit} and counts {count.used}."
             )
+    if any(count.counts_all_tiers and not count.is_own_tier for count in of_stream):
+        detail += f" Before {COUNTS_BY_TIER}, the server counts the consumers of all tiers against each limit."
+    names = sorted(count.tier_name for count in of_stream)
+    tiers = f"{verb(len(names), 'tier', 'tiers')} {listing(names)}"
+    return replace(
+        finding,
+        detail=detail,
+        remedies=(reissue(account.key, f"a higher limit for consumers in {tiers}"),),
+        # it may be that no client asks for a consumer of another tier
+        severity=finding.severity if fullest.is_own_tier else Severity.WARNING,
+    )
 
 
 def _clients(cluster: Cluster, account: Account, on: dict[str, int], most: float) -> Iterator[Finding]:
