@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import combinations
 
 from symphony_doctor.engine.moments import moments_of
-from symphony_doctor.engine.placements import placements_of
+from symphony_doctor.engine.placements import may_lack_streams, placements_of
 from symphony_doctor.engine.verified import verified_of
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Missing, Seen, State
@@ -28,6 +28,7 @@ def overview_of(cluster: Cluster) -> Overview:
         probe=cluster.probe.value if isinstance(cluster.probe, Seen) else None,
         backup_at=_backup_at(cluster),
         timeline=_last_day(cluster),
+        may_lack_streams=may_lack_streams(cluster),
     )
 
 

@@ -22,7 +22,9 @@ from symphony_doctor.model.jetstream import (
 )
 from symphony_doctor.model.lookup import account_name
 from symphony_doctor.model.overview import Copy, CopyState, Placement
+from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.safety.node_store import assignments_in, meta_logs
 from symphony_doctor.safety.prediction import Prediction
 
 _NEEDS_SERVER: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING, CopyState.HELD})
@@ -36,6 +38,26 @@ def placements_of(cluster: Cluster) -> tuple[Placement, ...]:
     places = _Places(cluster)
     every = (places.placement(stream) for stream in cluster.streams)
     return tuple(sorted(every, key=lambda each: (not each.is_faulty, each.stream, each.account)))
+
+
+def may_lack_streams(cluster: Cluster) -> bool:
+    """Tell whether there can be streams that the snapshot does not have, because a peer did not report its own."""
+    if not quorum_of(cluster).removed and all(_has_reported_streams(node) for node in cluster.nodes):
+        return False
+    # the meta group's state on the disk of a running node also names the streams of other peers
+    assignments = assignments_in(*(store for node, store in meta_logs(cluster) if node.is_up))
+    if not assignments:
+        return True
+    return any(cluster.stream(assignment.account, assignment.stream) is None for assignment in assignments.values())
+
+
+def _has_reported_streams(node: Node) -> bool:
+    jetstream = node.jetstream
+    if not isinstance(jetstream, Seen) or not jetstream.value.enabled or reported_accounts(jetstream) is not None:
+        return False
+    # a server that starts without a meta leader does not create its streams in memory again
+    meta = jetstream.value.meta
+    return meta is None or bool(meta.leader)
 
 
 def with_assigned_streams(cluster: Cluster) -> Cluster:

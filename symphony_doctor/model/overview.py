@@ -202,6 +202,8 @@ class Overview(Struct, frozen=True):
     """the start of the newest complete backup in Unix seconds; 0 without one, ``None`` if unknown"""
     timeline: Timeline | None = None
     """the last 24 hours; ``None`` if no log was read"""
+    may_lack_streams: bool = False
+    """a peer did not report, so ``streams`` can lack those that only this peer has"""
 
 
 EMPTY = Overview()

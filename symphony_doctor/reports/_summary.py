@@ -133,7 +133,10 @@ def heading(report: Report) -> str:
     if not report.nodes:
         return f"{name}: no nodes found"
     streams = len(report.overview.streams)
-    counts = [plural(len(report.nodes), "node"), *([plural(streams, "stream")] if streams else [])]
+    counts = [plural(len(report.nodes), "node")]
+    if streams:
+        bound = "at least " if report.overview.may_lack_streams else ""
+        counts.append(bound + plural(streams, "stream"))
     return f"{name}: {', '.join(counts)}"
 
 
