@@ -24,7 +24,7 @@ from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Severi
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
-from symphony_doctor.model.log import QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
+from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.logins import NEW_CREDENTIALS, login_fault
 from symphony_doctor.model.lookup import (
@@ -126,6 +126,7 @@ __all__ = [
     "ALL_INTERFACES",
     "CATCH_UP",
     "DEFAULT_UI_PORT",
+    "INTERNAL_CLIENT_CLOSED",
     "NEW_CREDENTIALS",
     "OWN_NAME",
     "QUOTA",

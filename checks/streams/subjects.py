@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from functools import cache
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -12,6 +14,7 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    LogKind,
     Missing,
     Remedy,
     Responder,
@@ -24,6 +27,7 @@ from symphony_doctor.api import (
     plural,
 )
 from symphony_doctor.internal_api import (
+    INTERNAL_CLIENT_CLOSED,
     by_key,
     edit_stream,
     keeping_settings,
@@ -37,6 +41,7 @@ from symphony_doctor.internal_api import (
 
 from ..common.causes import AT_RISK, DISCONNECTED, STORED
 from ..common.consumers import Reader, consumer_info, consumer_subject, deliveries, delivery_gaps
+from ..common.ongoing_complaints import current_logs, logged_lines, recent_events
 from ..common.origins import Link, Links
 from ..common.streams import members_of, subject_of
 from ..common.wording import by_server_name, listing, login, verb
@@ -247,7 +252,9 @@ def subject_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A stream does not receive the messages on one of its subjects.
 
     What it means: publishers get no responders, or lose their messages. Some server versions do not subscribe when one
-    update changes both the subjects and the replicas. Or a route does not carry the subscription.
+    update changes both the subjects and the replicas. Or a route does not carry the subscription. Before 2.10.28 and
+    2.11.2, a server that receives an account JWT counts the internal clients of streams against its connection limit,
+    and closes them. The finding names this origin if the log of the leader has it.
 
     How it is seen: the leader has no subscription for the subject (SUBSZ, for 8 accounts on each server). Or the routes
     of another server have none (ROUTEZ, up to 5,000 subscriptions).
@@ -268,10 +275,36 @@ def subject_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
         why = "Its leader has no subscription" if own else "The routes do not carry its subscription"
         allow = Remedy("If nats.config has cluster.permissions, allow the subject there on every node", ())
         cure = reconnect(cluster, stream, "subscribes") if stream.state.replicas else restart(nodes, "it resubscribes")
-        yield node_finding(
+        finding = node_finding(
             title=f"Stream {stream.name} does not receive its subject {listing(subjects, 2)} on {listing(nodes)}",
             detail=f"Publishers get no responders, and their messages are not stored. {why}.",
             subject=subject_of(stream),
             evidence=(EvidenceEntry(node, "SUBSZ" if own else "ROUTEZ", "a subscription", "none") for node in nodes),
             remedies=cure if own else (allow, cure),
         )
+        yield _with_logged_origin(cluster, stream, finding) if own else finding
+
+
+def _with_logged_origin(cluster: Cluster, stream: Stream, finding: Finding) -> Finding:
+    """Name the connection limit of an account as the origin, if the leader has logged it since its start."""
+    logs, _ = current_logs(cluster)
+    closed = [
+        (node, event)
+        for node, event in recent_events(cluster, logs, LogKind.OTHER, math.inf)
+        if event.about == INTERNAL_CLIENT_CLOSED
+    ]
+    of_leader = [(node, event) for node, event in closed if node in finding.nodes]
+    if not of_leader:
+        return finding
+    remedies = finding.remedies
+    if stream.state is not None and stream.state.replicas:
+        # the server can have closed the clients of followers too
+        remedies += (restart(dict.fromkeys(node for node, _ in closed), "it opens its internal clients again"),)
+    return replace(
+        finding,
+        detail=f"{finding.detail} Its server closed internal clients when it received an account JWT with a "
+        "connection limit: the log has 'JETSTREAM - maximum account active connections exceeded'. To prevent a "
+        "repeat, upgrade to NATS 2.10.28, 2.11.2 or later, or remove that limit.",
+        evidence=(*finding.evidence, *logged_lines(of_leader, "no closed internal client")),
+        remedies=remedies,
+    )

@@ -63,6 +63,7 @@ class LogKind(StrEnum):
 NEW_META_GROUP: Final = "new meta group"
 SLOW_CLIENT: Final = "client consumer"  # words that --anonymize keeps; its ``peer`` is HOST,ACCOUNT,NAME
 QUOTA: Final = "quota"
+INTERNAL_CLIENT_CLOSED: Final = "stream client closed"  # by the connection limit of its account
 ROUTE_ENDED: Final = "route closed"  # its ``peer`` is the server that closed the route, as at its shutdown
 
 _REFUSALS: Final = {

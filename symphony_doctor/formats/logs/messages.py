@@ -16,7 +16,15 @@ from msgspec import Struct
 
 from symphony_doctor.formats.logs.complaints import LEVEL_FRAGMENTS
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.log import QUOTA, ROUTE_ENDED, SLOW_CLIENT, FatalReason, LogEvent, LogKind
+from symphony_doctor.model.log import (
+    INTERNAL_CLIENT_CLOSED,
+    QUOTA,
+    ROUTE_ENDED,
+    SLOW_CLIENT,
+    FatalReason,
+    LogEvent,
+    LogKind,
+)
 from symphony_doctor.model.log_history import EntryKind
 
 
@@ -465,6 +473,7 @@ MESSAGES: Final = (
     Message(_failed_store, ("ermission denied", "ead-only file system", "nput/output error", "operation not permitted",
                             "storage directory is not ", "disk quota exceeded", " file handle")),
     Message(_failed_store, ("no space left on device",), history=_full_disk),
+    Message(INTERNAL_CLIENT_CLOSED, ("JETSTREAM - maximum account active connections exceeded",)),
     Message(LogKind.FILES, ("too many open files",)),
     Message(_refused_reload, ("Failed to reload server configuration",), history=_reload_fact),
     Message(LogKind.STREAM_DELETED, ("Detected orphaned stream",), f"orphaned stream {_STREAM}",

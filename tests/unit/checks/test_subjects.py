@@ -13,7 +13,7 @@ from symphony_doctor.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.model.subjects import covers, overlap
 from symphony_doctor.testing import SYMPHONY, USER, changed, healthy
 
-from .judging import jetstream_of, only, silent, skipped
+from .judging import jetstream_of, only, silent, skipped, with_log
 from .message_flows import consumer, having, stream
 
 PRICES = Responder(USER, "shop.prices.*", is_declared=True)
@@ -186,3 +186,16 @@ def test_js036_fault_on_the_leader_or_on_a_route() -> None:
 def test_js036_near_miss_a_stream_that_is_gone() -> None:
     """It was deleted during the diagnosis."""
     assert silent("JS036", lacking_on("node1", name="gone"))
+
+
+def test_js036_names_the_connection_limit_only_if_the_leader_closed_internal_clients() -> None:
+    """The same words about an ordinary client, or in the log of a follower, are not the origin."""
+    closed = (7200, "[ERR] JETSTREAM - maximum account active connections exceeded")
+    refused = (7200, "[ERR] 10.0.0.9:4711 - cid:12 - maximum account active connections exceeded")
+
+    def detail(line: tuple[float, str], node: str) -> str:
+        return only("JS036", with_log(lacking_on("node1"), line, (0, "[INF] the log goes on"), node=node)).detail
+
+    assert "upgrade to NATS 2.10.28, 2.11.2 or later" in detail(closed, "node1")
+    assert "connection limit" not in detail(closed, "node2")
+    assert "connection limit" not in detail(refused, "node1")
