@@ -10,6 +10,8 @@ from ..common.wording import listing, verb
 from ..remedies.paths import storage_of
 from ..remedies.vanished import vanished_store_remedies
 
+_MOST_EVIDENCE = 200
+
 
 @one_sample("a server never removes its own store while it runs")
 @check(
@@ -25,7 +27,8 @@ def store_vanished(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What it means: the store was deleted, moved or unmounted. The server works for a while with the files that it has
     open, and then its writes fail. If a majority restarts with empty stores, even one node at a time, it can outvote
-    the node with the data.
+    the node with the data. A consumer that such a server leads skips the messages that it cannot read. The log names
+    it in 'Received an error looking up message for consumer'.
 
     How it is seen: the directory that a running server uses is missing or empty. This concerns so many nodes that the
     others have no quorum, or only this node had a stream or a consumer, or its disk in /etc/fstab is not mounted.
@@ -46,11 +49,19 @@ def store_vanished(cluster: Cluster) -> Iterator[Finding | Gap]:
     names, count = listing(vanished.names), len(vanished.names)
     yield node_finding(
         title=f"The {verb(count, 'store', 'stores')} of {names} {verb(count, 'has', 'have')} vanished",
-        detail=f"{storage_of(vanished.nodes[0])}/jetstream is missing or empty under the running server. {risk}.",
+        detail=f"{storage_of(vanished.nodes[-1])}/jetstream is missing or empty under the running server. {risk}.",
         subject=Subject("cluster", "vanished stores"),
-        evidence=(EvidenceEntry(node.name, node.store.where, "a store", "missing or empty") for node in vanished.nodes),
+        evidence=_evidence(vanished),
         remedies=vanished_store_remedies(cluster, vanished),
     )
+
+
+def _evidence(vanished: VanishedStores) -> Iterator[EvidenceEntry]:
+    """Yield the empty stores, and all that only they had. The title of a remedy names only the first few losses."""
+    for node in vanished.nodes:
+        yield EvidenceEntry(node.name, node.store.where, "a store", "missing or empty")
+    for copy in vanished.only_copies()[:_MOST_EVIDENCE]:
+        yield EvidenceEntry("cluster", f"account {copy.account}", "a copy in an intact store", f"none of {copy.words}")
 
 
 def _risk(cluster: Cluster, vanished: VanishedStores) -> str:

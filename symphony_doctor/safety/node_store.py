@@ -159,8 +159,9 @@ def _served_files(node: Node) -> dict[StreamKey, StreamState]:
 def has_vanished_store(node: Node) -> bool:
     """Tell whether the store that a running server uses is missing or empty, and was not found elsewhere."""
     store = node.store
-    is_empty = not store.value.accounts if isinstance(store, Seen) else store.is_absence
-    if not is_empty or not node.is_up or not store.where.endswith("/jetstream") or store_change(node) is not None:
+    if not _is_store_empty(node) or not node.is_up:
+        return False
+    if not store.where.endswith("/jetstream") or store_change(node) is not None:
         return False
     used = store_in_use(node)
     if not used or _normal(used).split("/")[-2:] != _normal(store.where).split("/")[-2:]:
@@ -173,6 +174,25 @@ def has_vanished_store(node: Node) -> bool:
     # a server in a cluster creates the directory of the meta group when it starts
     config = node.nats_config
     return is_original and isinstance(config, Seen) and config.value.cluster is not None
+
+
+def stopped_beside_vanished(cluster: Cluster) -> tuple[str, ...]:
+    """Return the stopped nodes without a store, if they and running ones with a vanished store leave no quorum.
+
+    An interrupted repair of vanished stores leaves this state.
+    """
+    stopped = tuple(node.name for node in cluster.nodes if _is_stopped_without_store(node))
+    vanished = sum(map(has_vanished_store, cluster.nodes)) if stopped else 0
+    intact = len(cluster.nodes) - len(stopped) - vanished
+    return stopped if vanished and intact < cluster.majority else ()
+
+
+def _is_stopped_without_store(node: Node) -> bool:
+    return node.is_down and isinstance(node.nats_config, Seen) and _is_store_empty(node) and store_change(node) is None
+
+
+def _is_store_empty(node: Node) -> bool:
+    return not node.store.value.accounts if isinstance(node.store, Seen) else node.store.is_absence
 
 
 def _stopped_change(node: Node) -> tuple[str, str] | None:

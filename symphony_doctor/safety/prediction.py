@@ -37,6 +37,7 @@ from symphony_doctor.safety.node_store import (
     is_no_peer,
     is_renamed,
     meta_store,
+    stopped_beside_vanished,
     store_change,
     stream_directories,
     unused_stores,
@@ -183,7 +184,9 @@ class Prediction(WholeCopies):
         that are unavailable without them.
         """
         if operation not in {Operation.REMOVE, Operation.REPLACE}:
-            return self.last_copies(names)
+            # beside a vanished store, the replicas of a busy stream that count as whole change with each sample
+            is_unsteady = any(map(has_vanished_store, self._cluster.nodes))
+            return self.unavailable_without(names) if is_unsteady else self.last_copies(names)
         gone = {self.peer(name) for name in names}
         return tuple(sorted(key for key, copies in self.copies.items() if copies & gone))
 
@@ -196,7 +199,8 @@ class Prediction(WholeCopies):
             yield Loss(name, Danger.RENAME, self.renamed[name])
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
-        if (node := self._cluster.node(name)) is not None and has_vanished_store(node):
+        node = self._cluster.node(name)
+        if (node is not None and has_vanished_store(node)) or name in stopped_beside_vanished(self._cluster):
             yield Loss(name, Danger.STORE_GONE, ())
         elif name in self.files_gone:
             yield Loss(name, Danger.FILES_GONE, self.files_gone[name])

@@ -14,7 +14,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.lookup import reported_streams
-from symphony_doctor.safety.node_store import StreamKey, has_vanished_store, held_streams
+from symphony_doctor.safety.node_store import StreamKey, has_vanished_store, held_streams, stopped_beside_vanished
 from symphony_doctor.safety.only_copies import Content, Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.store_damage import StoreDamages
@@ -24,11 +24,15 @@ CATCH_UP: Final = 15
 
 
 class VanishedStores:
-    """The ``nodes`` of one snapshot whose store has vanished, and the ``others``."""
+    """The ``nodes`` of one snapshot whose store has vanished, and the ``others``. Stopped nodes come first."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self.nodes = tuple(node for node in cluster.nodes if has_vanished_store(node))
+        stopped = stopped_beside_vanished(cluster)
+        self.nodes = (
+            *(node for node in cluster.nodes if node.name in stopped),
+            *(node for node in cluster.nodes if has_vanished_store(node)),
+        )
         self.names = tuple(node.name for node in self.nodes)
         self.others = tuple(node for node in cluster.nodes if node.name not in self.names)
         self._prediction = Prediction(cluster)

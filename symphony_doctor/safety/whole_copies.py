@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
+from typing import Final
 
 from symphony_doctor.model.copies import Copies, Vote
 from symphony_doctor.model.copy_comparison import LASTING, Comparison, Copy, Relation, copy_of
@@ -19,6 +20,9 @@ from symphony_doctor.safety.node_store import (
     held_streams,
     tells_streams,
 )
+
+_PAIR: Final = 2
+"""The number of replicas at which an election needs all of them."""
 
 
 class WholeCopies(Assignments):
@@ -79,6 +83,9 @@ class WholeCopies(Assignments):
             return None
         key = StreamKey(stream.account, stream.name)
         if not self._has_leader or not all(map(tells_streams, self._cluster.nodes)):
+            return None
+        # one of two replicas has no leader until the other starts, and cannot be outvoted by it
+        if stream.config.num_replicas == _PAIR and any(node.is_down for node in self._cluster.nodes):
             return None
         holders = [name for name, held in self._held.items() if key in held]
         return holders[0] if len(holders) == 1 else None

@@ -18,7 +18,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import Report, Status, UnfinishedCommand
 from symphony_doctor.model.words import join_names
-from symphony_doctor.remedies.actions.procedure import is_repeatable
+from symphony_doctor.remedies.actions.procedure import is_irreversible, is_repeatable
 from symphony_doctor.safety.recovery import still_runs
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
@@ -49,7 +49,7 @@ def _of_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> Unfi
     if down := _left_down(work, cluster):
         if step := _half_done_step(work, down, journal):
             return _of_half_done_step(work, step, down, cluster)
-        return _unfinished(work, _still_down(down), _with_volumes(_with_start(work.arguments), cluster))
+        return _unfinished(work, _still_down(down), _with_volumes(_with_start(work), cluster))
     ids = {found.id for found in report.findings}
     if remaining := _codes([finding for finding in work.findings if finding in ids]):
         state = f"{join_names(remaining)} {'are' if remaining[1:] else 'is'} not repaired"
@@ -89,7 +89,8 @@ def _half_done_step(work: Work, down: Sequence[str], directory: Path) -> str:
         return ""
     for step, entry in last_of_each(entries).items():
         if step in work.steps and entry.action == PROCEDURE and entry.phase == journals.BEGAN:
-            if is_repeatable(entry.parameters.get("steps", "")):
+            steps = entry.parameters.get("steps", "")
+            if is_repeatable(steps) or is_irreversible(steps):
                 continue
             stopped = entry.before.get("nodes", ())
             if entry.before.get("replaced") and set(down).issuperset(stopped):
@@ -110,11 +111,14 @@ def _with_options(work: Work, *words: str) -> tuple[str, ...]:
     return () if work.options is None else (*words, *work.options)
 
 
-def _with_start(arguments: tuple[str, ...]) -> tuple[str, ...]:
+def _with_start(work: Work) -> tuple[str, ...]:
     """Extend a repair to the nodes that it has left down: other checks report them."""
+    arguments = work.arguments
     if not arguments:
         return ()
-    selection = ("--select", "QU") if any(word.startswith("--select") for word in arguments) else ()
+    # once the nodes with vanished stores have stopped, they are an empty majority
+    codes = "QU,DL002" if "DL008" in _codes(work.findings) else "QU"
+    selection = ("--select", codes) if any(word.startswith("--select") for word in arguments) else ()
     return (*arguments, *selection, *(() if "--restart" in arguments else ("--restart",)))
 
 

@@ -114,6 +114,14 @@ def is_repeatable(steps: str) -> bool:
     )
 
 
+def is_irreversible(steps: str) -> bool:
+    """Tell whether the encoded steps of a procedure replace vanished stores, which an undo would empty again."""
+    try:
+        return _moves_torn_parts(_decoded(steps)) and not is_repeatable(steps)
+    except msgspec.DecodeError:
+        return False
+
+
 def _nodes(steps: Iterable[_Executable]) -> tuple[str, ...]:
     """Return the nodes that some steps change. A node that is only copied from keeps running, also during an undo."""
     names = (step.to if isinstance(step, CopyFiles) else step.node for step in steps)
@@ -393,13 +401,20 @@ async def _move_torn(step: MoveTorn, action_io: ActionIO) -> None:
 async def _copy(step: CopyFiles, action_io: ActionIO) -> None:
     node, other = action_io.node(step.node or ""), action_io.node(step.to)
     path, target = node.path(_marked(step.path, action_io.mark)), other.path(_marked(step.target, action_io.mark))
+    destination = target
     if not step.members:
         if node.host == other.host:
             await node.copy(path, target)
             return
-        await other.execute(("mkdir", "-p", target))
+        if not await other.exists(target):
+            # only a complete copy gets the name: a server would start with half of a store
+            destination = f"{target}.part"
+            await other.execute(("rm", "-rf", "--", destination))
+        await other.execute(("mkdir", "-p", destination))
     pack = ("tar", "-C", path, "-c", *tar_members(step.members))
-    await action_io.send(step.node or "", pack, step.to, ("tar", "-C", target, "-xp"))
+    await action_io.send(step.node or "", pack, step.to, ("tar", "-C", destination, "-xp"))
+    if destination != target:
+        await other.execute(("mv", "-T", destination, target))
 
 
 async def _put_back(
@@ -423,7 +438,7 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     replaced = msgspec.convert(before["replaced"], type=tuple[Replaced, ...])
     owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
     is_refilled = is_repeatable(step["steps"]) and _moves_torn_parts(_decoded(step["steps"]))
-    if not is_refilled and _moves_torn_parts(_decoded(step["steps"])):
+    if is_irreversible(step["steps"]):
         raise RepairRefused("an undo would start these nodes with empty stores, which can outvote the data")
     if not replaced and not owners and not is_refilled:
         raise RepairRefused("nothing to undo: no file was replaced")

@@ -53,7 +53,9 @@ def unused_stores(folder: Path, used: Path | None, files: FileSystem) -> tuple[U
     names = files.list_directory(folder, MOST_ENTRIES)
     if isinstance(names, Missing):
         return ()
-    candidates = (folder / "jetstream", *(folder / name / "jetstream" for name in names.value if name != "jetstream"))
+    # an interrupted copy leaves a directory with the suffix .part
+    inner = (name for name in names.value if name != "jetstream" and not name.endswith(".part"))
+    candidates = (folder / "jetstream", *(folder / name / "jetstream" for name in inner))
     own = None if used is None else files.resolve(used)
     others = [each for each in candidates if files.kind(each) == "directory" and files.resolve(each) != own]
     return tuple(found for each in others if (found := unused_store(str(each), files)) is not None)

@@ -590,6 +590,13 @@ def test_js013_fault_the_streams_stayed_in_the_former_store(tree: Tree) -> None:
     assert "/storage/jetstream" in finding.detail
 
 
+@pytest.mark.parametrize(("name", "is_offered"), [("storage.old", True), ("storage.part", False)])
+def test_dl004_never_moves_half_of_a_copy_into_place(tree: Tree, name: str, *, is_offered: bool) -> None:
+    (tree.directory("node2") / "storage").rename(tree.directory("node2") / name)
+    (tree.directory("node2") / "storage").mkdir()
+    assert bool(judge("DL004", tree.cluster()).findings) == is_offered
+
+
 def test_js013_fault_the_server_works_in_another_directory() -> None:
     """store_dir is a relative path, and the server was started elsewhere: it has none of the streams on the disk."""
     cluster = healthy()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Missing, Reason, Seen
+from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen, State
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.instance import Instance
@@ -64,6 +64,43 @@ def test_no_node_starts_before_each_empty_one_has_a_copy():
     assert order == [*stops, *copies, (Start, "node2"), (Start, "node3"), (Start, "node1")]
     losses = Prediction(cluster).forecast(Operation.RESTART, ["node3"]).losses
     assert Danger.STORE_GONE in {loss.danger for loss in losses}
+
+
+def stopped(cluster: Cluster, name: str) -> Cluster:
+    gone = Missing(State.UNREACHABLE, "its server is down")
+    is_down = Seen(Running(up=False, how="connection refused"), "INFO")
+    return changed(cluster, name, running=is_down, jetstream=gone, server=gone)
+
+
+def test_an_interrupted_repair_continues_with_the_node_that_it_has_stopped():
+    cluster = stopped(emptied(running(), "node2", "node3"), "node3")
+    restart = only("DL008", cluster).remedies[0]
+    assert [step.node for step in restart.procedure if isinstance(step, Stop)] == ["node3", "node2", "node1"]
+    assert [step.to for step in restart.procedure if isinstance(step, CopyFiles)] == ["node3", "node2"]
+    assert Danger.STORE_GONE in {
+        loss.danger for loss in Prediction(cluster).forecast(Operation.START, ["node3"]).losses
+    }
+
+
+@pytest.mark.parametrize("empty", ["node2", "node3"])
+def test_a_stopped_node_may_start_if_it_or_all_others_have_their_stores(empty):
+    cluster = stopped(emptied(running(), empty), "node3")
+    assert not Prediction(cluster).forecast(Operation.START, ["node3"]).losses
+
+
+@pytest.mark.parametrize(("replicas", "can_be_outvoted"), [(2, False), (3, True)])
+def test_an_empty_node_that_is_down_cannot_outvote_the_other_of_two_replicas(replicas, can_be_outvoted):
+    def only_on_node1(name, state):
+        if state.config.name != "KV_jobs":
+            return state
+        config = replace(state.config, num_replicas=replicas)
+        return replace(state, config=config, leader="", replicas=()) if name == "node1" else None
+
+    cluster = stopped(emptied(with_streams(running(), only_on_node1), "node3"), "node3")
+    directories = node_of(cluster, "node2").stream_directories
+    kept = tuple(directory for directory in directories.get() if directory.name != "KV_jobs")
+    cluster = changed(cluster, "node2", stream_directories=replace(directories, value=kept))
+    assert ("node1" in Prediction(cluster).outvoted) == can_be_outvoted
 
 
 def test_a_source_that_is_behind_is_the_last_resort():

@@ -293,3 +293,23 @@ def test_a_node_whose_torn_parts_could_not_be_moved_is_not_started(tmp_path: Pat
 
 def test_only_a_procedure_that_moves_nothing_it_needs_is_continued_by_a_new_plan() -> None:
     assert [is_repeatable(planned(*steps)["steps"]) for steps in (REFILL, MOVE_STORE)] == [True, False]
+
+
+def test_only_a_complete_copy_to_another_host_gets_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def breaks_off(*arguments: Any) -> None:
+        await real_send(*arguments)
+        (tmp_path / "node2" / "copy.part" / "data").rename(tmp_path / "node2" / "copy.part" / "half")
+        raise asyncio.CancelledError
+
+    real_send = NodeShell.send
+    monkeypatch.setattr(NodeShell, "host", property(lambda shell: shell.name))
+    step = planned(CopyFiles("storage", "node2", "copy", node="node1"))
+    monkeypatch.setattr(NodeShell, "send", breaks_off)
+    with pytest.raises(asyncio.CancelledError):
+        run(procedure.apply(step, Nodes(tmp_path, "true").step_io))
+    monkeypatch.setattr(NodeShell, "send", real_send)
+    assert not (tmp_path / "node2" / "copy").exists()
+
+    nodes = Nodes(tmp_path, "true", "s-2")
+    run(procedure.apply(step, nodes.step_io))
+    assert {path: text for path, text in nodes.files().items() if "copy" in path} == {"node2/copy/data": "node1"}

@@ -1,0 +1,184 @@
+"""The repair of two vanished stores by ``fix``, on untidy data and under load, killed at each of its stages."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shlex
+import shutil
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from symphony_doctor.lab import buckets
+from tests.support.program import PROGRAM, killing_service, lab_service
+from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.untidy import audit, clients, commands, reading, site, variants
+from tests.untidy.joining import run_join
+from tests.untidy.site import Site
+
+pytestmark = pytest.mark.cluster
+
+EMPTIED = ("node2", "node3")
+IN_MEMORY = ("TASKS", "KV_sessions")
+
+KILLS = {
+    "one-stopped": ("stop", "node3"),
+    "two-stopped": ("stop", "node1"),
+    "half-copied": ("start", "node2"),
+    "one-copied": ("start", "node2"),
+    "one-started": ("start", "node3"),
+}
+"""The action of the service in whose place the doctor is killed."""
+
+
+def _store(one: Site, name: str) -> Path:
+    return one.root / name / "storage" / "jetstream"
+
+
+def _delete_store(one: Site, name: str) -> None:
+    # a server can create a file during a removal, but not during a rename
+    shutil.rmtree(_store(one, name).rename(one.root / "deleted"))
+
+
+def _take_back_copies(one: Site, stage: str) -> None:
+    """Leave the stores as a kill during the first or the second copy does. A real copy is too quick to hit."""
+    unfinished = {"half-copied": "node2", "one-copied": "node3"}.get(stage)
+    if unfinished is None:
+        return
+    part = _store(one, unfinished).rename(_store(one, unfinished).with_suffix(".part"))
+    for block in sorted(part.rglob("*.blk"))[::2]:
+        block.unlink()
+    if unfinished == "node2":
+        shutil.rmtree(_store(one, "node3"))
+
+
+async def _diagnose(one: Site) -> dict[str, Any]:
+    nodes = [word for node in one.lab.nodes for word in ("--node", str(node.directory))]
+    access = ["--creds", str(one.lab.system_credentials), "--journal", str(one.root / "journal")]
+    process = await asyncio.create_subprocess_exec(
+        PROGRAM, "run", *nodes, *access, "--format", "json", stdout=asyncio.subprocess.PIPE
+    )
+    output, _ = await process.communicate()
+    report: dict[str, Any] = json.loads(output)
+    for finding in report["findings"]:
+        if finding["cause"] is None:
+            print(finding["code"], finding["title"], [remedy["title"] for remedy in finding["remedies"]])  # noqa: T201
+    print(report.get("unfinished"))  # noqa: T201
+    return report
+
+
+async def _confirmed(command: list[str], *options: str) -> commands.Done:
+    """Run a command. If it asks for a confirmation by name, run it again with that."""
+    command = [*command, *options]
+    done = await commands.run(command)
+    names = set(re.findall(r"--yes-destructive[ =]'?([\w.-]*\w)", done.output)) - {"NAME"}
+    if done.status <= 0 or not names:
+        return done
+    return await commands.run([*command, *(f"--yes-destructive={name}" for name in sorted(names))])
+
+
+def _plain_starts(report: dict[str, Any]) -> list[str]:
+    """Return the remedies that start a node without a copy of the store."""
+    titles = [remedy["title"] for finding in report["findings"] for remedy in finding["remedies"]]
+    return [title for title in titles if re.match(r"(Start|Restart|Rebuild) .*node[23]", title) and "copy" not in title]
+
+
+def _expect_losses_in_memory(one: Site) -> None:
+    for record in one.records.values():
+        record.may_be_lost |= record.config["storage"] == "memory"
+        for consumer in record.consumers.values():
+            consumer.may_restart |= record.may_be_lost or bool(consumer.config.get("mem_storage"))
+
+
+def _expect_skipping_consumers(one: Site) -> None:
+    """Accept the gaps of consumers whose leader could not read a deleted block. No repair can prevent these."""
+    logs = "".join(map(one.lab.log_of, EMPTIED))
+    for stream, consumer in re.findall(r"error looking up message for consumer '\w+ > (\w+) > (\w+)'", logs):
+        for (_, name), record in one.records.items():
+            if name == stream and consumer in record.consumers:
+                record.consumers[consumer].may_restart = True
+
+
+async def _scale_to_two_replicas(one: Site, stream: str) -> None:
+    """Leave a stream on the first node and one other. A server keeps the leader when it removes a replica."""
+
+    async def unscaled() -> list[str]:
+        held = (await reading.replicas(one.lab))["alice", stream]
+        return [] if len(held) == 2 and "node1" in held else list(held)
+
+    async with one.lab.client("alice") as client:
+        await reading.messages_on(client, stream, "node1")
+        config = (await reading.info(client, stream))["config"]
+        await buckets.request(client, f"STREAM.UPDATE.{stream}", {**config, "num_replicas": 2}, attempt=10)
+    assert await reading.eventually(unscaled, audit.WITHIN, stream) == []
+
+
+async def repair_after_a_kill(one: Site, stage: str) -> None:
+    """The first node has all single copies, so the copy of its store also goes to nodes that are not their peers."""
+    await _scale_to_two_replicas(one, "HOLES")
+    before = await audit.replica_counts(one)
+    action, node = KILLS[stage]
+    service = killing_service(one.root, action, node, f"mkdir {one.root}/killed 2>/dev/null")
+    async with clients.busy(one):
+        await asyncio.sleep(2)
+        for name in EMPTIED:
+            _delete_store(one, name)
+        killed = await _confirmed(commands.fix(one, "--select", "DL008", "--restart", "--service", service))
+        assert killed.status == -signal.SIGKILL, killed.output
+        assert [name for name in IN_MEMORY if f"memory stream {name}" not in killed.output] == []
+        _expect_losses_in_memory(one)
+        _take_back_copies(one, stage)
+
+        report = await _diagnose(one)
+        if not any(_store(one, name).is_dir() and list(_store(one, name).glob("*/_js_/_meta_")) for name in EMPTIED):
+            assert _plain_starts(report) == []
+        (unfinished,) = report["unfinished"]
+        words = shlex.split(unfinished["command"])
+        done = await _confirmed([str(PROGRAM), *words[words.index("fix") :]], "--yes")
+        _expect_skipping_consumers(one)
+        assert done.status == 0, done.output
+        assert all(node.pid is not None for node in one.lab.nodes)
+        await asyncio.sleep(5)
+    assert await audit.after_change(one) == []
+    assert await audit.replica_counts(one) == before
+
+
+@pytest.mark.parametrize(("version", "stage"), [*((NEWEST, stage) for stage in KILLS), (OLDEST, "one-stopped")])
+def test_a_killed_repair_of_vanished_stores_loses_nothing(tmp_path: Path, version: str, stage: str) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
+            await run_join(one)
+            await repair_after_a_kill(one, stage)
+
+    server = server_of(version)
+    asyncio.run(scenario())
+
+
+async def refuse_to_lose_single_copies(one: Site) -> None:
+    single = {stream for _, stream in await variants.single_replicas(one)}
+    processes = [node.pid for node in one.lab.nodes]
+    async with clients.busy(one):
+        for name in ("node1", "node2"):
+            _delete_store(one, name)
+        report = await _diagnose(one)
+        done = await _confirmed(commands.fix(one, "--select", "DL008", "--restart", "--service", lab_service(one.root)))
+    (finding,) = (finding for finding in report["findings"] if finding["code"] == "DL008")
+    named = set(re.findall(r"messages of stream (\w+)", json.dumps(finding["evidence"])))
+    assert {"NOTES", "PINNED"} <= single <= named
+    assert named.isdisjoint({"ORDERS", "EVENTS", "JOBS"})
+    assert done.status != 0
+    assert [node.pid for node in one.lab.nodes] == processes
+
+
+def test_fix_stops_no_node_if_a_vanished_store_had_only_copies(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
+            await run_join(one)
+            await refuse_to_lose_single_copies(one)
+
+    server = server_of(NEWEST)
+    asyncio.run(scenario())
