@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     MakeDirectory,
+    Move,
     Node,
     NodePath,
     Pause,
@@ -75,6 +76,10 @@ def _store(node: Node) -> str:
     return f"{storage_of(node)}/jetstream"
 
 
+def _new_store(node: Node) -> str:
+    return f"{_store(node)}.new"
+
+
 def _mount_point(node: Node) -> str:
     return node.store.value.unmounted if isinstance(node.store, Seen) else ""
 
@@ -119,8 +124,8 @@ def _try_backup(cluster: Cluster, streams: list[StreamKey]) -> Remedy:
 
 
 def _set_remains_aside(node: Node) -> MoveTorn:
-    """Return the step that moves what a server has created again since its store vanished, if anything."""
-    return MoveTorn(storage_of(node), ("./jetstream",), Aside(_store(node)), node=node.name)
+    """Return the step that moves what a server has created again since its store vanished, and an earlier copy."""
+    return MoveTorn(storage_of(node), ("./jetstream", "./jetstream.new"), Aside(_store(node)), node=node.name)
 
 
 def _last_resort(title: str, losses: list[str]) -> str:
@@ -138,9 +143,11 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     steps += step(f"1. Stop {last}, and then {source.name}", *on_each((last, source.name), STOP))
     for node in vanished.nodes:
         steps += step(f"2. Copy the store to {node.name}", *_copy_store(source, node))
-    starts = on_each((*vanished.names, source.name), PREPARED_START)
-    steps += step("3. Only if all copies succeeded: start the nodes", *starts)
-    steps += step("4. Wait until the cluster is healthy", WAIT)
+    # with only some copies in place, the other nodes could start empty, and drop messages of interest streams
+    renames = (Move(_new_store(node), _store(node), node=node.name) for node in vanished.nodes)
+    steps += step("3. Only if all copies succeeded: put them in place", *renames)
+    steps += step("4. Start the nodes", *on_each((*vanished.names, source.name), PREPARED_START))
+    steps += step("5. Wait until the cluster is healthy", WAIT)
     title = f"Restart {listing(vanished.names)} with a copy of the store of {source.name}, which stops meanwhile"
     title = _last_resort(title, losses)
     if unknown := vanished.unknown(source):
@@ -155,7 +162,7 @@ def _copy_store(source: Node, node: Node) -> Iterator[AnyStep]:
         yield MakeDirectory(storage_of(node), node=node.name)
         if isinstance(node.instance, Seen) and node.instance.value.user:
             yield ChangeOwner(storage_of(node), node.instance.value.user, is_tree=False, node=node.name)
-    yield CopyFiles(_store(source), node.name, _store(node), node=source.name)
+    yield CopyFiles(_store(source), node.name, _new_store(node), node=source.name)
 
 
 def _restart_empty(vanished: VanishedStores, losses: list[str]) -> Remedy:

@@ -46,14 +46,12 @@ def _delete_store(one: Site, name: str) -> None:
 
 def _take_back_copies(one: Site, stage: str) -> None:
     """Leave the stores as a kill during the first or the second copy does. A real copy is too quick to hit."""
-    unfinished = {"half-copied": "node2", "one-copied": "node3"}.get(stage)
-    if unfinished is None:
-        return
-    part = _store(one, unfinished).rename(_store(one, unfinished).with_suffix(".part"))
-    for block in sorted(part.rglob("*.blk"))[::2]:
-        block.unlink()
-    if unfinished == "node2":
-        shutil.rmtree(_store(one, "node3"))
+    names = {"half-copied": ("jetstream.new.part", "../../lost"), "one-copied": ("jetstream.new", "jetstream.new.part")}
+    for node, name in zip(EMPTIED, names.get(stage, ()), strict=False):
+        copy = _store(one, node).rename(_store(one, node).parent / name)
+        if copy.suffix == ".part":
+            for block in sorted(copy.rglob("*.blk"))[::2]:
+                block.unlink()
 
 
 async def _diagnose(one: Site) -> dict[str, Any]:
@@ -134,7 +132,7 @@ async def repair_after_a_kill(one: Site, stage: str) -> None:
         _take_back_copies(one, stage)
 
         report = await _diagnose(one)
-        if not any(_store(one, name).is_dir() and list(_store(one, name).glob("*/_js_/_meta_")) for name in EMPTIED):
+        if stage != "one-started":
             assert _plain_starts(report) == []
         (unfinished,) = report["unfinished"]
         words = shlex.split(unfinished["command"])
