@@ -242,7 +242,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
             title=f"Stale peer {label} still counts in the meta group"
             + ("; no other node may fail" if is_tight else ""),
             detail=(
-                "No node has this name: its node was removed, renamed or lost. "
+                "Its node was removed, renamed or lost. "
                 f"With this peer, the quorum is {needed} of {meta.size} peers, and {up} nodes are up. "
                 + ("If one more node fails, all writes stop." if is_tight else "Its replicas are missing.")
             ),

@@ -28,11 +28,17 @@ _OF_JETSTREAM: Final = ("max_storage", "reserved_storage", "max_memory", "reserv
 _SIZES: Final = ("bytes", "storage", "memory", "payload", "_size")
 
 
+def requested_consumers(way: Way) -> Seen[list[ConsumerState]] | None:
+    """Return the consumers with their whole configuration, if a server has responded to the request for them."""
+    live = way.live.consumers
+    return live if isinstance(live, Seen) and (live.value or not live.lacking) else None
+
+
 def consumers_of(way: Way) -> Evidence[list[ConsumerState]]:
     """Return the consumers of the stream. A diagnosis, and so a bundle, has only a part of their configuration."""
     about, nodes = way.complaint, way.cluster.nodes
     reasons = (it if isinstance(it := node.jetstream, Missing) else it.value.consumers_lacking for node in nodes)
-    if isinstance(live := way.live.consumers, Seen) and (live.value or not live.lacking):
+    if (live := requested_consumers(way)) is not None:
         # a consumer with one replica can be on a node that is down
         down = Missing.of(Reason.SERVER_DOWN) if any(each.is_down for each in nodes) else None
         return Seen(live.value, live.where, live.lacking or down)

@@ -18,7 +18,7 @@ from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams, unanswered_streams
 from symphony_doctor.why.history import memory_loss
 from symphony_doctor.why.responses import ConsumerState, clients_in
-from symphony_doctor.why.settings import consumers_of, in_effect
+from symphony_doctor.why.settings import consumers_of, in_effect, requested_consumers
 from symphony_doctor.why.subject_links import DOMAIN, imports_of
 from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unchecked, unseen
 
@@ -210,7 +210,7 @@ def consumer(way: Way) -> Iterator[Note]:
     if found:
         yield from (note for each in found[:20] for note in _delivers(way, each))
         yield from () if about.consumer else lacking
-        if not isinstance(way.live.consumers, Seen):
+        if requested_consumers(way) is None:
             yield unchecked("the configuration and the waiting pulls were not read")
     elif lacking:
         yield from lacking

@@ -9,7 +9,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.existence import unanswered_streams
+from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.responses import (
     ROUTE,
     AccountState,
@@ -90,12 +90,9 @@ def subscriber(way: Way) -> Iterator[Note]:
     if not about.subject:
         yield from [unseen("subject was named; use --subject")] * (not about.stream)
         return
-    if (
-        (stream := way.stream)
-        and (stream.config.mirror or stream.config.sources)
-        and not about.subject.startswith("$JS.")
-    ):
-        return  # a copy has subjects that are not published in its account
+    if about.stream and not about.subject.startswith("$JS.") and (notes := _of_copy(way)) is not None:
+        yield from notes
+        return
     lacking = gaps(it for hop in live.hops for it in hop.subscriptions.items()) if live.hops else [unseen(live.lacking)]
     lacking += gaps(clients for hop in live.hops for clients in hop.clients.items())
     unread = (it.account for it in live.hops if it.account and live.declared(it.account) is None)
@@ -129,6 +126,13 @@ def subscriber(way: Way) -> Iterator[Note]:
         yield unseen(f"response from {first_few(unanswered, 3)}, which may take the subject")
     elif not found:
         yield _unserved(way, live.hops[-1], is_sure=True)
+
+
+def _of_copy(way: Way) -> list[Note] | None:
+    """Return notes if the stream is or may be a mirror or has sources. Its subjects then need no subscriber."""
+    if way.stream is None:
+        return gaps_in_streams(way) or None
+    return [] if way.stream.config.mirror or way.stream.config.sources else None
 
 
 def _undelivered(way: Way, traces: dict[str, list[Event]], reached: set[str]) -> Iterator[Note]:

@@ -23,7 +23,8 @@ _FIELDS = {
     ResolverPack: ResolverPack.__struct_fields__,
     NodeFiles: ("account_files", "stream_directories", "store", "log"),
 }
-_DENIAL = re.compile(r"(?i)\b(no|not(?! seen| shown| traced| read)|never|none|normal|only|without|lacks?)\b")
+_DENIAL = re.compile(r"(?i)\b(no|not|never|none|normal|only|without|lacks?)\b")
+_ADMISSION = re.compile(r"\bnot (seen|shown|traced|read)\b")
 
 
 class _Run:
@@ -133,7 +134,7 @@ def stronger_statements(full, partial):
     said = {text for _, text in _notes(full, "passed") | _notes(full, "failed")}
     titles = {_without_numbers(finding["title"]) for finding in partial["findings"] if finding["code"]}
     for name, text in _notes(partial, "passed") | _notes(partial, "failed"):
-        if name in states and _DENIAL.search(text) and text not in said | titles:
+        if name in states and _DENIAL.search(text) and not _ADMISSION.search(text) and text not in said | titles:
             yield f"denies in {name}: {text}"
     if not full["findings"]:
         yield from (f"blames {cause}" for cause in _causes(partial))
