@@ -4,6 +4,8 @@ import asyncio
 from contextlib import AsyncExitStack, contextmanager
 from unittest.mock import patch
 
+import pytest
+
 from symphony_doctor.lab.cluster import Lab
 from tests.support.servers import NEWEST, server_of
 from tests.support.tenants import Tenant
@@ -32,6 +34,17 @@ def run_with_tenant(lab, case, **limits):
 
 
 def with_tenant(case):
+    def test(lab):
+        if Tenant.drops_responses:
+            pytest.skip("the case is not repeated with dropped responses")
+        run_with_tenant(lab, case)
+
+    return test
+
+
+def with_tenant_and_drops(case):
+    """Run a case in the lab ``DROPPING`` too. Its state must last for minutes."""
+
     def test(lab):
         run_with_tenant(lab, case)
 

@@ -13,7 +13,7 @@ from symphony_doctor.lab import buckets
 from tests.support.diagnosing import Doctor
 from tests.support.program import doctor
 from tests.support.servers import MIDDLE, NEWEST, OLDEST
-from tests.support.why_cases import DROPPING, assert_cause, assert_no_cause, lab_of, with_tenant
+from tests.support.why_cases import DROPPING, assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
 
 pytestmark = pytest.mark.cluster
 
@@ -30,7 +30,7 @@ async def error_of(work):
     return str(caught.value)
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_a_working_request_has_no_cause_and_nothing_is_delivered(tenant):
     client, watcher = await tenant.stream(), await tenant.subscribe("orders.>")
     await tenant.consumer(client)
@@ -42,7 +42,7 @@ async def test_a_working_request_has_no_cause_and_nothing_is_delivered(tenant):
     assert (await client.jetstream().stream_info("ORDERS")).state.last_seq == watcher.pending_msgs == 0
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_no_api_of_the_servers_gets_a_traced_message(tenant):
     ack, purge = "$JS.ACK.ORDERS.worker.1.1.1.1.0", "$JS.API.STREAM.PURGE.ORDERS"
     await tenant.push(mappings={"done": [{"subject": ack}]})
@@ -55,7 +55,7 @@ async def test_no_api_of_the_servers_gets_a_traced_message(tenant):
     assert (await client.jetstream().stream_info("ORDERS")).state.messages == 1
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_unknown_names_get_the_nearest(tenant):
     await tenant.consumer(await tenant.stream())
     await tenant.subscribe("billing.create")
@@ -93,7 +93,7 @@ async def test_a_mapping_is_followed(tenant):
     assert_cause(await tenant.why("--subject", "old.a", "--as", tenant.creds), "subscriber", "new.a", "maps")
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_a_subscriber_that_does_not_reply(tenant):
     await tenant.subscribe("mute", "recorder")
     await tenant.subscribe("bound", "calculator", tenant.user("bound", publish=["events"]))
@@ -122,7 +122,7 @@ async def test_refused_logins_get_their_reason(tenant):
     assert_no_cause(await tenant.why(error, "--account", "alice"))
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_the_connection_limit_costs_no_client_its_connection(tenant):
     await tenant.push({"conn": 2})
     first = await tenant.connect("hog")
@@ -133,7 +133,7 @@ async def test_the_connection_limit_costs_no_client_its_connection(tenant):
     assert second.is_connected
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_permissions(tenant):
     await tenant.stream()
     deaf, narrow = tenant.user("deaf", subscribe=["news"]), tenant.user("narrow", deny_publish=["orders.vip"])
@@ -146,7 +146,7 @@ async def test_permissions(tenant):
     assert_cause(await tenant.why('Permissions Violation for Publish to "orders.vip"'), "permission", "orders.vip")
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_a_refusal_gets_the_settings_in_effect(tenant):
     await tenant.push({"disk_storage": 4 * 2**20})
     client = await tenant.stream(retention="workqueue", max_msg_size=1024, max_bytes=2**20, max_msgs=1, discard="new")
@@ -164,7 +164,7 @@ async def test_a_refusal_gets_the_settings_in_effect(tenant):
     assert_cause(await tenant.why("--subject", "orders.new"), "stream", "max_msgs")
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_an_account_without_jetstream(tenant):
     await tenant.push(dict.fromkeys(("disk_storage", "mem_storage", "streams", "consumer"), 0))
     assert_cause(await tenant.why("10039"), "account", "JetStream")
@@ -173,7 +173,7 @@ async def test_an_account_without_jetstream(tenant):
     assert_cause(await tenant.why("10039", "--as", tenant.creds, access=access), "account", "storage limits")
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_messages_that_nobody_gets(tenant):
     client = await tenant.stream(retention="interest")
     assert_cause(await tenant.why("--stream", "ORDERS"), None, "interest retention and no consumer")
@@ -209,7 +209,7 @@ async def test_listening_shows_the_refused_request_and_its_client(tenant):
     assert "confidential" not in answer["text"]
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_an_api_key_alone(tenant):
     await tenant.consumer(await tenant.stream())
     access = ("--server", tenant.lab.urls()[0], "--creds", tenant.creds)
@@ -219,7 +219,7 @@ async def test_an_api_key_alone(tenant):
     assert (answer["cause"], answer["states"]["subscriber"]) == ("", "not seen")
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_an_unknown_text_is_found_in_logs_and_bundles(tenant):
     lab, stamp = tenant.lab, time.strftime("[1] %Y/%m/%d %H:%M:%S.000000")
     with (lab.node("node2").directory / "nats.log").open("a") as log:
@@ -236,7 +236,7 @@ async def test_an_unknown_text_is_found_in_logs_and_bundles(tenant):
     assert_no_cause(await tenant.why("the gadget is upside down"))
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_the_client_that_holds_a_push_consumer_is_named(tenant):
     await tenant.consumer(await tenant.stream(), deliver_subject="deliveries")
     words = ("consumer is already bound to a subscription", "--stream", "ORDERS", "--consumer", "worker")
@@ -245,7 +245,7 @@ async def test_the_client_that_holds_a_push_consumer_is_named(tenant):
     assert_cause(await tenant.why(*words), "consumer", "old-controller at 127.0.0.1")
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_errors_of_a_connection_get_the_client_ports(tenant):
     address = tenant.lab.urls("node1")[0].rpartition("/")[2]
     assert_cause(await tenant.why("no servers available for connection"), None, "another address", address)
@@ -253,7 +253,7 @@ async def test_errors_of_a_connection_get_the_client_ports(tenant):
     assert_no_cause(await tenant.why("secure connection required"))
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_a_mirror_lacks_an_import(tenant):
     export = {"subject": "$JS.API.CONSUMER.>", "type": "service"}
     origin = await tenant.other(exports=[export])
@@ -274,7 +274,7 @@ def test_a_restart_explains_an_error_that_has_passed(start):
     assert "WARNING  node2 was restarted" in doctor(*words).out
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_an_account_that_no_server_has_loaded_keeps_its_imports(tenant):
     export = {"subject": "prices", "type": "service"}
     provider = await tenant.other(exports=[export])
@@ -295,7 +295,7 @@ def test_an_account_is_known_whichever_resolver_sends_the_jwts(start_broken):
         assert "fix --select AC001" in done.out
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_the_faults_of_other_clients_do_not_fail_a_request(tenant):
     other = await tenant.other()
     await error_of(other.connect(creds=other.user("owner", expires_at=1)))
@@ -309,7 +309,7 @@ async def test_the_faults_of_other_clients_do_not_fail_a_request(tenant):
     assert_no_cause(await tenant.why("--account", "alice", "--subject", "$KV.symphony_roles.record-0"))
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_a_service_that_may_not_subscribe_or_reply(tenant):
     await tenant.subscribe("bill", "biller", tenant.user("biller", subscribe=["other"]))
     assert_cause(await tenant.why("no responders", "--subject", "bill"), "permission", "subscribe to bill")

@@ -18,7 +18,7 @@ from symphony_doctor.why.entry_names import subject_of
 from tests.support.diagnosing import Doctor
 from tests.support.program import call, doctor
 from tests.support.servers import NEWEST, OLDEST
-from tests.support.why_cases import DROPPING, assert_cause, assert_no_cause, lab_of, with_tenant
+from tests.support.why_cases import DROPPING, assert_cause, assert_no_cause, lab_of, with_tenant, with_tenant_and_drops
 
 pytestmark = pytest.mark.cluster
 
@@ -86,7 +86,7 @@ def has_ttl(client):
     return client.connected_server_version.minor > 10
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_a_key_with_a_value_has_no_cause_and_the_bucket_stays_unchanged(tenant):
     client = await make_bucket(tenant, max_msgs_per_subject=5)
     await write(client, "job.1")
@@ -102,7 +102,7 @@ async def test_a_key_with_a_value_has_no_cause_and_the_bucket_stays_unchanged(te
     assert await state_of(client, "KV_jobs") == before
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_each_replica_is_asked_for_a_key(tenant):
     client = await make_bucket(tenant)
     if not has_ttl(client):
@@ -302,7 +302,7 @@ async def make_store(tenant, **config):
     return client, await client.jetstream().object_store("files")
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_objects(tenant):
     client, store = await make_store(tenant)
     stored = {name: await store.put(name, SECRET.encode() * 25_000) for name in ("year 1.pdf", "torn", "old")}
@@ -335,7 +335,7 @@ async def fill(client, subjects, payload=SECRET):
     return pytest.fail("the stream is not full")
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_a_full_stream_names_its_subjects(tenant):
     client = await tenant.stream(max_msgs=20, discard="new")
     await buckets.put(client, "orders.new", b"1")
@@ -446,7 +446,7 @@ async def test_the_printed_purge_deletes_only_the_orphaned_chunks(tenant):
     assert (await store.get("kept")).data == b"x" * 1000
 
 
-@with_tenant
+@with_tenant_and_drops
 async def test_a_refused_revision_is_compared_with_the_key(tenant):
     client = await make_bucket(tenant)
     await write(client, "order")
