@@ -159,7 +159,7 @@ def _served_files(node: Node) -> dict[StreamKey, StreamState]:
 def has_vanished_store(node: Node) -> bool:
     """Tell whether the store that a running server uses is missing or empty, and was not found elsewhere."""
     store = node.store
-    if not _is_store_empty(node) or not node.is_up:
+    if not is_store_empty(node) or not node.is_up:
         return False
     if not store.where.endswith("/jetstream") or store_change(node) is not None:
         return False
@@ -188,10 +188,11 @@ def stopped_beside_vanished(cluster: Cluster) -> tuple[str, ...]:
 
 
 def _is_stopped_without_store(node: Node) -> bool:
-    return node.is_down and isinstance(node.nats_config, Seen) and _is_store_empty(node) and store_change(node) is None
+    return node.is_down and isinstance(node.nats_config, Seen) and is_store_empty(node) and store_change(node) is None
 
 
-def _is_store_empty(node: Node) -> bool:
+def is_store_empty(node: Node) -> bool:
+    """Tell whether the store of a node is known to be missing or empty."""
     return not node.store.value.accounts if isinstance(node.store, Seen) else node.store.is_absence
 
 

@@ -19,6 +19,7 @@ from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import Report, Status, UnfinishedCommand
 from symphony_doctor.model.words import join_names
 from symphony_doctor.remedies.actions.procedure import is_irreversible, is_repeatable
+from symphony_doctor.safety.node_store import is_store_empty
 from symphony_doctor.safety.recovery import still_runs
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
@@ -49,6 +50,12 @@ def _of_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> Unfi
     if down := _left_down(work, cluster):
         if step := _half_done_step(work, down, journal):
             return _of_half_done_step(work, step, down, cluster)
+        if empty := _without_their_copy(work, down, cluster):
+            state = (
+                f"do not start {join_names(empty)} without a store. First rename jetstream.new there to jetstream, "
+                "or copy the store of a stopped node"
+            )
+            return _unfinished(work, state, ())
         return _unfinished(work, _still_down(down), _with_volumes(_with_start(work), cluster))
     ids = {found.id for found in report.findings}
     if remaining := _codes([finding for finding in work.findings if finding in ids]):
@@ -61,6 +68,17 @@ def _of_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> Unfi
     if unseen := [code for code in _codes(work.findings) if code in skipped]:
         return _unfinished(work, f"this diagnosis cannot see whether it repaired {join_names(unseen)}", work.arguments)
     return None
+
+
+def _without_their_copy(work: Work, down: Sequence[str], cluster: Cluster) -> list[str]:
+    """Return the nodes that still lack the copy of a store, if so few that no check holds back their start.
+
+    A node that starts empty can drop the messages of an interest stream.
+    """
+    if {"DL002", "DL008"}.isdisjoint(_codes(work.findings)):
+        return []
+    empty = [node.name for node in cluster.nodes if is_store_empty(node)]
+    return [name for name in empty if name in down] if cluster.size - len(empty) >= cluster.majority else []
 
 
 def _codes(findings: Sequence[str]) -> list[str]:

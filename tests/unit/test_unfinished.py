@@ -22,6 +22,7 @@ from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.finding import Finding, Severity, Subject
+from symphony_doctor.model.jetstream import Store
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.json_v1 import schema, to_json
@@ -199,3 +200,18 @@ def test_the_screen_ends_with_the_command_and_json_has_it(tmp_path: Path) -> Non
     jsonschema.validate(document, schema())
     assert document["unfinished"][0]["command"] == "symphony-doctor restart --ssh"
     assert "unfinished" not in json.loads(to_json(NO_FINDINGS))
+
+
+@pytest.mark.parametrize(("empty", "has_command"), [((), True), (("node3",), False), (("node2", "node3"), True)])
+def test_a_node_that_lacks_its_copy_of_the_store_gets_no_start(tmp_path: Path, empty, has_command) -> None:
+    """DL002 holds back an empty majority. Nothing else would hold back one empty node."""
+    names = ("node1", "node2", "node3")
+    abandon(tmp_path, replace(FIX, findings=("DL008-1",), nodes=names, arguments=("fix", "--select", "DL008")))
+    cluster = CLUSTER
+    for name in names:
+        accounts = () if name in empty else ("ACCOUNT",)
+        store = Seen(Store("/data/jetstream", accounts, None), "/data/jetstream")
+        cluster = changed(without(cluster, name), name, store=store)
+    ((text, command),) = notices(tmp_path, cluster)
+    assert bool(command) == has_command
+    assert ("do not start node3" in text) != has_command
