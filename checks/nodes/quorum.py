@@ -82,8 +82,8 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
         counted = "nodes" if quorum.size == cluster.size else "peers"
         removed = [peer.name for peer in quorum.removed]
         is_exact = quorum.members <= values.keys()
-        noun, count = ("peer", "counts") if len(removed) == 1 else ("peers", "count")
-        still = f" Stale {noun} {listing(removed)} still {count} toward the quorum." if removed else ""
+        noun, count = ("node", "counts as a peer") if len(removed) == 1 else ("nodes", "count as peers")
+        still = f" Removed or renamed {noun} {listing(removed)} still {count}." if removed else ""
         yield _finding(
             cluster,
             values,

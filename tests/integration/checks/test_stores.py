@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from nats.errors import NoRespondersError
 from nats.errors import TimeoutError as NatsTimeoutError
-from nats.js.errors import ServerError
+from nats.js.errors import NoStreamResponseError, ServerError
 
 from symphony_doctor.formats.fstab import MountEntry, mount_entries
 from symphony_doctor.lab import buckets, control, layout
@@ -170,6 +170,43 @@ def test_js009_fault_no_free_inodes(start: Callable[..., Lab], mounted: Path) ->
         (finding,) = [each for each in Doctor(lab).run(mode)[1]["findings"] if each["cause"] is None]
         assert (finding["code"], finding["severity"], finding["nodes"]) == ("JS009", "error", ["node2"])
         assert "inode" in finding["title"]
+
+
+def test_the_remedy_for_a_full_disk_brings_the_node_back(start: Callable[..., Lab], mounted: Path) -> None:
+    """Another program fills the volume. Room alone does not help: the remedy has the restart."""
+    lab = start(nodes=3)
+    config = lab.node("node2").directory / layout.NATS_CONFIG
+    asyncio.run(lab.stop_node("node2"))
+    shutil.copytree(config.parent / layout.STORAGE, mounted, dirs_exist_ok=True)
+    layout.write_private(config, re.sub(r"(store_dir: *).*", rf'\1"{mounted}/jetstream"', config.read_text()))
+    subprocess.run([MOUNT, "-o", "remount,size=64m", mounted], check=True)
+    asyncio.run(lab.start_node("node2"))
+    asyncio.run(lab.wait_healthy())
+    with suppress(OSError):
+        (mounted / "foreign").write_bytes(bytes(64 * 2**20))
+
+    async def write() -> str | None:
+        async with lab.client("alice") as client:
+            with suppress(ServerError, NatsTimeoutError, NoStreamResponseError):
+                await client.jetstream(timeout=2).publish("$KV.ext_jobs.large", bytes(50_000))
+        log = (lab.node("node2").directory / layout.NATS_LOG).read_text(errors="replace")
+        return None if "critical write error" in log.lower() else "node2 stores the value"
+
+    asyncio.run(control.until(write, within=30))
+    (finding,) = [each for each in Doctor(lab).run("both")[1]["findings"] if each["code"] == "JS009"]
+    assert "Then restart Symphony there" in finding["remedies"][0]["title"]
+
+    (mounted / "foreign").unlink()
+    asyncio.run(lab.restart_node("node2"))
+    asyncio.run(lab.wait_healthy())
+
+    async def write_and_read() -> bytes | None:
+        async with lab.client("alice") as client:
+            bucket = await client.jetstream().key_value("ext_jobs")
+            await bucket.put("after", b"repaired")
+            return (await bucket.get("after")).value
+
+    assert asyncio.run(write_and_read()) == b"repaired"
 
 
 def report_with(table: Path, lab: Lab, seconds: int) -> dict[str, Any]:

@@ -64,11 +64,13 @@ def test_many_connections_share_one_login_and_each_gets_its_own_result(tmp_path)
     payloads = [os.urandom(300_000) for _ in range(40)]
 
     async def all_at_once(tunnel):
-        refused = [tunnel.connect("127.0.0.1", free_port()) for _ in payloads]
+        refused = [tunnel.connect("127.0.0.1", closed.getsockname()[1]) for _ in payloads]
         answered = [echoed(tunnel, payload) for payload in payloads]
         return await asyncio.gather(*refused, *answered, return_exceptions=True)
 
-    with sshd.host(tmp_path / "host") as host, tunnel_to(host) as tunnel:
+    with sshd.host(tmp_path / "host") as host, tunnel_to(host) as tunnel, socket.socket() as closed:
+        # a port that is bound but does not listen refuses connections, and no other program can take it
+        closed.bind(("127.0.0.1", 0))
         results = asyncio.run(all_at_once(tunnel))
         assert {type(error) for error in results[:40]} == {ConnectionRefusedError}
         assert results[40:] == payloads

@@ -170,6 +170,7 @@ ELSEWHERE: Mapping[str, str] = {
     ),
     "LB003 edit": "tests/integration/checks/test_load_balancers.py",
     "QU001 form_again": "tests/integration/checks/test_first_start.py",
+    "JS009 _make_room": "tests/integration/checks/test_stores.py",
     "JS009 _stream": "tests/integration/checks/test_accounting.py",
     "JS028 _add_subjects": "tests/untidy/test_untidy_streams.py",
     "JS002 refill": "tests/untidy/test_untidy_streams.py",

@@ -230,7 +230,7 @@ def test_qu001_fault_removed_nodes_still_count_as_peers() -> None:
     """Two of five nodes were removed from the routes alone: with one of the other three down, writes are refused."""
     finding = only("QU001", down(with_removed(healthy(3), "node4", "node5"), "node1"))
     assert finding.title == "Quorum is lost: 2 of 5 peers are up, 3 are needed"
-    assert "Stale peers node4 and node5 still count toward the quorum" in finding.detail
+    assert "Removed or renamed nodes node4 and node5 still count as peers" in finding.detail
     assert "nats server cluster peer-remove Oyyg2pT3 -f" in finding.remedies[-1].lines
 
 
@@ -246,7 +246,7 @@ def test_qu001_fault_removed_peers_are_known_from_a_follower_too() -> None:
             for each in ("node1", "node2", "node4", "node5")
         )
         cluster = changed(cluster, name, jetstream=Seen(replace(reported, meta=MetaView(leader, 5, others)), "JSZ"))
-    assert "Stale peers node4 and node5 still count toward the quorum" in only("QU001", cluster).detail
+    assert "Removed or renamed nodes node4 and node5 still count as peers" in only("QU001", cluster).detail
 
 
 def test_qu002_near_miss_removed_nodes_and_none_is_down() -> None:
