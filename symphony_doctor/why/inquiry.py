@@ -85,10 +85,10 @@ class Inquiry:
         """Read the state of the account and the way of the subject. Then act as the ``given`` user, or an own one."""
         live, account = self._live, complaint.account
         await self.log_in_to_system()
-        closed = self._ask("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
+        closed = self.ask_each_server("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
         live.closed, _ = await asyncio.gather(closed, self._account(account))
         if account:
-            live.clients = await self._ask("CONNZ", acc=account, sort="subs", limit=_MOST_CLIENTS, auth=True)
+            live.clients = await self.ask_each_server("CONNZ", acc=account, sort="subs", limit=_MOST_CLIENTS, auth=True)
         can_trace = given or self._access.has_key(account, self._cluster)
         subject = complaint.traced_subject(self._cluster) if can_trace else complaint.subject
         is_traceable = bool(subject) and await self._follow_subject(account, subject)
@@ -120,7 +120,9 @@ class Inquiry:
             live.consumers = await self._consumers(account, complaint.stream)
             for each in items_of(live.consumers):
                 if each.name == complaint.consumer and (target := each.config.get("deliver_subject")):
-                    live.readers = await self._ask("CONNZ", acc=account, filter_subject=target, limit=_MOST_CLIENTS)
+                    live.readers = await self.ask_each_server(
+                        "CONNZ", acc=account, filter_subject=target, limit=_MOST_CLIENTS
+                    )
         elif clients and isinstance(found := await _call(next(iter(clients.values())), listing), Seen):
             every = found.value.consumers
             if isinstance(every, tuple) and not found.value.error:
@@ -133,10 +135,6 @@ class Inquiry:
         """Log in to the system account on each node, if that is possible. ``seconds`` extend the login."""
         if system := await self.user_of(system_account(self._cluster) or "", READ_SUBJECTS, (), seconds):
             _, self._system = await self.log_in(system, (it for it in self._nodes if isinstance(it.server, Seen)))
-
-    async def ask_each_server(self, endpoint: str, **options: object) -> ByNode:
-        """Return the response of each server to a request of the system account, such as SUBSZ."""
-        return await self._ask(endpoint, **options)
 
     async def user_of(
         self, account: str, publish: Iterable[str], subscribe: Iterable[str] = (), seconds: float = 0.0
@@ -194,7 +192,9 @@ class Inquiry:
             live.permissions = None  # the account can dictate others
         return clients
 
-    async def _ask(self, endpoint: str, **options: object) -> ByNode:
+    async def ask_each_server(self, endpoint: str, **options: object) -> ByNode:
+        """Return the response of each server to a request of the system account, such as SUBSZ."""
+
         async def ask(node: Node) -> Evidence[Response]:
             way = self._system.get(node.name) or next(iter(self._system.values()), None)
             if isinstance(node.server, Missing):
@@ -217,7 +217,7 @@ class Inquiry:
         """Read an account once. Return it as the servers have it in effect, else as its JWT declares it."""
         live = self._live
         if key and key not in live.accounts:
-            live.accounts[key] = await self._ask("ACCOUNTZ", account=key)
+            live.accounts[key] = await self.ask_each_server("ACCOUNTZ", account=key)
             texts = [each.jwt.encode() for each in live.in_effect(key).values()]
             with suppress(NodeFailed):
                 texts = texts or await self._access.account_files(
@@ -240,14 +240,14 @@ class Inquiry:
         for key, name in islice(way, _MOST_HOPS):
             states = await self._account(key)
             is_known &= bool(states)
-            subscriptions = await self._ask("SUBSZ", subscriptions=True, account=key, test=_literal(name))
+            subscriptions = await self.ask_each_server("SUBSZ", subscriptions=True, account=key, test=_literal(name))
             options = {"acc": key, "filter_subject": name} if key else {}
-            clients = await self._ask("CONNZ", auth=True, limit=_MOST_CLIENTS, **options)
+            clients = await self.ask_each_server("CONNZ", auth=True, limit=_MOST_CLIENTS, **options)
             live.hops.append(Hop(key, name, subscriptions, clients))
             way.extend(each for each in dict.fromkeys(_imported(states, name)) if each not in way)
         if not subscriptions_in(live.hops[-1].subscriptions):
-            live.elsewhere = await self._ask("SUBSZ", subscriptions=True, test=_literal(subject))
-            live.nearby = await self._ask("SUBSZ", subscriptions=True, account=way[-1][0], limit=10_000)
+            live.elsewhere = await self.ask_each_server("SUBSZ", subscriptions=True, test=_literal(subject))
+            live.nearby = await self.ask_each_server("SUBSZ", subscriptions=True, account=way[-1][0], limit=10_000)
             for key in sorted({each.account for _, each in subscriptions_in(live.elsewhere)})[:_MOST_HOPS]:
                 await self._account(key)
         names = (subject, *(name for _, name in way))
@@ -255,7 +255,9 @@ class Inquiry:
         return is_known and is_plain and len(way) <= _MOST_HOPS
 
     async def _consumers(self, account: str, stream: str) -> Evidence[list[ConsumerState]]:
-        responses = await self._ask("JSZ", account=account, accounts=True, streams=True, consumer=True, config=True)
+        responses = await self.ask_each_server(
+            "JSZ", account=account, accounts=True, streams=True, consumer=True, config=True
+        )
         found: dict[str, ConsumerState] = {}
         for node, response in answered(responses):
             streams = (it for each in response.account_details for it in each.stream_detail if it.name == stream)

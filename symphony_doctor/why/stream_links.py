@@ -49,8 +49,11 @@ def stream(way: Way) -> Iterator[Note]:
         yield from gaps_in_streams(way) or [unseen(f"response from a leader of {found.name}")]
     else:
         yield Note(f"{found.name} has {plural(state.messages, 'message')}; {state.leader or 'its server'} leads it")
-        yield from memory_loss(way, found, state)
+        losses = list(memory_loss(way, found, state))
+        yield from losses
         yield from _stores(way, found, state)
+        if not state.messages:
+            yield from _empty(way, f"Stream {found.name}", state, may_be_lost=bool(losses))
 
 
 def _leaderless(way: Way, name: str, *, is_sure: bool) -> Iterator[Note]:
@@ -109,14 +112,13 @@ def _stores(way: Way, found: Stream, state: StreamState) -> Iterator[Note]:
             yield possible(f"{name} has {key} set, so {effect}", _CHANGE)
     if not retention.setting(config, "allow_direct") and ".DIRECT.GET." in subject:
         yield failed(f"{name} lacks allow_direct, so a direct get has no responders", _CHANGE)
-    yield from () if state.messages else _empty(way, name, state)
 
 
-def _empty(way: Way, name: str, state: StreamState) -> Iterator[Note]:
+def _empty(way: Way, name: str, state: StreamState, *, may_be_lost: bool) -> Iterator[Note]:
     if state.last_sequence and not retention.removes_acknowledged(state.config):
         if limit := in_effect(way, "stream.max_age") if not way.error.is_transient else "":
             yield possible(f"{name} has removed all of its {plural(state.last_sequence, 'message')}", _CHANGE, limit)
-    elif not state.last_sequence and way.complaint.consumer and not any(_restarts_in_memory(way, state)):
+    elif not state.last_sequence and way.complaint.consumer and not may_be_lost:
         age = duration(way.cluster.observed_at - state.created_at)
         title = f"{name} has had no message since it was created {age} ago"
         starts = [each.server.value.started_at for each in way.cluster.nodes if isinstance(each.server, Seen)]
@@ -125,11 +127,6 @@ def _empty(way: Way, name: str, state: StreamState) -> Iterator[Note]:
         lost = "No stream is older than the start of the nodes: they started with empty stores. " * bool(is_new)
         fix = "Check the subject of the publishers. If the stream is older, see why it was lost, and restore a backup"
         yield possible(title, fix, lost + in_effect(way, "stream.subjects"))
-
-
-def _restarts_in_memory(way: Way, state: StreamState) -> Iterator[Note]:
-    if way.stream is not None:
-        yield from memory_loss(way, way.stream, state)
 
 
 def _traced(way: Way, name: str) -> Iterator[Note]:
