@@ -139,7 +139,7 @@ class Client:
     async def request_with_trace(self, subject: str, body: bytes, is_complete: Callable[[bytes], bool]) -> Message:
         """Send a request, and pass on the reports of its trace until one ``is_complete``.
 
-        There is no report before nats-server 2.11, without the permission, or for a request that was repeated.
+        A trace report needs nats-server 2.11 and the permission. A repeated request has none.
         """
         info = self._channel.info
         with self._inbox() as (inbox, reports):

@@ -42,7 +42,7 @@ _LONGEST_NAME: Final = 60
 
 
 class Filling(Struct, frozen=True):
-    """What fills a stream, and the remedy for it."""
+    """A description of the data that fills a stream, with its remedy."""
 
     detail: str
     fix: str

@@ -93,6 +93,6 @@ def _is_on_path(way: Way, found: ReportedFinding) -> bool:
     if is_of_family(found.code, "LB") and not way.complaint.error:
         return False  # a load balancer does not change what a stream contains
     if found.finding.subject.kind in {"stream", "consumer"}:
-        # without a name, only the error tells whether the request uses JetStream
+        # without a stream name, infer from the error whether the request uses JetStream
         return bool(way.complaint.stream) or way.error.concerns("stream") or way.error.concerns("consumer")
     return not _is_beside_requests(found.code)

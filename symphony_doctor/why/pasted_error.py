@@ -101,7 +101,7 @@ def _thrown(lines: Sequence[str], numbers: Sequence[int]) -> list[str]:
 
 
 def _explained(thrown: str, lines: Sequence[str]) -> str:
-    """Return a thrown error. If it only says that a connection or a reply is missing, prefer a logged reason."""
+    """Return a thrown error. For a timeout or a failed connection, prefer the reason in the log."""
     known = known_error(thrown)
     if known is None or not (known.is_transient and known.concerns("login")):
         return thrown

@@ -65,9 +65,9 @@ def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, i
 def unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Counters], *, is_steady: bool) -> int:
     """Return the least number of pulls and direct gets that had no subscriber.
 
-    These are the requests that the import has counted, less those that somebody has received. Servers are not read at
+    This is the number of imported requests minus the number of delivered ones. Servers are not read at
     the same moment, so the former are counted in the ``inner`` period, and the latter in the longer ``outer`` one.
-    A consumer that comes and goes takes its counter with it. ``is_steady`` tells that none did.
+    A deleted consumer loses its counter. ``is_steady`` is true if no consumer was created or deleted.
     """
     api_requests = _increases(outer[0].of_system, outer[1].of_system)
     received = _increases(outer[0].of_account, outer[1].of_account)

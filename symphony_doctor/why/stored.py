@@ -157,7 +157,7 @@ class Contents(Struct, frozen=True):
     """The contents of a stream that is full.
 
     ``subjects`` has the number of messages of each subject, unless there are too many. ``samples`` are some messages.
-    In an object store they are descriptions, and ``has_all_descriptions`` tells whether each one was read.
+    In an object store they are descriptions, and ``has_all_descriptions`` is true if all were read.
     ``of_subject`` is the number of messages on the subject of the request. ``orphan_age`` is the seconds since the
     last chunk of the largest upload that belongs to no object.
     """
