@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from symphony_doctor.backup.restore_sources import positions
+from symphony_doctor.backup.restore.sources import positions
 from symphony_doctor.formats.backup_manifest import SavedConsumer
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.responses import ConsumerInfo, Page, StreamInfo

@@ -11,8 +11,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from symphony_doctor.backup.memory_streams import as_published
-from symphony_doctor.backup.restore_origins import Key
-from symphony_doctor.backup.restore_room import fit_streams, load_obstacle, saved_replicas
+from symphony_doctor.backup.restore.capacity import fit_streams, load_obstacle, saved_replicas
+from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of

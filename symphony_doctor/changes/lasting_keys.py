@@ -6,7 +6,7 @@ import secrets
 from typing import Final
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.frame import Frame
+from symphony_doctor.changes.session import Frame
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.keys import push_cost, system_account

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from symphony_doctor import polling
 from symphony_doctor.changes import restart_record
-from symphony_doctor.changes.frame import Change, Diagnosis, GateRefused
 from symphony_doctor.changes.leaders import Moved, leads_of, meta_leader, move_leaders, stalled_leads
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
+from symphony_doctor.changes.session import Change, Diagnosis, GateRefused
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node, with_earlier

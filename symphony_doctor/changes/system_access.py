@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes import system_key
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.frame import Change, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restarter import Restarter, operation_for
+from symphony_doctor.changes.session import Change, Frame, Outdated
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused

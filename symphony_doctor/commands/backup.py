@@ -103,9 +103,9 @@ def save(
       symphony-doctor backup save /var/backups/symphony --ssh --temporary-keys --passphrase-file /root/backup-passphrase
       symphony-doctor backup save /var/backups/symphony --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.retention import Retention
-    from symphony_doctor.workflows import backup_save
-    from symphony_doctor.workflows.frames import open_frame
+    from symphony_doctor.backup.retention.policy import Retention
+    from symphony_doctor.workflows.backup import save as backup_save
+    from symphony_doctor.workflows.sessions import open_frame
 
     encryption = encryption_of(recipients, passphrase_file)
     request = request_of(target, is_for_change=True)
@@ -142,7 +142,7 @@ def list_(directory: Path | None, accounts: tuple[str, ...], streams: tuple[str,
       symphony-doctor backup list /var/backups/symphony
       symphony-doctor backup list /var/backups/symphony --account alice --stream ORDERS
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.save_text import list_lines, row_of
+    from symphony_doctor.backup.save.text import list_lines, row_of
     from symphony_doctor.sources.backups import list_backups
 
     rows = [row_of(each, accounts, streams) for each in list_backups(directory or _of_inventory())][::-1]
@@ -165,7 +165,7 @@ def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_j
     """  # noqa: D301 - \b keeps click from joining lines
     import msgspec
 
-    from symphony_doctor.backup.save_text import contents_lines, summary
+    from symphony_doctor.backup.save.text import contents_lines, summary
     from symphony_doctor.sources.backups import all_folders, open_backup
 
     directory = directory or _of_inventory()
@@ -205,7 +205,7 @@ def verify(
       symphony-doctor backup verify /var/backups/symphony --ask-passphrase
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.backup.digests import damaged_files
-    from symphony_doctor.backup.save_text import reasons_document, summary, verified_lines
+    from symphony_doctor.backup.save.text import reasons_document, summary, verified_lines
     from symphony_doctor.backup.saved_gaps import find_gaps
     from symphony_doctor.sources.backups import open_backup
 
@@ -219,7 +219,7 @@ def verify(
     gaps = {} if damaged else find_gaps(backup, backup.manifest.streams)
     trial = None
     if restore_test and not damaged:
-        from symphony_doctor.workflows import backup_trial as restore_trial
+        from symphony_doctor.workflows.backup import trial as restore_trial
 
         trial = run_interruptible(restore_trial.restore_test(backup, gaps))
         document["restore_test"] = trial.document()

@@ -33,7 +33,7 @@ from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import UsageError
 
 if TYPE_CHECKING:
-    from symphony_doctor.changes.frame import Frame
+    from symphony_doctor.changes.session import Frame
     from symphony_doctor.sources.backups import Backup
 
 
@@ -89,9 +89,9 @@ def restore(
       symphony-doctor backup restore --account alice --stream ORDERS --dry-run
       symphony-doctor backup restore --account alice --stream KV_users --keys 'eu.>' --missing
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.restore_plan import Selection
-    from symphony_doctor.workflows import backup_restore as workflow
-    from symphony_doctor.workflows.backup_keys import KeyCommand
+    from symphony_doctor.backup.restore.plan import Selection
+    from symphony_doctor.workflows.backup import restore as workflow
+    from symphony_doctor.workflows.backup.keys import KeyCommand
 
     if (keys or missing) and (options.confirmed or deleted_accounts):
         raise UsageError("--keys and --missing cannot be used with --yes-destructive or --deleted-accounts")
@@ -118,8 +118,8 @@ def diff(accounts: tuple[str, ...], streams: tuple[str, ...], keys: tuple[str, .
     Example:
       symphony-doctor backup diff /var/backups/symphony --at yesterday --stream KV_users
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.restore_plan import Selection
-    from symphony_doctor.workflows.backup_keys import KeyCommand
+    from symphony_doctor.backup.restore.plan import Selection
+    from symphony_doctor.workflows.backup.keys import KeyCommand
 
     return run_interruptible(KeyCommand(*_open(**others), keys, is_diff=True).run(Selection(accounts, streams)))
 
@@ -128,7 +128,7 @@ def _open(
     directory: Path | None, at: datetime | None, target: Target, options: RepairOptions, is_json: bool
 ) -> tuple[Frame, Backup]:
     from symphony_doctor.sources.backups import open_backup
-    from symphony_doctor.workflows.frames import open_frame
+    from symphony_doctor.workflows.sessions import open_frame
 
     request = request_of(target, is_for_change=True)
     if (directory := directory or request.backups) is None:
@@ -174,8 +174,8 @@ def restore_node(
     from symphony_doctor.sources.node.directory import NodeDirectory
     from symphony_doctor.sources.remote.host import is_remote, parse
     from symphony_doctor.sources.request import Request
-    from symphony_doctor.workflows import backup_restore as workflow
-    from symphony_doctor.workflows.frames import open_frame
+    from symphony_doctor.workflows.backup import restore as workflow
+    from symphony_doctor.workflows.sessions import open_frame
 
     if sudo and not is_remote(target):
         use_local_sudo()

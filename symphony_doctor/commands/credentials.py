@@ -52,7 +52,7 @@ def command(
     from symphony_doctor.workflows.access_step import diagnosis
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.credentials import find_signer
-    from symphony_doctor.workflows.frames import open_frame
+    from symphony_doctor.workflows.sessions import open_frame
 
     path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
     _check_output(path, force=force)

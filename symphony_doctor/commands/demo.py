@@ -93,8 +93,8 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
 async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool:
     """Do as `fix --yes` with everybody's credentials, and restart where it says so; tell whether it did anything."""
     from symphony_doctor.sources.nats.credentials import creds_file
-    from symphony_doctor.workflows.fix import Repair
-    from symphony_doctor.workflows.frames import open_frame
+    from symphony_doctor.workflows.fix.repair import Repair
+    from symphony_doctor.workflows.sessions import open_frame
 
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)

@@ -95,7 +95,7 @@ def log(journal: Path | None) -> None:
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.changes.journal import default_directory, open_journal
     from symphony_doctor.formats.printable import one_line
-    from symphony_doctor.remedies.history import history
+    from symphony_doctor.repairs.history import history
 
     found = open_journal(journal or default_directory(os.environ), new_secrets())
     cluster = ""
@@ -122,8 +122,8 @@ def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None
       symphony-doctor fix undo 0f7656
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.sources.request import Request
-    from symphony_doctor.workflows.fix_undo import undo
-    from symphony_doctor.workflows.frames import open_frame
+    from symphony_doctor.workflows.fix.undo import undo
+    from symphony_doctor.workflows.sessions import open_frame
 
     frame = open_frame(Request(environment=os.environ), replace(options, restart=True))
     context = click.get_current_context()  # another thread needs it to mask the secrets that it reads

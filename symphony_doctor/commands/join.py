@@ -96,9 +96,9 @@ def command(
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.derivation.node_files import read_nodes
     from symphony_doctor.model.action import RepairRefused
-    from symphony_doctor.workflows.frames import open_frame
-    from symphony_doctor.workflows.join import JoinRequest, Mode, join
-    from symphony_doctor.workflows.join_survey import has_unfinished_key, require_key_plan, survey, system_user_of
+    from symphony_doctor.workflows.join.run import JoinRequest, Mode, join
+    from symphony_doctor.workflows.join.survey import has_unfinished_key, require_key_plan, survey, system_user_of
+    from symphony_doctor.workflows.sessions import open_frame
 
     if undo and (options.dry_run or config_only):
         raise UsageError("--undo cannot be used with --dry-run or --config-only")
@@ -169,7 +169,7 @@ def _shells(
 ) -> list[NodeShell]:
     """Return the primary, the peers that ``--ssh`` finds, and the other nodes of the command line."""
     from symphony_doctor.changes.node_shell import NodeShell
-    from symphony_doctor.workflows.join_survey import unnamed_peers
+    from symphony_doctor.workflows.join.survey import unnamed_peers
 
     def shell(place: NodeDirectory, own: str | None = None) -> NodeShell:
         name = place.name or (place.host.host if place.host else place.directory.name) or place.place

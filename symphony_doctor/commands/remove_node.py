@@ -55,8 +55,8 @@ def command(target: Target, name: str, options: RepairOptions, is_json: bool) ->
     from symphony_doctor.reports.removal import Status, result_document, result_text
     from symphony_doctor.safety.gate import Consent
     from symphony_doctor.workflows.check_selection import load_checks
-    from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.remove_node import NodeRemoval
+    from symphony_doctor.workflows.sessions import open_frame
 
     request = request_of(target, is_for_change=True)
     if not request.network or request.bundles:

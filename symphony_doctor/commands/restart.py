@@ -75,8 +75,8 @@ def command(
     from symphony_doctor.changes.restarter import WITHIN
     from symphony_doctor.safety.gate import Consent
     from symphony_doctor.workflows.check_selection import load_checks
-    from symphony_doctor.workflows.frames import open_frame
     from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
+    from symphony_doctor.workflows.sessions import open_frame
 
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")

@@ -341,8 +341,8 @@ def diagnose(
         return marked(await diagnose_cluster(request, checks, known, journal, problems=problems, **options))
 
     if fix:
-        from symphony_doctor.workflows.fix import diagnose_and_repair
-        from symphony_doctor.workflows.frames import open_frame
+        from symphony_doctor.workflows.fix.repair import diagnose_and_repair
+        from symphony_doctor.workflows.sessions import open_frame
 
         frame = open_frame(request, repair_options, loaded.checks, problems, known=known, is_json=not say_on_stdout)
         shown = choose(loaded, (), codes(reporting.ignored)) if format_ == "terminal" and output is None else ()

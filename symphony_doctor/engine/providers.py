@@ -24,7 +24,7 @@ class Provider(Struct, frozen=True):
 
 
 BUILT_IN_ORIGIN = f"symphony-doctor {__version__}"
-BUILT_IN_ACTIONS = Provider("symphony_doctor.remedies.actions", "symphony-doctor")
+BUILT_IN_ACTIONS = Provider("symphony_doctor.repairs.actions", "symphony-doctor")
 
 
 def installed_providers() -> tuple[Provider, ...]:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from msgspec import Struct, field
 
-from symphony_doctor.changes.frame import GateRefused
+from symphony_doctor.changes.session import GateRefused
 from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.join.site import Site, service_shell
+from symphony_doctor.join.context import Site, service_shell
 from symphony_doctor.model.command import Operation
 from symphony_doctor.safety.recovery import server_id
 

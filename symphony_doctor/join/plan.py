@@ -12,14 +12,15 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.changes.frame import Frame
 from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.session import Frame
 from symphony_doctor.changes.system_key import seed_holder
 from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.derivation.route_hosts import resolve
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
+from symphony_doctor.join.context import find_endpoint, request_for, require_tested, with_own_data
 from symphony_doctor.join.fence import fenced
 from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
 from symphony_doctor.join.replacement import (
@@ -31,7 +32,6 @@ from symphony_doctor.join.replacement import (
     stream_keys,
 )
 from symphony_doctor.join.replicas import without_room
-from symphony_doctor.join.site import find_endpoint, request_for, require_tested, with_own_data
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command

@@ -14,8 +14,8 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord
+from symphony_doctor.join.context import Site, Tell, with_own_data
 from symphony_doctor.join.record import JoinRecord
-from symphony_doctor.join.site import Site, Tell, with_own_data
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
 from symphony_doctor.reports.stream_progress import Progress

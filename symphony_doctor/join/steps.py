@@ -18,12 +18,12 @@ from symphony_doctor.derivation.node_files import NATS, PlannedNode
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
+from symphony_doctor.join.context import JoinFailed, Site
 from symphony_doctor.join.memory import create_again
 from symphony_doctor.join.new_routes import load_routes
 from symphony_doctor.join.record import Phase
 from symphony_doctor.join.replacement import key_node
 from symphony_doctor.join.replicas import Replication
-from symphony_doctor.join.site import JoinFailed, Site
 from symphony_doctor.join.state import (
     ChangedMeanwhile,
     as_stopped,

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
+from symphony_doctor.join.context import with_own_data
 from symphony_doctor.join.memory import NamedLoss, obstacle, volatile
-from symphony_doctor.join.site import with_own_data
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.sizes import size_words

@@ -13,10 +13,10 @@ from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord, read_state, read_streams
+from symphony_doctor.join.context import JoinFailed, Site, with_own_data
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.join.record import REVERSIBLE, Phase
 from symphony_doctor.join.replicas import compare_with_earlier, ledger_of, present, recorded, vanished, without_room
-from symphony_doctor.join.site import JoinFailed, Site, with_own_data
 from symphony_doctor.join.state import read_metafiles, restore_missing
 from symphony_doctor.join.stops import consent_of_join
 from symphony_doctor.model.action import RepairFailed

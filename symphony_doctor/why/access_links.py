@@ -22,11 +22,11 @@ from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.probe.client import is_limit_of_user
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.why import account_storage
+from symphony_doctor.why.context import Note, Way, failed, gaps, nearest, possible, unchecked, unchecked_gaps, unseen
 from symphony_doctor.why.inquiry import NO_USER
 from symphony_doctor.why.responses import Peer, answered, clients_in, subscriptions_in
 from symphony_doctor.why.settings import consumers_of
 from symphony_doctor.why.users import RESTRICTIONS, refusal_reasons, rights_of, user_in
-from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unchecked, unchecked_gaps, unseen
 
 _RECENT: Final = 300.0
 """Seconds for which a refusal counts, as in SV010 and SV013."""

@@ -11,11 +11,11 @@ from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.why.context import Note, Way, failed, unchecked
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.full_account import filling_of_account
 from symphony_doctor.why.full_stream import ahead_of
 from symphony_doctor.why.responses import AccountUsage
-from symphony_doctor.why.way import Note, Way, failed, unchecked
 
 _FULL: Final = 0.97
 _NEARLY_FULL: Final = 0.9

@@ -16,6 +16,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding, Status
 from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
+from symphony_doctor.why.context import LinkState, Note, Way, failed, gaps, possible, unchecked, unseen
 from symphony_doctor.why.copies_link import copies_link
 from symphony_doctor.why.entry_link import key_link, object_link
 from symphony_doctor.why.full_stream import full_stream
@@ -23,7 +24,6 @@ from symphony_doctor.why.history import past_events
 from symphony_doctor.why.link_checks import checks_of_link, findings_on_path, skipped_checks
 from symphony_doctor.why.log_search import contains, searched_phrases
 from symphony_doctor.why.settings import in_effect
-from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible, unchecked, unseen
 
 _OF_SERVERS: Final = (
     "QU001 JS006 ID001 ID002 ID004 CF002 SV009 SV007 SV014 SV008 SV006 QU002 QU004 RT006 RT010 RT011 RT012 JS019"

@@ -11,10 +11,10 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import items_of, reported_streams
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.why.context import LinkState, Note, Way, failed, possible, unchecked, unseen
 from symphony_doctor.why.entry_inquiry import origins_of
 from symphony_doctor.why.entry_link import age_of, label_of, now_of
 from symphony_doctor.why.stored import DirectRead, Entry, Operation, OriginEntry, Revision, StreamInfo
-from symphony_doctor.why.way import LinkState, Note, Way, failed, possible, unchecked, unseen
 
 _COPYING: Final = 5.0
 """Seconds in which a healthy replica or mirror gets a message."""

@@ -14,9 +14,9 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import cut_middle, plural
 from symphony_doctor.reports._words import clock, duration
+from symphony_doctor.why.context import Note, Way, failed, nearest, possible, unchecked, unseen
 from symphony_doctor.why.entry_names import is_valid_key
 from symphony_doctor.why.stored import Entry, InfoConfig, ObjectDescription, Operation, Revision
-from symphony_doctor.why.way import Note, Way, failed, nearest, possible, unchecked, unseen
 
 _NO_MESSAGE: Final = 10037
 """The code of the known error "key not found"."""

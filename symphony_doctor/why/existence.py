@@ -5,7 +5,7 @@ from __future__ import annotations
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.lookup import items_of, meta_view
-from symphony_doctor.why.way import Note, Way, gaps, unseen
+from symphony_doctor.why.context import Note, Way, gaps, unseen
 
 
 def _listing(way: Way) -> StreamListing | None:

@@ -8,9 +8,9 @@ from symphony_doctor.model import retention
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.sizes import size_words
+from symphony_doctor.why.context import Way
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.full_stream import Filling, filling_of
-from symphony_doctor.why.way import Way
 
 _MOST_NAMED: Final = 3
 

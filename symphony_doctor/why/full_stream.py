@@ -21,11 +21,11 @@ from symphony_doctor.model.subjects import covers
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why.contents_inquiry import limit_of_subjects, reached_limit
+from symphony_doctor.why.context import Note, Way, failed, unseen
 from symphony_doctor.why.entry_names import has_wildcard, name_in
 from symphony_doctor.why.responses import ConsumerState
 from symphony_doctor.why.settings import consumers_of
 from symphony_doctor.why.stored import Contents, Operation
-from symphony_doctor.why.way import Note, Way, failed, unseen
 
 _NOTABLE: Final = 0.2
 """The share of a stream from which on something counts as filling it."""

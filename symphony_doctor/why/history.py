@@ -15,7 +15,7 @@ from symphony_doctor.model.timeline import DOWN, Absence, Episode
 from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._words import duration
 from symphony_doctor.reports.episode_words import headline_of
-from symphony_doctor.why.way import Note, Way, failed, possible, unchecked
+from symphony_doctor.why.context import Note, Way, failed, possible, unchecked
 
 _RECENT: Final = 900.0
 """Seconds for which a restart or an election can explain an error."""

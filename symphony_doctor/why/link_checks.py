@@ -12,7 +12,7 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.reason import Reason
 from symphony_doctor.model.report import CheckResult, ReportedFinding, Status
 from symphony_doctor.model.words import first_few
-from symphony_doctor.why.way import LinkState, Note, Way, unchecked
+from symphony_doctor.why.context import LinkState, Note, Way, unchecked
 
 _BESIDE_REQUESTS: Final = (
     # backups, the web interface and the probe

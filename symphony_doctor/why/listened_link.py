@@ -11,9 +11,9 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.words import plural
+from symphony_doctor.why.context import LinkState, Note, Way, failed, gaps, possible
 from symphony_doctor.why.pull_notes import count_of_pulls
 from symphony_doctor.why.responses import Event, Listened
-from symphony_doctor.why.way import LinkState, Note, Way, failed, gaps, possible
 
 _NOT_REPORTED = "a refused publish or an unanswered request causes no advisory"
 

@@ -7,9 +7,9 @@ from typing import Final
 
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.why.context import Note, Way, failed, possible
 from symphony_doctor.why.pull_rules import limits_in
 from symphony_doctor.why.responses import ConsumerState, WatchedConsumer, clients_in
-from symphony_doctor.why.way import Note, Way, failed, possible
 
 _HIDDEN: Final = "Some client libraries report that as a timeout."
 _KEEP_LIMIT: Final = "Let the client's fetch keep to these settings, or raise the limit"

@@ -21,7 +21,7 @@ from symphony_doctor.reports.text.recap import ROWS
 from symphony_doctor.reports.text.screen import ReportPage
 from symphony_doctor.why.answer import Answer, Link
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.way import LinkState
+from symphony_doctor.why.context import LinkState
 
 SCHEMA = "symphony-doctor/why/v1"
 _MARKS = {

@@ -18,9 +18,9 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few
+from symphony_doctor.why.context import Way
 from symphony_doctor.why.responses import AccountLimits, AccountUsage, ConsumerState, clients_in, parsed
 from symphony_doctor.why.users import rights_of
-from symphony_doctor.why.way import Way
 
 _DURATIONS: Final = ("max_age", "duplicate_window", "ack_wait", "backoff", "_threshold", "_heartbeat", "max_expires")
 _OF_STATE: Final = ("messages", "stored_bytes", "first_sequence", "last_sequence", "consumers")

@@ -15,12 +15,12 @@ from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why import pull_notes
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.context import Note, Way, failed, gaps, nearest, possible, unchecked, unseen
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams, unanswered_streams
 from symphony_doctor.why.history import memory_loss
 from symphony_doctor.why.responses import ConsumerState, clients_in
 from symphony_doctor.why.settings import consumers_of, in_effect, requested_consumers
 from symphony_doctor.why.subject_links import DOMAIN, imports_of
-from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unchecked, unseen
 
 _STREAM = "JS004 JS035 JS036 DL003 JS009? JS017? JS010? JS003? JS002?"
 _CHANGE = "Change the configuration of the stream, if this is not intended"

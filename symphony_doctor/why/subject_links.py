@@ -9,6 +9,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.context import Note, Way, failed, gaps, nearest, possible, unchecked, unchecked_gaps, unseen
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.responses import (
     ROUTE,
@@ -22,7 +23,6 @@ from symphony_doctor.why.responses import (
     subscriptions_in,
 )
 from symphony_doctor.why.users import permissions_in, rights_of, user_in
-from symphony_doctor.why.way import Note, Way, failed, gaps, nearest, possible, unchecked, unchecked_gaps, unseen
 
 DOMAIN = "Check that a server has this jetstream.domain, or remove the domain from the client"
 

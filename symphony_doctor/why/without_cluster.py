@@ -11,8 +11,8 @@ from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.reports.text.page import Page, cut
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.context import LinkState
 from symphony_doctor.why.report import SCHEMA
-from symphony_doctor.why.way import LinkState
 
 QUESTIONS: Final = {
     "account": "Does each node have a valid JWT, and does the account have room?",

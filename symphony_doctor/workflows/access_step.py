@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.frame import Declined, Frame
+from symphony_doctor.changes.session import Declined, Frame
 from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, lacks_system_account, plan_key, unread_takers
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped

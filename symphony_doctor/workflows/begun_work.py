@@ -12,12 +12,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.frame import Frame
+from symphony_doctor.changes.session import Frame
 from symphony_doctor.changes.unfinished_work import Work, WorkFile, identity_of
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.safety.recovery import server_id, still_runs
-from symphony_doctor.workflows.fix_planner import WholePlan
-from symphony_doctor.workflows.fix_restarts import with_new_files
+from symphony_doctor.workflows.fix.planner import WholePlan
+from symphony_doctor.workflows.fix.restarts import with_new_files
 
 _FOR_ONE_CALL: Final = frozenset({"--yes", "--yes-destructive", "--no-resume", "--json"})
 """Options that the next call does not repeat."""

@@ -34,8 +34,8 @@ from symphony_doctor.sources.remote.host import SshHost, SshUrlError, is_remote,
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.surroundings import Surroundings
 from symphony_doctor.workflows.check_selection import load_checks
-from symphony_doctor.workflows.fix_directions import with_direction_commands
-from symphony_doctor.workflows.fix_offers import with_fix_commands
+from symphony_doctor.workflows.fix.directions import with_direction_commands
+from symphony_doctor.workflows.fix.offers import with_fix_commands
 from symphony_doctor.workflows.gather import cluster_of
 
 _HASH_OF_ID: Final = re.compile(r"(?<=\d{3})-[0-9a-f]{10}[^,]*")

@@ -6,7 +6,7 @@ import time
 
 from symphony_doctor.changes import system_key
 from symphony_doctor.changes.access import endpoints_of, temporary_user
-from symphony_doctor.changes.frame import Frame
+from symphony_doctor.changes.session import Frame
 from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, plan_key
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.join.text import wrapped

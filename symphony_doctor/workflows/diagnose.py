@@ -86,8 +86,8 @@ def for_people(
     # `fix` refuses where it cannot reach the ports
     if is_cut_off() or not any(each.finding.remedies for each in report.roots):
         return report
-    from symphony_doctor.workflows.fix_directions import with_direction_commands
-    from symphony_doctor.workflows.fix_offers import with_fix_commands
+    from symphony_doctor.workflows.fix.directions import with_direction_commands
+    from symphony_doctor.workflows.fix.offers import with_fix_commands
 
     services, options = services_in(cluster, request), options_of(request, cluster)
     given = given and replace(given, value_of="")

@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import missing_credentials
 from symphony_doctor.changes.dialogue import APPLY
-from symphony_doctor.changes.frame import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.removal_journal import RemovalJournal
 from symphony_doctor.changes.restarter import Phase, Restarter
+from symphony_doctor.changes.session import Change, Declined, Frame, Outdated
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.errors import NoEvidenceError, UsageError
 from symphony_doctor.jetstream.client import JetStream
@@ -30,8 +30,8 @@ from symphony_doctor.model.command import Operation, confirmation, doctor_comman
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.polling import poll
-from symphony_doctor.remedies.actions import config, meta
-from symphony_doctor.remedies.step_io import StepIO
+from symphony_doctor.repairs.actions import config, meta
+from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text, restore_advice
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.ledger import Record

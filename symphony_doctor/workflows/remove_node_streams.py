@@ -19,7 +19,7 @@ from symphony_doctor.model.action import Access, RepairFailed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.scaling_mark import without_mark
-from symphony_doctor.remedies.scaling_guard import ScalingGuard
+from symphony_doctor.repairs.scaling_guard import ScalingGuard
 from symphony_doctor.safety.ledger import Record, StreamCopy
 from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatment
 

@@ -11,11 +11,11 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.frame import Change, Declined, Frame, GateRefused, Outdated
 from symphony_doctor.changes.leaders import meta_leader
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
 from symphony_doctor.changes.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
+from symphony_doctor.changes.session import Change, Declined, Frame, GateRefused, Outdated
 from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key, lacks_system_account, plan_key
 from symphony_doctor.changes.unfinished_work import WorkFile, identity_of
 from symphony_doctor.errors import UsageError

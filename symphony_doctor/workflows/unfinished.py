@@ -18,7 +18,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import Report, Status, UnfinishedCommand
 from symphony_doctor.model.words import join_names
-from symphony_doctor.remedies.actions.procedure import is_irreversible, is_repeatable
+from symphony_doctor.repairs.actions.procedure import is_irreversible, is_repeatable
 from symphony_doctor.safety.node_store import is_store_empty
 from symphony_doctor.safety.recovery import still_runs
 from symphony_doctor.steps.containers import needs_second_pod, pod_of

@@ -30,6 +30,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.why.answer import answer_to
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.context import Way
 from symphony_doctor.why.inquiry import Inquiry
 from symphony_doctor.why.listening import listen_to, with_refusal
 from symphony_doctor.why.log_search import search
@@ -37,7 +38,6 @@ from symphony_doctor.why.patch_release import old_patch_release
 from symphony_doctor.why.report import Result
 from symphony_doctor.why.responses import LiveEvidence
 from symphony_doctor.why.settings import in_effect
-from symphony_doctor.why.way import Way
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, surroundings_of
 from symphony_doctor.workflows.gather import observe, until_stopped
 from symphony_doctor.workflows.next_command import with_next_command

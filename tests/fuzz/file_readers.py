@@ -26,8 +26,8 @@ from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.services.kubernetes_objects import PodObject, parse_list
-from symphony_doctor.remedies.history import history
-from symphony_doctor.remedies.saved_report import read_saved
+from symphony_doctor.repairs.history import history
+from symphony_doctor.repairs.saved_report import read_saved
 from symphony_doctor.reports.comparison import compare, comparison_json, list_comparison
 from symphony_doctor.sources import load_balancer
 from symphony_doctor.sources.bundle import read_bundle

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.backup.restore_plan import RECREATED
+from symphony_doctor.backup.restore.plan import RECREATED
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.model.policy import SYSTEM_BUCKETS

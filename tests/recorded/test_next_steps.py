@@ -9,7 +9,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Gap, Severity
 from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.safety import blind_restart
-from symphony_doctor.workflows.fix_offers import with_fix_commands
+from symphony_doctor.workflows.fix.offers import with_fix_commands
 from symphony_doctor.workflows.next_command import with_next_command
 from tests.measure.following.screens import Screen
 from tests.support.program import call

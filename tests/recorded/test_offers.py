@@ -5,7 +5,7 @@ import pytest
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.system_access import plan_key
 from symphony_doctor.model.plan import Permit
-from symphony_doctor.workflows.fix_planner import Planner
+from symphony_doctor.workflows.fix.planner import Planner
 
 from .operators import VIEWS, Operator
 

@@ -13,7 +13,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.steps import OkToStop
-from symphony_doctor.remedies.actions import meta, streams
+from symphony_doctor.repairs.actions import meta, streams
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import changed, judge
 from symphony_doctor.workflows.gather import cluster_of

@@ -16,7 +16,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.cli.main import main
 from symphony_doctor.commands import fix, run
-from symphony_doctor.workflows import fix as _repair
+from symphony_doctor.workflows.fix import repair as _repair
 
 LOADED = (_repair, fix, run)
 """Imported once, so that each run is a fork and starts at once."""

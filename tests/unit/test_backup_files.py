@@ -17,9 +17,9 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.backup import folder as folders
-from symphony_doctor.backup import saving
 from symphony_doctor.backup.digests import damaged_files
 from symphony_doctor.backup.identity import Encryption, decrypt_identity, encrypt_identity
+from symphony_doctor.backup.save import run as saving
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats import backup_manifest

@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.backup.folder import seal
-from symphony_doctor.backup.retention import Retention, plan_removal, remove_backups, settle_removal
-from symphony_doctor.backup.retention_losses import ExpectedStreams
-from symphony_doctor.backup.retention_text import removal_document, removal_plan_lines, removal_result_lines
+from symphony_doctor.backup.retention.losses import ExpectedStreams
+from symphony_doctor.backup.retention.policy import Retention, plan_removal, remove_backups, settle_removal
+from symphony_doctor.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.formats.backup_manifest import Omission, SavedFile, SavedIdentity
 from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Entry, chunks_of

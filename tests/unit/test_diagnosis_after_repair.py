@@ -8,8 +8,8 @@ import pytest
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows import fix as repair
-from tests.support.frames import MadeFrame
+from symphony_doctor.workflows.fix import repair
+from tests.support.sessions import MadeFrame
 from tests.support.virtual_time import run
 
 

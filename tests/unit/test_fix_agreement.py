@@ -9,8 +9,8 @@ from symphony_doctor.changes.system_access import KeyPlan
 from symphony_doctor.model.action import Step
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import Plan, PlannedRestart, PlannedStep
-from symphony_doctor.workflows.fix_agreement import Agreement
-from symphony_doctor.workflows.fix_planner import WholePlan
+from symphony_doctor.workflows.fix.agreement import Agreement
+from symphony_doctor.workflows.fix.planner import WholePlan
 
 KEY = KeyPlan("node1", is_extra=True, lines=())
 RESTART = PlannedRestart("node2", "restart")

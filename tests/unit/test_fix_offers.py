@@ -18,7 +18,7 @@ from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy
-from symphony_doctor.workflows.fix_offers import with_fix_commands
+from symphony_doctor.workflows.fix.offers import with_fix_commands
 
 from . import forbidding
 
@@ -86,7 +86,7 @@ def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:
 
 
 def test_a_plan_that_fails_costs_only_its_offer(monkeypatch) -> None:
-    monkeypatch.setattr("symphony_doctor.remedies.plan.steps_of", lambda *_: 1 / 0)
+    monkeypatch.setattr("symphony_doctor.repairs.plan.steps_of", lambda *_: 1 / 0)
     report = offered(healthy(), Remedy("Scale", (), action="stream.set-replicas"), restart("node2"))
     assert sorted(map(bool, commands(report))) == [False, True]
 

@@ -11,7 +11,7 @@ from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.jetstream import Consumer, StreamState
-from symphony_doctor.remedies.actions.procedure import parameters_of, procedure
+from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
@@ -20,7 +20,7 @@ from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER
-from tests.support.frames import obstacle
+from tests.support.sessions import obstacle
 
 from .held_streams import NODES, after, cache, holding, stream
 

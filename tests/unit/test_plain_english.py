@@ -109,7 +109,7 @@ ODD_IN_DOCSTRINGS = {
     "jetstream": 0,
     "join": 0,
     "model": 0,
-    "remedies": 0,
+    "repairs": 0,
     "safety": 0,
     "sources": 0,
     "steps": 0,

@@ -23,8 +23,8 @@ from symphony_doctor.lab.state import load_state
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.report import Report
-from symphony_doctor.remedies.history import history
-from symphony_doctor.remedies.saved_report import read_saved
+from symphony_doctor.repairs.history import history
+from symphony_doctor.repairs.saved_report import read_saved
 from symphony_doctor.reports.baseline import narrowed
 from symphony_doctor.reports.comparison import compare
 from symphony_doctor.reports.json_v1 import SCHEMA, convert, to_json

@@ -27,11 +27,11 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.earlier_commands import typed, with_procedure
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows.fix import diagnose_and_repair
-from symphony_doctor.workflows.fix_planner import Planner
-from symphony_doctor.workflows.fix_restarts import due, restart_nodes
-from symphony_doctor.workflows.frames import open_frame
-from tests.support.frames import NO_FINDINGS, MadeFrame, obstacle, without
+from symphony_doctor.workflows.fix.planner import Planner
+from symphony_doctor.workflows.fix.repair import diagnose_and_repair
+from symphony_doctor.workflows.fix.restarts import due, restart_nodes
+from symphony_doctor.workflows.sessions import open_frame
+from tests.support.sessions import NO_FINDINGS, MadeFrame, obstacle, without
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), "node1", operation=Operation.RESTART)

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.frame import Change
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restart_record import VALID, RestartRecord, open_record
 from symphony_doctor.changes.restarter import Restarter, in_order
+from symphony_doctor.changes.session import Change
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -27,7 +27,7 @@ from symphony_doctor.safety.recovery import is_reporting, lagging, losses
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
-from tests.support.frames import NO_FINDINGS, MadeFrame, without
+from tests.support.sessions import NO_FINDINGS, MadeFrame, without
 from tests.support.virtual_time import run
 
 from .held_streams import NODES, after, cache, holding, stream

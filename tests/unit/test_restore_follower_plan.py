@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.backup.restore_followers import whole_plan
-from symphony_doctor.backup.restore_history import History
-from symphony_doctor.backup.restore_origins import OriginIndex
-from symphony_doctor.backup.restore_plan import Action, RestorePlan, Selection, Situation
-from symphony_doctor.backup.restore_sources import renamed
+from symphony_doctor.backup.restore.follower_plan import whole_plan
+from symphony_doctor.backup.restore.history import History
+from symphony_doctor.backup.restore.origins import OriginIndex
+from symphony_doctor.backup.restore.plan import Action, RestorePlan, Selection, Situation
+from symphony_doctor.backup.restore.sources import renamed
 from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.testing import USER, healthy

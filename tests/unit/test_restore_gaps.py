@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore_gaps import lacks_messages, with_other_copies
-from symphony_doctor.backup.restore_history import History
-from symphony_doctor.backup.restore_plan import RECREATED, Action, RestorePlan, Selection, Situation, make_plan
-from symphony_doctor.backup.restore_text import plan_lines, retyped
+from symphony_doctor.backup.restore.gaps import lacks_messages, with_other_copies
+from symphony_doctor.backup.restore.history import History
+from symphony_doctor.backup.restore.plan import RECREATED, Action, RestorePlan, Selection, Situation, make_plan
+from symphony_doctor.backup.restore.text import plan_lines, retyped
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedConsumer, SavedStream
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.model.policy import SYSTEM_BUCKETS

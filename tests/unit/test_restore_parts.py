@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.backup.restore_nodes import target_path
-from symphony_doctor.backup.restore_origins import OriginIndex, in_waves
-from symphony_doctor.backup.restore_plan import Selection, select
-from symphony_doctor.backup.restore_room import fit_streams
+from symphony_doctor.backup.restore.capacity import fit_streams
+from symphony_doctor.backup.restore.nodes import target_path
+from symphony_doctor.backup.restore.origins import OriginIndex, in_waves
+from symphony_doctor.backup.restore.plan import Selection, select
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedConsumer, SavedNode, SavedStream
 from symphony_doctor.jetstream.closing import for_replacement, for_restore, is_replacing, reopened, restoring

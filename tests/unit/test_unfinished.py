@@ -30,7 +30,7 @@ from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.testing import NOW, changed, healthy, log
 from symphony_doctor.workflows.begun_work import FixWork, restart_work
 from symphony_doctor.workflows.unfinished import with_unfinished
-from tests.support.frames import NO_FINDINGS, MadeFrame, without
+from tests.support.sessions import NO_FINDINGS, MadeFrame, without
 
 CLUSTER = healthy()
 RESTART = Work(

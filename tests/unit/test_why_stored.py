@@ -12,13 +12,13 @@ from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.testing.healthy import healthy
 from symphony_doctor.testing.parts import stream_state
 from symphony_doctor.why.complaint import Complaint
+from symphony_doctor.why.context import Way
 from symphony_doctor.why.entry_link import key_link
 from symphony_doctor.why.full_stream import filling_of
 from symphony_doctor.why.responder import TraceEvent, TraceReport, TraceServer, responder_in
 from symphony_doctor.why.responses import LiveEvidence
 from symphony_doctor.why.stored import Contents, Entry, InfoConfig, InfoState, Revision, StreamInfo
 from symphony_doctor.why.stream_reader import ttl_seconds
-from symphony_doctor.why.way import Way
 from tests.support.program import doctor
 
 

@@ -150,7 +150,7 @@ def test_a_full_disk_and_a_closed_stream(
 ) -> None:
     lab, directory = start(nodes=1, user_accounts=1), tmp_path / "backups"
     with monkeypatch.context() as patch:
-        patch.setattr("symphony_doctor.workflows.backup_save.usable_space", lambda _: 1000)
+        patch.setattr("symphony_doctor.workflows.backup.save.usable_space", lambda _: 1000)
         refused = call(*save_words(lab, directory, *KEYS))
     assert (refused.returncode, [*directory.iterdir()]) == (1, [])
     assert "the backup needs about" in refused.stderr

@@ -15,9 +15,9 @@ from typing import Any, cast
 import pytest
 from nats.aio.client import Client
 
-from symphony_doctor.backup.restore_plan import Action, StreamStep
-from symphony_doctor.backup.restore_replacing import StreamInTheWay, make_way
-from symphony_doctor.backup.restore_stream import Loader
+from symphony_doctor.backup.restore.plan import Action, StreamStep
+from symphony_doctor.backup.restore.replacing import StreamInTheWay, make_way
+from symphony_doctor.backup.restore.stream import Loader
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.nkey import public_of_seed

@@ -14,8 +14,8 @@ import pytest
 from msgspec.structs import replace
 from nats.js.errors import NotFoundError
 
-from symphony_doctor.backup.key_comparison import Comparison
-from symphony_doctor.backup.key_writing import ACTION, OVERTAKEN, Writer
+from symphony_doctor.backup.keys.comparison import Comparison
+from symphony_doctor.backup.keys.writing import ACTION, OVERTAKEN, Writer
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.lab import control

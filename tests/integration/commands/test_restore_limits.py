@@ -8,7 +8,7 @@ from itertools import product
 
 import pytest
 
-from symphony_doctor.backup.restore_stream import Loader
+from symphony_doctor.backup.restore.stream import Loader
 from symphony_doctor.backup.shortfall import require_messages
 from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.formats.backup_manifest import Manifest

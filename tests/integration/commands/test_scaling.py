@@ -22,15 +22,15 @@ from symphony_doctor.jetstream.scaling import scale
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.remedies import executor, plan
-from symphony_doctor.remedies.scaling_guard import ScalingGuard
+from symphony_doctor.repairs import executor, plan
+from symphony_doctor.repairs.scaling_guard import ScalingGuard
 from symphony_doctor.safety.ledger import Kind, Record
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import installed_checks
-from symphony_doctor.workflows.fix import diagnose_and_repair
-from symphony_doctor.workflows.frames import open_frame
+from symphony_doctor.workflows.fix.repair import diagnose_and_repair
+from symphony_doctor.workflows.sessions import open_frame
 from tests.measure.remedies import faults
 from tests.support.fixing import Repairer, stream_config
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of

@@ -7,19 +7,19 @@ from collections.abc import Callable
 
 import pytest
 
-from symphony_doctor.changes.frame import Change
+from symphony_doctor.changes.session import Change
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.server import Greeting
-from symphony_doctor.remedies.actions import meta
-from symphony_doctor.remedies.step_io import StepIO
+from symphony_doctor.repairs.actions import meta
+from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.connection import connect
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.nats.monitoring import Varz
-from tests.support.frames import MadeFrame
 from tests.support.servers import OLDEST, server_of
+from tests.support.sessions import MadeFrame
 
 pytestmark = pytest.mark.cluster
 

@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.steps import Edit, Move, MoveAside
-from symphony_doctor.remedies.plan import proposals
+from symphony_doctor.repairs.plan import proposals
 from symphony_doctor.testing import installed_checks
 from tests.unit.checks.trees import Tree
 

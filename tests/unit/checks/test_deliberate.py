@@ -23,7 +23,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks
 from symphony_doctor.workflows.diagnose import for_people
-from symphony_doctor.workflows.fix_planner import Planner, WholePlan
+from symphony_doctor.workflows.fix.planner import Planner, WholePlan
 
 from .configurations import edit_json
 from .judging import found, only

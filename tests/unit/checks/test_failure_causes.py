@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Disk, Health, Running, Seen
 from symphony_doctor.model.command import Operation
 from symphony_doctor.testing import changed, healthy
-from symphony_doctor.workflows.fix_restarts import restarts_of
+from symphony_doctor.workflows.fix.restarts import restarts_of
 
 from .judging import only, silent, with_log
 

@@ -26,7 +26,7 @@ from symphony_doctor.model.report import Status
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request, Verification
 from symphony_doctor.testing import changed, healthy, installed_checks, judge
-from symphony_doctor.workflows.fix_offers import with_fix_commands
+from symphony_doctor.workflows.fix.offers import with_fix_commands
 
 STREAM = next(each for each in healthy().streams if each.name == "KV_symphony_roles")
 LEADER = STREAM.leaders[0]

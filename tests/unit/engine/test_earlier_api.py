@@ -15,7 +15,7 @@ from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import directory_provider
 from symphony_doctor.engine.run import Outcome
 from symphony_doctor.model.command import paste_lines
-from symphony_doctor.remedies.actions.procedure import is_procedure
+from symphony_doctor.repairs.actions.procedure import is_procedure
 from symphony_doctor.testing import checks_in, healthy, judge, read_directories, replace
 
 VERSION_1, UNDECLARED, LATER = "API_VERSION = 1", "", "API_VERSION = 4"

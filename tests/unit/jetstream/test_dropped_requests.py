@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore_plan import Selection
+from symphony_doctor.backup.restore.plan import Selection
 from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.changes.access import RepairAccess, temporary_user
 from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedAccount
@@ -22,17 +22,17 @@ from symphony_doctor.model.cluster import HeldStream
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.plan import Verdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.remedies.actions.streams import set_replicas
-from symphony_doctor.remedies.executor import Executor
-from symphony_doctor.remedies.plan import make_plan
+from symphony_doctor.repairs.actions.streams import set_replicas
+from symphony_doctor.repairs.executor import Executor
+from symphony_doctor.repairs.plan import make_plan
 from symphony_doctor.safety.ledger import settings_changed
 from symphony_doctor.sources.backups import Backup, open_backup
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, OPERATOR, SYSTEM, USER, stream_state
-from symphony_doctor.workflows.backup_restore import restore
+from symphony_doctor.workflows.backup.restore import restore
 from tests.support import virtual_time
 from tests.support.fake_jetstream import CONFIG, NAME, READER, FakeServers, read_archive
-from tests.support.frames import NO_FINDINGS, MadeFrame
+from tests.support.sessions import NO_FINDINGS, MadeFrame
 
 SAVED = ["saved1", "saved2", "saved3"]
 LOSSES = ("request", "response", "all later requests")

@@ -12,7 +12,7 @@ from symphony_doctor.jetstream.resolvers import look_up
 from symphony_doctor.jetstream.responses import Page
 from symphony_doctor.jetstream.snapshots import Head, upload
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
-from symphony_doctor.remedies.action_requests import ActionRequests
+from symphony_doctor.repairs.action_requests import ActionRequests
 from tests.support.fake_jetstream import CONFIG, NAME, FakeServers, refusal
 from tests.support.virtual_time import run
 

@@ -27,7 +27,7 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW
-from tests.support.frames import obstacle
+from tests.support.sessions import obstacle
 
 from .. import forbidding  # noqa: TID252
 

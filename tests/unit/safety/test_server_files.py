@@ -11,7 +11,7 @@ from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.steps import Aside, CopyFiles, MoveAside
-from symphony_doctor.remedies.actions.procedure import parameters_of, procedure
+from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.safety.server_files import TESTED, untested
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import changed, healthy, without

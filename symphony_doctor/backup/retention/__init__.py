@@ -1,0 +1,1 @@
+"""Removing old backups, without losing the last copy of a stream."""

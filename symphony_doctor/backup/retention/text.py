@@ -1,0 +1,76 @@
+"""The removal of old backups in the plan and the result of ``backup save``, as text and as JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from symphony_doctor.backup.retention.losses import Loss
+from symphony_doctor.backup.retention.policy import Removal, Retention
+from symphony_doctor.backup.save.text import warning_lines
+from symphony_doctor.model.words import first_few, plural, wrap
+
+_SHOWN: Final = 5
+
+
+def removal_plan_lines(keep: Retention, removal: Removal) -> Iterator[str]:
+    """Yield each backup that will go, and the data that no other backup has."""
+    yield f"  Then remove {keep}"
+    names = ", ".join(folder.name for folder in removal.folders) or "none"
+    yield from wrap(f"To be removed: {names}", 79, "    ", "    ")
+    if removal.losses:
+        yield from _loss_warnings(removal.losses, "{} will be lost with {}")
+        yield "To keep such a backup, move its folder to another directory first."
+
+
+def removal_result_lines(removal: Removal) -> Iterator[str]:
+    """Yield the removed backups, and the warnings about lost data and postponed removals."""
+    if names := [folder.name for folder in removal.folders]:
+        yield f"Removed {plural(len(names), 'old backup')}: {first_few(names, 2)}"
+    if dropped := _dropped_streams(removal):
+        yield from warning_lines([f"No backup has these deleted or excluded streams now: {first_few(dropped, 5)}"])
+    yield from _loss_warnings(
+        [loss for loss in removal.losses if not loss.is_only_copy], "The removal of {1} has deleted {0}"
+    )
+    if removal.spared:
+        yield from _loss_warnings(removal.spared, "{} would be lost with {}")
+        yield "The plan did not name this loss, so such a backup stays until the next run."
+
+
+def removal_document(removal: Removal) -> dict[str, Any]:
+    """Return the keys of ``--json`` for a removal, planned or done."""
+    return {
+        "removed": [str(folder) for folder in removal.folders],
+        "dropped_streams": _dropped_streams(removal),
+        "losses": [_loss_document(loss) for loss in removal.losses],
+        "spared": [_loss_document(loss) for loss in removal.spared],
+    }
+
+
+def _dropped_streams(removal: Removal) -> list[str]:
+    return sorted(name for _, name in {loss.key for loss in removal.losses if loss.is_only_copy})
+
+
+def _loss_document(loss: Loss) -> dict[str, Any]:
+    account, name = loss.key
+    counts = {"unit": loss.noun, "total": loss.total, "lost": loss.lost}
+    return {"backup": str(loss.folder), "account": account, "name": name, "only_copy": loss.is_only_copy, **counts}
+
+
+def _loss_warnings(losses: Sequence[Loss], sentence: str) -> Iterator[str]:
+    """Yield one warning for each stream, with the newest backup that has its data."""
+    newest = {}
+    for loss in reversed(losses):
+        newest[loss.key] = loss
+    largest_first = sorted(newest.values(), key=lambda loss: (-loss.lost, loss.key))
+    yield from warning_lines(sentence.format(_lost_data(loss), loss.folder.name) for loss in largest_first[:_SHOWN])
+    if len(newest) > _SHOWN:
+        yield f"Warning: Likewise for {plural(len(newest) - _SHOWN, 'more stream')}. --json lists all."
+
+
+def _lost_data(loss: Loss) -> str:
+    stream = f"{loss.account_name}/{loss.key[1]}"
+    if loss.is_only_copy:
+        return f"The only saved copy of stream {stream}"
+    noun = loss.noun if loss.total == 1 else f"{loss.noun}s"
+    return f"{loss.lost:,} of {loss.total:,} {noun} of {stream}"

@@ -1,0 +1,522 @@
+"""The operations that a join and its undo share: on services, servers, accounts and the record."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from msgspec.structs import replace
+
+from symphony_doctor.changes.account_logins import AccountLogins
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.repair_access import system_user
+from symphony_doctor.changes.restarter import Restarter
+from symphony_doctor.changes.session import Change, Frame, GateRefused, Outdated
+from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account
+from symphony_doctor.changes.temporary_keys import KeyRecord
+from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
+from symphony_doctor.errors import InputError, NotDoneError
+from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.concurrency import for_each
+from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
+from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
+from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.renewing import Renew, connect_renewing
+from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
+from symphony_doctor.join.memory import bring_back, carry_out, hold, obstacle, restart_losses, volatile, with_refills
+from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
+from symphony_doctor.join.stops import consent_of_join
+from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.command import Operation, confirmation
+from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.server import Greeting
+from symphony_doctor.polling import poll
+from symphony_doctor.safety.gate import OUTAGE, Consent, Ground, Objection
+from symphony_doctor.safety.room import Room
+from symphony_doctor.safety.server_files import untested
+from symphony_doctor.sources.collect import server_address
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.nats.credentials import Credentials, by_account
+from symphony_doctor.sources.nats.info import greet
+from symphony_doctor.sources.request import Request
+
+_POLL: Final = 0.5
+_ANSWERS: Final = 60.0
+_LOAD: Final = 0.05
+_LOADED_BYTES: Final = 20e6
+"""The slowest start that the timeout allows for: seconds for each stream, and bytes a second."""
+
+_RESTART: Final = 45.0
+_AT_ONCE: Final = 8
+"""The number of accounts that are processed concurrently."""
+
+_LOGIN: Final = 24 * 3600.0
+"""Lifetime in seconds of a temporary user. Servers disconnect expired users, and large streams take hours to scale."""
+
+_PART: Final = 256
+"""Streams that are recorded, changed and compared together."""
+
+_KEY_RESTART: Final = Consent(planned=frozenset({Ground.QUORUM, Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN}))
+"""The restart of a new node that was started by hand. The lost peer still counts, so the meta group can pause."""
+
+Tell = Callable[[str], None]
+Work = Callable[[JetStream, Sequence[StreamRecord]], Awaitable[None]]
+"""A function that processes some streams of an account, with a client of that account."""
+
+Skipped = Callable[[Sequence[StreamRecord]], None]
+
+
+class JoinFailed(NotDoneError):  # noqa: N818 - named by what it is
+    """The join stopped. The message names the failed step and where the data is. The same command continues it."""
+
+
+def request_for(access: Request, nodes: Sequence[PlannedNode]) -> Request:
+    """Return the request for evidence of some nodes, under their names in the plan."""
+    return Request(
+        directories=tuple(replace(each.shell.place, name=each.name) for each in nodes),
+        servers=tuple(server_address(f"nats://{each.client}", "--creds") for each in nodes),
+        credentials=access.credentials,
+        seconds=access.seconds,
+        environment=access.environment,
+        tls=access.tls,
+        read_logs=False,
+    )
+
+
+def service_shell(node: PlannedNode) -> NodeShell:
+    """Return a node's shell under its server's name, for the gate. ``{node}`` stays the name that the user gave."""
+    return replace(node.shell, name=node.name, service=node.shell.filled(node.shell.service))
+
+
+async def find_endpoint(client: str, access: Request) -> tuple[Endpoint, Greeting] | Missing:
+    """Return how to connect to a client port, ``host:port``, and the greeting of the server there."""
+    host, _, port = client.rpartition(":")
+    found = (await greet(host.strip("[]"), int(port), Deadline.after(access.seconds))).greeting
+    if isinstance(found, Missing):
+        return found
+    tls = access.tls.context(client) if found.value.tls_required else None
+    return Endpoint(client, tls, found.value.tls_first), found.value
+
+
+async def require_tested(nodes: Sequence[PlannedNode], access: Request, recorded: str = "") -> str:
+    """Raise ``InputError`` if a node runs an untested version. Return the primary's version, else the ``recorded``."""
+    configured = [each for each in nodes if each.before.config is not None]
+    found = await asyncio.gather(*(find_endpoint(each.before.client, access) for each in configured))
+    versions = {nodes[0].name: recorded} if recorded else {}
+    versions |= {node.name: it[1].version for node, it in zip(configured, found, strict=True) if isinstance(it, tuple)}
+    if reason := untested(versions):
+        raise InputError(f"{reason}. Nothing was changed")
+    return versions.get(nodes[0].name, "")
+
+
+class Site:
+    """The nodes, the record and the frame of a join or its undo. ``nodes`` begin with the primary.
+
+    The credentials of the frame's request are those of the system account. A join that only writes files has none.
+    """
+
+    _change: Change
+
+    def __init__(self, nodes: Sequence[PlannedNode], record: JoinRecord, file: RecordFile, frame: Frame) -> None:
+        self.nodes = tuple(nodes)
+        self.primary = self.nodes[0]
+        self.others = self.nodes[1:]
+        self.record = record
+        self.file = file
+        self.frame = frame
+        self.tell = frame.dialogue.tell
+        self.confirmed: Collection[str] = ()
+        """the names that confirm losses found during a resumed join, which has no plan to confirm them in"""
+        self._runs: dict[str, bool] = {}
+        self._keys = KeyRecord(frame.journal)
+        self._accounts = {*record.keys, *(each.account for each in record.streams)}
+        self._endpoint = Endpoint(self.primary.client)
+        self.server_name = self.primary.name
+        """the name under which the primary's server runs now"""
+        self.logins = AccountLogins(
+            by_account(frame.options.credentials),
+            (self.primary.before.symphony or b"").decode("utf-8", "replace"),
+            makes_keys=frame.options.temporary_keys,
+            note=self._keys.added,
+            files=self._account_files,
+            lifetime=_LOGIN,
+        )
+
+    @asynccontextmanager
+    async def change(self, question: str, verify: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[None]:
+        """Confirm, lock all nodes that exist, and ``verify`` the plan. Nodes can stop and start only in this block."""
+        existing = [each.shell for each in self.nodes if await each.shell.exists(each.shell.directory)]
+        async with self.frame.change(question, nodes=existing) as self._change:
+            if self.file.has_changed():
+                raise Outdated("another join has run")
+            if verify is not None:
+                await verify()
+            for account, keys in self.record.keys.items():
+                for key in keys:
+                    self._keys.added(account, key)
+            self.record.keys = {}
+            self.frame.request = request_for(self.frame.request, self.nodes)
+            yield
+
+    @asynccontextmanager
+    async def all_directories(self) -> AsyncIterator[None]:
+        """Create the directories of new nodes, and lock these too."""
+        shells = [each.shell for each in self.others]
+        for each in shells:
+            await each.run('umask 077; mkdir -p -- "$1"', each.directory, what=f"create {each.directory}")
+        async with self.frame.locks.held(shells):
+            yield
+
+    # --- the record --------------------------------------------------------------------------------------------------
+
+    def save(self) -> None:
+        """Write the record."""
+        self.file.save(self.record)
+
+    def complete(self, phase: Phase) -> None:
+        """Record that a phase is complete."""
+        self.record.phase = phase
+        self.save()
+
+    async def note(self, at: int, path: str, kept: str) -> None:
+        """Record a path and its backup before it is replaced. A repeated attempt keeps the first entry."""
+        if not self.record.is_noted(at, path):
+            is_new = not await self.nodes[at].shell.exists(path)
+            self.record.kept.append(Kept(at, path, kept, is_new))
+            self.save()
+
+    def kept(self, path: str) -> str:
+        """Return the backup path for ``path``: in a sibling folder, which the search for unused stores skips."""
+        folder, _, name = path.rpartition("/")
+        return f"{folder}/before-join-{self.record.mark}/{name}"
+
+    def kept_storage(self, node: NodeFiles) -> str:
+        """Return the backup path for a node's storage, which is on the same disk."""
+        return f"{node.store}/before-join-{self.record.mark}/storage"
+
+    # --- services ----------------------------------------------------------------------------------------------------
+
+    async def stop(
+        self,
+        nodes: Iterable[PlannedNode],
+        consent: Consent = OUTAGE,
+        verify: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """Stop nodes, one after the other. ``verify`` runs after the gate, and can prevent the stop by raising.
+
+        Without a ``consent``, the stop is part of the planned outage, which begins right after ``check_stops``.
+        """
+        running = [each for each in nodes if self._runs.get(each.name) is not False]
+
+        async def ready() -> None:
+            if verify is not None:
+                await verify()
+            for each in running:
+                self._runs.pop(each.name, None)  # unknown, if the stop fails
+                self.tell(f"Stopping {each.name}")
+
+        await self._change.stop([*map(service_shell, running)], consent, ready=ready)
+        self._runs |= {each.name: False for each in running}
+
+    async def start(self, nodes: Iterable[PlannedNode]) -> None:
+        """Start nodes, one after the other."""
+        for node in nodes:
+            if not self._runs.pop(node.name, None):
+                self.tell(f"Starting {node.name}")
+                await self._change.start(service_shell(node))
+            self._runs[node.name] = True
+
+    async def get_system_account(self, node: PlannedNode) -> None:
+        """Log in to the system account, if the join began without it. ``node`` brings the key with a start."""
+        frame, request = self.frame, self.frame.request
+        if request.credentials is not None:
+            return
+        # without a quorum the primary is alone, and the new nodes get the key with its accounts
+        frame.request = request if self.record.grows else request_for(request, (node,))
+        if lacks_system_account(await frame.observe(), frame.access):
+            plan = KeyPlan(node.name, is_extra=False, lines=(), spreads=self.record.grows)
+            async with adding_key(self._change, plan):
+                if node.name in frame.key_starts:
+                    await self.stop((node,), _KEY_RESTART if node.is_member and self.record.grows else OUTAGE)
+                await self.start((node,))
+            if lacks_system_account(await frame.observe(), frame.access):
+                raise JoinFailed(f"no access to the system account. Check the log of {node.name}")
+        frame.request = replace(request, credentials=await system_user(frame.access, frame.cluster))
+
+    def restarter(self) -> Restarter:
+        """Return the restarter for the members of a cluster that keeps serving."""
+        return Restarter(self._change, Consent(pauses=True))
+
+    async def restart(self, system: JetStream, node: PlannedNode, why: str) -> bool:
+        """Restart a node, unless the gate objects or it may have an only copy in memory. Return true if it restarted.
+
+        This helps if routes have missed subscriptions, as on a busy machine.
+        """
+
+        async def verify() -> None:
+            if await read_state(system, node.name) is None:
+                is_safe = self.record.grows or self.record.phase is Phase.PREPARED
+            else:
+                own = volatile(await self.streams(system, (node.name,)))
+                is_safe = not any(each.last and each.config["num_replicas"] == 1 for each in own)
+            if not is_safe:
+                objection = Objection(Ground.MEMORY, "It may have the only copy of a stream in memory")
+                raise GateRefused((node.name,), Operation.STOP, objection)
+            self.tell(f"Restarting {node.name}, because {why}")
+
+        try:
+            # a cluster that this join creates has no clients yet that rely on its quorum
+            await self.stop((node,), consent_of_join(returns=True, keeps_quorum=self.record.grows), verify)
+        except GateRefused as error:
+            self.tell(str(error))
+            return False
+        await self.start((node,))
+        return True
+
+    # --- servers -----------------------------------------------------------------------------------------------------
+
+    async def is_up(self) -> bool:
+        """Tell whether the primary accepts clients; without credentials it counts as down."""
+        access = self.frame.request
+        return access.credentials is not None and isinstance(await find_endpoint(self.primary.client, access), tuple)
+
+    @asynccontextmanager
+    async def system(self) -> AsyncIterator[JetStream]:
+        """Connect to the primary as a user of the system account; wait while it starts."""
+        access = self.frame.request
+        if access.credentials is None:
+            raise JoinFailed("system-account credentials are missing. Use --creds FILE")
+        # it accepts clients only after it has loaded all streams
+        seconds = _ANSWERS + sum(_LOAD + each.size / _LOADED_BYTES for each in self.record.streams)
+        async for attempt in poll(every=_POLL):
+            if isinstance(found := await find_endpoint(self.primary.client, access), tuple):
+                # a single instance can have no name yet
+                self._endpoint, self.server_name = found[0], found[1].server_name
+                break
+            if attempt.waited > seconds:
+                raise JoinFailed(f"{self.primary.name} does not respond: {found.why}")
+        async with self._connected(access.credentials, self.primary.name) as client:
+            yield client
+
+    @asynccontextmanager
+    async def _connected(
+        self, login: Credentials, subject: str, renew: Renew | None = None
+    ) -> AsyncIterator[JetStream]:
+        try:
+            async with connect_renewing([self._endpoint], login, self.frame.request.seconds, renew) as client:
+                yield client
+        except GateRefused:
+            raise
+        except (RepairFailed, RepairRefused, RepairUncertain) as error:
+            raise JoinFailed(f"{subject}: {error}") from None
+
+    @asynccontextmanager
+    async def all_running(self) -> AsyncIterator[JetStream]:
+        """Start all nodes, and yield a client of the system account when the meta group has them."""
+        await self.start(self.nodes)
+        async with self.system() as system:
+            await self.members(system)
+            yield system
+
+    async def state(self, system: JetStream, server: str = "") -> ServerState:
+        """Return what a server reports of itself, by default the primary."""
+        if state := await until(lambda: read_state(system, server or self.server_name), _ANSWERS, _POLL):
+            return state
+        raise JoinFailed(f"{server or self.primary.name} does not respond to requests of the system account")
+
+    async def verify_versions(self, system: JetStream, servers: Iterable[str]) -> None:
+        """Raise ``JoinFailed`` for an untested version. The plan cannot know that of a node that is down."""
+        if reason := untested({name: (await self.state(system, name)).version for name in servers}):
+            raise JoinFailed(reason)
+
+    async def room(self) -> Room:
+        """Return the current room of the cluster."""
+        return Room.of_cluster(await self.frame.observe())
+
+    async def leader(self, system: JetStream) -> ServerState | None:
+        """Return what the meta leader reports of itself, if there is one."""
+        name = (await self.state(system)).leader
+        return await read_state(system, name) if name else None
+
+    async def members(self, system: JetStream, wanted: Iterable[str] = ()) -> None:
+        """Wait until all nodes, or the ``wanted``, are current in the meta group; restart a new one that is late."""
+        names, restarted = {*wanted} or {each.name for each in self.nodes}, False
+        leader, missing = None, names
+        async for attempt in poll(3 * _RESTART, _POLL):
+            leader = await self.leader(system)
+            missing = names - {leader.name, *leader.peers} if leader is not None else names
+            if not missing:
+                return
+            if attempt.waited > _RESTART and not restarted:
+                restarted = True
+                for each in self.others:
+                    if each.name in missing and not each.is_member:
+                        await self.restart(system, each, "the meta group does not have it yet")
+        if leader is None:
+            raise JoinFailed(f"no meta leader within {3 * _RESTART:g} s. Check the routes between the nodes")
+        raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing))}. Check their logs")
+
+    async def remove(self, system: JetStream, name: str) -> None:
+        """Remove a node that is down from the meta group, which gives its replicas to other nodes."""
+        self.tell(f"Removing {name} from the cluster")
+        async for _ in poll(_ANSWERS, _POLL):
+            leader = await self.leader(system)
+            if leader is not None and name not in leader.peers and await _is_removed(system, name):
+                return
+        raise JoinFailed(
+            f"cannot remove {name}: it is up, or the meta group has no leader. Stop it and run the same command again"
+        )
+
+    async def streams(self, system: JetStream, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
+        """Return the streams of some servers, by default of all nodes."""
+        names = [each.name for each in self.nodes] if servers is None else servers
+        return with_refills(await read_all_streams(system, names), self.record.refilled)
+
+    # --- accounts ----------------------------------------------------------------------------------------------------
+
+    async def blocked_accounts(self, system: JetStream, streams: Sequence[StreamRecord]) -> dict[str, str]:
+        """Return the accounts that have data but allow no login, each with the reason."""
+        accounts = dict.fromkeys(each.account for each in with_own_data(streams))
+        return {each: why for each in accounts if (why := await self.logins.obstacle(system, each))}
+
+    async def _account_files(self, account: str) -> list[bytes]:
+        """Read an account's JWT file on each node, because a stopped node can have the newest."""
+        return [await each.shell.read(f"{each.before.accounts}/{account}.jwt") or b"" for each in self.nodes]
+
+    async def enter_accounts(self, then: Callable[[], Awaitable[None]]) -> None:
+        """Test the login to every account before any stop, ``then`` run a last test. A failure leaves no key."""
+        async with self.system() as system:
+            servers = len(self.record.members) or 1
+            state = await self.state(system)
+            answers = bool(state.leader) or not state.is_clustered
+
+            async def work(client: JetStream, _: Sequence[StreamRecord]) -> None:
+                if answers:
+                    await client.read(ACCOUNT_INFO, object)
+
+            try:
+                await self.in_accounts(system, with_own_data(self.record.streams), work, servers)
+                await then()
+            except BaseException:
+                await self.remove_keys(system, servers)
+                raise
+
+    async def in_accounts(
+        self,
+        system: JetStream,
+        streams: Iterable[StreamRecord],
+        work: Work,
+        servers: int,
+        *,
+        skipped: Skipped | None = None,
+    ) -> None:
+        """Run ``work`` on the streams of each account, logged in as a user of that account.
+
+        An account without credentials is an error, unless ``skipped`` is set. Then that gets its streams.
+        """
+        grouped = by_key((each.account, each) for each in streams)
+        self._accounts.update(grouped)
+
+        async def one(account: str) -> None:
+            own = grouped[account]
+            for part in (own[start : start + _PART] for start in range(0, len(own), _PART)):
+                if (login := await self.logins.log_in(system, account, servers)) is not None:
+                    renew = self.logins.renewal(system, account, servers)
+                    async with self._connected(login, f"account {account}", renew) as client:
+                        await work(client, part)
+                elif skipped is not None:
+                    skipped(part)
+                else:
+                    raise JoinFailed(
+                        f"no credentials for account {account}. Use --temporary-keys or --repair-creds FILE"
+                    )
+
+        await for_each(one, grouped, _AT_ONCE)
+
+    async def left_keys(self) -> list[tuple[str, str]]:
+        """Return the temporary signing keys in the primary's accounts. The journal also has those of other clusters."""
+        files = {*await self.primary.shell.names(self.primary.before.accounts)}
+        return [(it, key) for it, key in self._keys.left() if it in self._accounts or f"{it}.jwt" in files]
+
+    async def remove_keys(self, system: JetStream, servers: int) -> None:
+        """Remove the temporary signing keys from all accounts. The journal keeps those that may be left."""
+        for account, key in await self.left_keys():
+            if await self.logins.remove_key(system, account, key, servers):
+                self._keys.removed(account, key)
+            else:
+                self.tell(
+                    f"WARNING: account {account} may still have the temporary signing key {key}: not every server "
+                    "returned its JWT. The next join or fix removes it."
+                )
+
+    # --- streams in memory -------------------------------------------------------------------------------------------
+
+    async def carry_out(self, system: JetStream, cluster: str, servers: int) -> None:
+        """Hold and back up the recorded streams in memory, before their servers stop.
+
+        Raises ``JoinFailed`` for a loss that the user has not confirmed.
+        """
+        state, streams = await self.state(system), self.record.streams
+        for loss in restart_losses(streams, state, cluster):
+            if loss.key not in self.record.confirmed:
+                if loss.name not in self.confirmed:
+                    raise JoinFailed(f"{loss.text}. To confirm that, use {confirmation(loss.name)}")
+                self.tell(f"WARNING: {loss.text}.")
+                self.record.confirmed += (loss.key,)
+        carried = [each for each in volatile(streams) if not obstacle(each, state, cluster)]
+        self.record.carried, self.record.is_held = tuple(each.key for each in carried), bool(carried)
+        self.save()
+
+        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
+            await hold(client, own)
+            for each in own:
+                await carry_out(client, each, self.file.backup(self.record, each))
+
+        if carried:
+            self.tell(f"Backing up {len(carried)} streams in memory")
+            try:
+                await self.in_accounts(system, carried, work, servers)
+            except RequestFailed:
+                await self.bring_back(system, servers)
+                raise
+
+    async def bring_back(self, system: JetStream, servers: int) -> None:
+        """Restore or unfreeze the streams that ``carry_out`` has held."""
+        keys = set(self.record.carried)
+        # a mirror needs its origin
+        carried = sorted((each for each in self.record.streams if each.key in keys), key=lambda each: each.is_mirror)
+
+        async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
+            for each in own:
+                lost = await bring_back(client, each, self.file.backup(self.record, each))
+                if lost and lost not in self.record.lost:
+                    self.record.lost.append(lost)
+
+        if self.record.is_held:
+            self.tell(f"Restoring {len(carried)} streams in memory")
+            await self.in_accounts(system, carried, work, servers)
+            self.record.is_held = False
+            self.save()
+
+
+async def _is_removed(system: JetStream, name: str) -> bool:
+    """Request the removal of a peer, and return true if the meta leader responds that it is not a member.
+
+    Only this response proves it: a leader does not list the peers that it has not seen since its start.
+    """
+    try:
+        await system.change("$JS.API.SERVER.REMOVE", object, {"peer_id": peer_id(name)}, patience=0)
+    except RequestFailed as error:
+        if error.code not in {Code.NOT_A_MEMBER, *TEMPORARY}:
+            raise
+        return error.code == Code.NOT_A_MEMBER
+    return False
+
+
+def with_own_data(streams: Sequence[StreamRecord]) -> list[StreamRecord]:
+    """Return all streams except the mirrors in memory that their origins refill."""
+    return [*(each for each in streams if each.is_file), *volatile(streams)]

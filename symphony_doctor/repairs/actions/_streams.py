@@ -1,0 +1,61 @@
+"""The stream of a step: found in a snapshot for the plan, and read from its leader before the change."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from symphony_doctor.jetstream.connection import RESPONSE
+from symphony_doctor.jetstream.responses import StreamInfo
+from symphony_doctor.model.action import PROVISIONAL, Access, ActionIO, Refusal, RepairRefused, Step
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.repairs.actions._words import (
+    DIAGNOSE,
+    account_words,
+    client_of,
+    missing_parameters,
+    running_nodes,
+)
+
+
+def find_stream(parameters: Mapping[str, str], cluster: Cluster, *more: str) -> Stream | Refusal:
+    """Return the stream of a remedy, without a state if its leader was not asked. ``more`` are required parameters."""
+    if lacking := missing_parameters(parameters, "stream", "account", *more):
+        return Refusal(lacking)
+    stream = cluster.stream(parameters["account"], parameters["stream"])
+    if stream is None:
+        return Refusal(f"stream {parameters['stream']} was not found. {DIAGNOSE}")
+    if stream.by_leader:
+        return stream
+    if (
+        any(each.means.is_system and each.failure is None for each in cluster.access)
+        or any(each.account == stream.account for each in cluster.listings)
+        or all(isinstance(node.jetstream, Seen) for node in running_nodes(cluster))
+    ):
+        return Refusal(f"the leader of stream {stream.name} did not respond. Start its nodes, or wait for its election")
+    return replace(stream, state=None)
+
+
+def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> Step:
+    """Return a safe step that may read and update a stream."""
+    subjects = tuple(f"$JS.API.STREAM.{verb}.{stream.name}" for verb in ("INFO", "UPDATE"))
+    return Step(
+        action=action,
+        parameters=(("account", stream.account), ("stream", stream.name), *([] if stream.by_leader else [PROVISIONAL])),
+        title=title,
+        where=account_words(cluster, stream.account),
+        changes=(),
+        risk=Risk.SAFE,
+        access=Access(stream.account, subjects),
+    )
+
+
+async def stream_info(step: Step, action_io: ActionIO) -> StreamInfo:
+    """Ask the leader for the stream of a step. Raises ``RepairRefused`` for a provisional step."""
+    if step.is_provisional:
+        raise RepairRefused(f"the state of stream {step['stream']} was not read. Use --system-key, or --creds")
+    return await client_of(action_io).stream(step["stream"], patience=RESPONSE)

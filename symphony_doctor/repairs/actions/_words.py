@@ -1,0 +1,65 @@
+"""Texts and requests that several actions share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import cast
+
+from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.model.action import ActionIO, Refusal
+from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.jetstream import MetaView
+from symphony_doctor.model.keys import trusted_signers
+from symphony_doctor.model.lookup import account_name, meta_view
+from symphony_doctor.repairs.action_requests import ActionRequests
+from symphony_doctor.sources.remote.host import split_location
+
+SETTLE = 30.0
+"""Seconds within which a change must take effect."""
+
+DIAGNOSE = "Diagnose the cluster again"
+"""The next step after a refusal because the finding is out of date."""
+
+NOT_ALL_UP = Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
+
+
+def account_words(cluster: Cluster, key: str) -> str:
+    """Return an account's name and shortened key, for messages."""
+    name = account_name(cluster, key)
+    return f"account {name} ({key[:6]}…{key[-4:]})" if name else f"account {key}"
+
+
+def location_of(node: Node, path: str) -> str:
+    """Return the location of a node's file: its path, prefixed with the host if that is remote."""
+    return f"{split_location(node.directory or '')[0]}{path}"
+
+
+def operator_seed_file(cluster: Cluster) -> str | Refusal:
+    """Return the location of a symphony.config with which the doctor can sign for the operator, if all nodes are up."""
+    for node in cluster.nodes:
+        config = node.symphony_config
+        if isinstance(config, Seen) and trusted_signers(cluster) & {seed.public_key for seed in config.value.seeds}:
+            return location_of(node, config.value.path) if all(each.is_up for each in cluster.nodes) else NOT_ALL_UP
+    return Refusal("no symphony.config has the seed of a key that the operator lists. Use nsc")
+
+
+def running_nodes(cluster: Cluster) -> tuple[Node, ...]:
+    """Return the nodes whose servers are known to run."""
+    return tuple(node for node in cluster.nodes if node.is_up)
+
+
+def meta_views(cluster: Cluster) -> dict[str, MetaView]:
+    """Return the meta group as each server sees it, by node."""
+    return {node.name: view for node in cluster.nodes if (view := meta_view(node))}
+
+
+def missing_parameters(parameters: Mapping[str, str], *names: str) -> str | None:
+    """Return a message that names the parameters which the remedy lacks; ``None`` if it has all."""
+    lacking = [name for name in names if not parameters.get(name)]
+    return f"the remedy does not contain {' and '.join(lacking)}" if lacking else None
+
+
+def client_of(action_io: ActionIO) -> JetStream:
+    """Return the typed client of a step. It is not a part of the API for plugins."""
+    return cast("ActionRequests", action_io).client

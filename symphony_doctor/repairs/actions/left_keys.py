@@ -1,0 +1,77 @@
+"""The action that removes the temporary signing keys of a killed doctor, whose journal can be on another host."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from symphony_doctor.formats.nats import nkey
+from symphony_doctor.formats.nats.jwt_change import JwtChangeError, operator_seed, without_temporary_keys
+from symphony_doctor.formats.nats.seeds import seeds_in
+from symphony_doctor.jetstream.account_edit import editing
+from symphony_doctor.jetstream.resolvers import SUBJECTS
+from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.words import plural
+from symphony_doctor.repairs.actions._words import (
+    account_words,
+    client_of,
+    missing_parameters,
+    operator_seed_file,
+    running_nodes,
+)
+
+
+def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    if lacking := missing_parameters(parameters, "keys"):
+        return Refusal(lacking)
+    seed_file = operator_seed_file(cluster)
+    if isinstance(seed_file, Refusal):
+        return seed_file
+    pairs = (pair.partition(":") for pair in parameters["keys"].split(","))
+    keys_of_accounts = by_key((account, key) for account, _, key in pairs)
+    return tuple(_step(account, keys, seed_file, cluster) for account, keys in keys_of_accounts.items())
+
+
+def _step(account: str, keys: Sequence[str], seed_file: str, cluster: Cluster) -> Step:
+    servers = str(len(running_nodes(cluster)))
+    return Step(
+        action="account.remove-keys",
+        parameters=(("account", account), ("keys", ",".join(keys)), ("from", seed_file), ("servers", servers)),
+        title=f"Remove {plural(len(keys), 'temporary signing key')} from {account_words(cluster, account)}",
+        where="all resolvers",
+        changes=("its other claims stay the same",),
+        risk=Risk.SAFE,
+        access=Access(system_account(cluster) or "", SUBJECTS),
+    )
+
+
+async def _apply(step: Step, action_io: ActionIO) -> str:
+    seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
+    async with editing(client_of(action_io), step["account"]) as edit:
+        copies = await edit.read()
+        try:
+            jwt = copies.newest(int(step["servers"]))
+            operator = operator_seed(jwt, seeds, copies.trusted)
+        except JwtChangeError as error:
+            raise RepairRefused(str(error)) from None
+        change = partial(without_temporary_keys, operator=operator, keys=step["keys"].split(","))
+        action_io.began({"kept": action_io.keep(jwt.text.encode())})
+        try:
+            await edit.push(change(jwt), copies.servers, change, seeds)
+        except JwtChangeError as error:
+            raise RepairFailed(str(error)) from None
+    return "no resolver has the key any more"
+
+
+remove_keys = Action(
+    name="account.remove-keys",
+    title="Remove the temporary signing keys that a killed doctor has left",
+    plan=_plan,
+    apply=_apply,
+    why_no_undo="the seeds of these keys no longer exist",
+    needs_quorum=False,
+)

@@ -1,0 +1,51 @@
+"""Derives the files of a rebuild while it is planned, so that the plan shows their difference or the refusal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
+from symphony_doctor.derivation.rebuilding import DerivedFile, derive_files
+from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.model.plan import DeclinedStep, PlannedStep
+from symphony_doctor.model.steps import DeriveConfiguration
+from symphony_doctor.repairs.actions.procedure import steps_in
+from symphony_doctor.workflows.fix.planner import WholePlan
+
+_MOST_LINES: Final = 40
+
+
+async def with_differences(whole: WholePlan, shells: Mapping[str, NodeShell]) -> WholePlan:
+    """Return the plan with the difference of each derived file. A step whose files cannot be derived is declined."""
+    steps, declined = [], list(whole.plan.declined)
+    for planned in whole.plan.steps:
+        try:
+            steps.append(replace(planned, difference=await _difference(planned, shells)))
+        except (RepairRefused, NodeFailed) as error:
+            declined.append(DeclinedStep(planned.finding, planned.code, planned.problem, "", str(error)))
+    return replace(whole, plan=replace(whole.plan, steps=tuple(steps), declined=tuple(declined)))
+
+
+async def _difference(planned: PlannedStep, shells: Mapping[str, NodeShell]) -> tuple[str, ...]:
+    def shell_of(name: str) -> NodeShell:
+        if name not in shells:
+            raise RepairRefused(f"the files of {name} cannot be read from here. Use --ssh or --node")
+        return shells[name]
+
+    lines: list[str] = []
+    for step in steps_in(planned.step):
+        if isinstance(step, DeriveConfiguration):
+            async with shell_of(step.node or "").mounted():
+                for file in await derive_files(step, shell_of):
+                    lines += _lines(file)
+    return tuple(lines)
+
+
+def _lines(file: DerivedFile) -> Iterator[str]:
+    yield f"{file.path}:"
+    yield from (f"  {line}" for line in file.difference[:_MOST_LINES] or ("only its syntax or encoding changes",))
+    if len(file.difference) > _MOST_LINES:
+        yield f"  and {len(file.difference) - _MOST_LINES} more"

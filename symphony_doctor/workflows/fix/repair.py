@@ -1,0 +1,394 @@
+"""Repair for `run --fix` and `fix`: plan, ask, apply, verify."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.node_services import services_in
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.restarter import RestartFailed
+from symphony_doctor.changes.session import Change, Frame, GateRefused, Outdated
+from symphony_doctor.changes.system_access import KeyFailed, adding_key
+from symphony_doctor.derivation.node_files import compose_files
+from symphony_doctor.engine.gating import Gating
+from symphony_doctor.engine.load import load_actions
+from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
+from symphony_doctor.model.action import Action
+from symphony_doctor.model.check import Check
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import Command, Operation, shell_line
+from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.plan import DeclinedStep, Outcome, Permit, PlannedRestart, Verdict
+from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
+from symphony_doctor.model.words import join_names
+from symphony_doctor.repairs.executor import SETTLE, Executor
+from symphony_doctor.repairs.plan import is_choice
+from symphony_doctor.repairs.saved_report import limit_to_saved, read_saved
+from symphony_doctor.reports.plan import (
+    access_text,
+    afterwards_text,
+    left_text,
+    next_text,
+    outcome_text,
+    plan_text,
+    restarts_text,
+)
+from symphony_doctor.safety.gate import Ground
+from symphony_doctor.safety.recovery import server_id, still_runs
+from symphony_doctor.sources.request import Request
+from symphony_doctor.steps.earlier_commands import typed
+from symphony_doctor.steps.render import Renderer
+from symphony_doctor.workflows.begun_work import FixWork
+from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_of
+from symphony_doctor.workflows.fix.agreement import Agreement
+from symphony_doctor.workflows.fix.differences import with_differences
+from symphony_doctor.workflows.fix.partial_edits import roll_back_partial_edits
+from symphony_doctor.workflows.fix.planner import Planner, WholePlan, declining, permits_of, with_permits
+from symphony_doctor.workflows.fix.restarts import applied, renamed_nodes, restart_nodes, restarts_for, with_new_files
+from symphony_doctor.workflows.join.run import join_for_fix
+
+_UNTOUCHED = frozenset({Verdict.REFUSED, Verdict.NOT_NEEDED, Verdict.LEFT_OUT})
+
+_ROUNDS = 5
+"""Diagnoses that are followed by repairs: a repaired cause can uncover another one."""
+
+
+def all_actions(providers: Iterable[Provider], notify: Callable[[str], None]) -> dict[str, Action]:
+    """Load the actions, and say which cannot be."""
+    loaded = load_actions([BUILT_IN_ACTIONS, *providers])
+    for broken in loaded.broken:
+        notify(f"not loaded: {broken.origin}: {broken.error}")
+    return loaded.actions
+
+
+def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Action]) -> Executor:
+    """Return the executor of plans and undos. It runs every check, whichever were selected."""
+    tell = change.frame.dialogue.tell
+    return Executor(
+        change, actions, access, lambda each: tell(outcome_text(each)), join=join_for_fix, compose=compose_files
+    )
+
+
+class Repaired(Struct, frozen=True):
+    """The end of a repair. ``report`` is about the selected checks, and decides the exit status.
+
+    ``shown`` is the report for a person; ``None`` if nothing was changed, and the messages have the next step.
+    """
+
+    report: Report
+    shown: Report | None
+    has_failed: bool
+
+
+async def diagnose_and_repair(
+    frame: Frame,
+    chosen: Sequence[Check],
+    providers: Sequence[Provider] = (),
+    wait: float = 0.0,
+    *,
+    shown: Sequence[Check] = (),
+) -> Repaired:
+    """Repair the findings of the ``chosen`` checks.
+
+    ``shown`` are the checks of the report that follows the messages on the same screen, if one does.
+    """
+    tell, request = frame.dialogue.tell, frame.request
+    report, _ = await frame.diagnose(chosen, wait)
+    if await frame.remove_left_keys():
+        report, _ = await frame.diagnose(chosen, 0.0)
+    repair, is_stopped = Repair(frame, providers), False
+    try:
+        with repair.work.recorded({check.code for check in chosen}):
+            report = await repair.in_rounds(report, chosen)
+    except (Outdated, GateRefused, KeyFailed, RestartFailed) as error:
+        tell(f"{error}.")
+        (report, _), is_stopped = await frame.diagnose(chosen), True
+    report = whole = repair.for_people(report)
+    has_failed = is_stopped or _has_failed(repair.outcomes, report) or bool(repair.restarts and report.pending_restart)
+    if shown and not repair.has_changed:
+        diagnosis = report.next_command if report.next_reads_nodes else ("symphony-doctor", "run", *request.options)
+        # the next command keeps the user's selection
+        tell(next_text(replace(report, is_narrowed=len(chosen) < len(frame.checks)), shell_line(*diagnosis)))
+        return Repaired(report, None, has_failed)
+    if len(shown) > len(chosen):
+        await frame.wait_for(repair.has_settled, SETTLE, shown)
+        whole = repair.for_people(frame.report if frame.report.is_healthy else (await frame.diagnose(shown, 0.0))[0])
+        if report.is_healthy and not whole.is_healthy:
+            tell("The selected checks pass, and decide the exit status. The whole cluster:")
+    if repair.outcomes or repair.restarts:
+        tell(left_text(whole, is_shown=bool(shown)))
+    return Repaired(report, whole, has_failed)
+
+
+class Repair:
+    """The repairs of one call. A person at a terminal is offered every permit; otherwise the options decide."""
+
+    def __init__(self, frame: Frame, providers: Sequence[Provider] = ()) -> None:
+        self.restarts = frame.options.restart and not frame.options.dry_run
+        self.outcomes: list[Outcome] = []
+        self.has_changed = False
+        self.work = FixWork(frame)
+        self._frame, self._actions = frame, all_actions(providers, frame.dialogue.tell)
+        self._permits = frozenset(Permit) if frame.dialogue.can_ask else permits_of(frame.options)
+        self._agreement = Agreement(frame.dialogue, frame.options.confirmed)
+        self._tried: set[tuple[str, str]] = set()
+        self._attempted: set[str] = set()
+        self._used: set[Permit] = set()
+        self._known: set[str] = set()
+        self._shown: set[str] = set()
+        self._former_servers: dict[str, str] = {}
+        self._confirmed_restarts: list[PlannedRestart] = []
+        self._has_restarted = False
+
+    def has_settled(self, report: Report) -> bool:
+        """Tell whether a report has no new error that can pass."""
+        return has_settled(report, self._known, is_electing=self._has_restarted)
+
+    def for_people(self, report: Report) -> Report:
+        """Return a report with what only this repair knows, and with the next commands."""
+        frame, command = self._frame, tuple[str, ...]()
+        if pending := self._pending_nodes():
+            planner = self._planner()
+            needed = {it for name in pending for it in planner.restart(name, Operation.RESTART, [*Permit]).permits}
+            flags = (*Permit.options(needed - {Permit.RESTART}), *frame.options.service_options)
+            command = ("symphony-doctor", "restart", *pending, *flags, *frame.request.options)
+        differences = tuple(dict.fromkeys(text for each in self.outcomes for text in each.differences))
+        report = replace(report, differences=differences, pending_restart=command)
+        return for_people(
+            report, frame.cluster, frame.request, with_permits(frame.options, self._used), self._attempted
+        )
+
+    async def in_rounds(self, report: Report, chosen: Sequence[Check]) -> Report:
+        """Repair and restart, and return the last report of the ``chosen`` checks.
+
+        With restarts or new access, repeat while there is progress. Both can reveal further faults, and a refused step
+        can become possible.
+        """
+        frame = self._frame
+        for _ in range(_ROUNDS):
+            cluster = frame.cluster
+            goes_on = await self.once(report, {each.code for each in frame.checks} - {each.code for each in chosen})
+            if frame.cluster is cluster:
+                break
+            # the executor has run all checks after the last step that it calls fixed
+            is_fresh = {it.verdict for it in self.outcomes} == {Verdict.FIXED} and len(chosen) == len(frame.checks)
+            if self.restarts or self._has_restarted or not (is_fresh and frame.report.is_healthy):
+                await frame.wait_for(self.has_settled, SETTLE, chosen)
+            report = frame.report
+            if not goes_on or not any(it.severity > Severity.INFO or it.id in self._attempted for it in report.roots):
+                break
+        return report
+
+    async def once(self, report: Report, unchosen: Collection[str] = ()) -> bool:
+        """Plan the repairs of a report, show them, and apply those that are confirmed. Tell whether to plan again."""
+        frame, planner, name = self._frame, self._planner(), secrets.token_hex(3)
+        if unchosen:
+            # a restart depends on more than the selected checks
+            frame.report = judge(frame.request, frame.checks, frame.cluster)
+        self._known |= {found.id for found in (*report.findings, *frame.report.findings)}
+        whole = await with_differences(self._plan(planner, name, report), frame.shells)
+        self._show(whole)
+        if frame.options.dry_run:
+            return False
+        whole = self._agreement.confirm(whole)
+        if not whole.has_work:
+            return False
+        self.restarts |= Permit.RESTART in whole.permits or any(each.command for each in whole.restarts)
+        self._attempted |= whole.repaired
+        self._used |= whole.permits
+        self.work.add(whole)
+        async with AsyncExitStack() as stack:
+            if self.restarts and (request := _keeping_names(frame.request, frame.cluster, whole)) != frame.request:
+                stack.callback(setattr, frame, "request", frame.request)
+                frame.request = request
+            if whole.key is not None:
+                self._permits -= {Permit.SYSTEM_KEY}
+                self.has_changed |= whole.key.is_extra
+                self._has_restarted = True
+                await stack.enter_async_context(
+                    adding_key(await stack.enter_async_context(frame.change("")), whole.key)
+                )
+                if whole.key.is_extra:
+                    return True
+            fresh = await self._apply(whole, planner.access(whole.permits | permits_of(frame.options)))
+            # a restart can make a replica that lacks messages the leader
+            if any(each.differences for each in fresh):
+                return False
+            restarted = frozenset[str]()
+            if self.restarts:
+                ignored = {*unchosen, *frame.options.others(frame.report)}
+                self._confirmed_restarts += whole.restarts
+                edits = (*self._edits_without_restart(), *fresh)
+                restarted = await restart_nodes(frame, edits, self._tried, ignored, self._confirmed_restarts)
+            if whole.key is not None and whole.key.node in frame.key_starts:
+                # its node did not start after all, so another start must bring the key
+                self._permits |= {Permit.SYSTEM_KEY}
+        self._has_restarted |= bool(restarted)
+        self.has_changed |= bool(restarted)
+        self._tried |= {(found.id, node) for found in report.roots for node in restarted}
+        # what failed while a node was away may work now
+        settled = [each for each in fresh if not _needs_new_plan(each, report)]
+        final = applied(fresh) if restarted else [each.planned for each in settled]
+        self._tried |= {(each.finding, each.step.action) for each in final}
+        return self.restarts and bool(fresh or restarted)
+
+    def _pending_nodes(self) -> list[str]:
+        """Return the nodes that still run with files which this repair has replaced."""
+        cluster = self._frame.cluster
+        return sorted(name for name, server in self._former_servers.items() if still_runs(cluster, name, server))
+
+    def _edits_without_restart(self) -> list[Outcome]:
+        """Return the edits that still wait. The gate can agree to their restart once another node is repaired."""
+        pending = set(self._pending_nodes())
+        waiting = (outcome for outcome in self.outcomes if with_new_files(applied([outcome])))
+        return [outcome for outcome in waiting if with_new_files([outcome.planned]) <= pending]
+
+    def _planner(self) -> Planner:
+        cluster, request = self._frame.cluster, self._frame.request
+        return Planner(cluster, request, self._frame.options, self._actions, services_in(cluster, request))
+
+    def _plan(self, planner: Planner, name: str, report: Report) -> WholePlan:
+        """Plan the selected findings, with the true reason for each that another command would repair."""
+        frame, options, further = self._frame, self._frame.options, tuple[DeclinedStep, ...]()
+        if options.saved is not None:
+            report, further = limit_to_saved(report, read_saved(options.saved))
+        others = options.others(report)
+        choices = [
+            each
+            for each in report.findings
+            if each.id not in others and not options.chooses(each) and is_choice(each)
+            if not frame.dialogue.can_ask or each.severity <= Severity.INFO or _has_two_directions(each)
+        ]
+        others |= {each.id for each in choices}
+        report = replace(report, findings=tuple(each for each in report.findings if each.id not in others))
+        causes = {each.id: each.cause for each in frame.report.findings if each.cause is not None}
+        roots = [each for each in report.roots if each.id not in causes]
+        plan = partial(planner.plan, name, restarting=roots, tried=self._tried)
+        whole = plan(report, self._permits)
+        repaired = whole.repaired
+        left = tuple(each for each in report.roots if each.id not in repaired)
+        can_permit_more = not self.has_changed and self._permits != frozenset(Permit)
+        for alike in by_key((each.code, each) for each in left).values() if can_permit_more else ():
+            restarting = [each for each in alike if each.id not in causes]
+            widest = plan(replace(report, findings=tuple(alike)), frozenset(Permit), restarting=restarting)
+            lacking, possible = widest.permits - self._permits, widest.repaired
+            if Permit.SYSTEM_KEY not in lacking:
+                possible -= {each.finding for each in whole.plan.declined}
+            needs = f"the repair needs {join_names(Permit.options(lacking))}"
+            whole = declining(whole, (each for each in alike if lacking and each.id in possible), needs)
+        for each in (it for it in left if it.id in causes and restarts_for(it)):
+            whole = declining(whole, (each,), f"its cause is {causes[each.id].partition('-')[0]}. Repair that first")
+        problems = (each for each in choices if each.severity > Severity.INFO and each.cause is None)
+        whole = declining(whole, problems, options.why_not_chosen)
+        return replace(whole, plan=replace(whole.plan, declined=(*whole.plan.declined, *further)))
+
+    def _show(self, whole: WholePlan) -> None:
+        frame = self._frame
+        restarts = frame.options.restart or any(each.command for each in whole.restarts)
+        shown = plan_text(
+            whole.plan,
+            render=_printer(frame.cluster, frame.request),
+            restarts=restarts,
+            before=access_text(whole.key.lines, whole.deferred) if whole.key else "",
+            after=restarts_text(whole.restarts) if restarts else "",
+        )
+        if whole.has_work or (shown not in self._shown and (whole.plan.declined or not self.has_changed)):
+            frame.dialogue.tell(shown)
+        self._shown.add(shown)
+
+    async def _apply(self, whole: WholePlan, access: RepairAccess) -> tuple[Outcome, ...]:
+        """Apply the steps that do not wait for the system account. Raises ``Outdated``."""
+        frame, cluster = self._frame, self._frame.cluster
+        plan = replace(whole.plan, steps=tuple(each for each in whole.plan.steps if each.id not in whole.waiting))
+        if not plan.steps:
+            return ()
+        edited = {dict(each.step.parameters).get("node") for each in plan.steps if each.step.access is None}
+        edited |= {each.step.rebuilds for each in plan.steps if each.step.rebuilds}
+        nodes: list[NodeShell | Path] = [*access.directories.values(), *access.remote.values()] if edited else []
+        async with frame.change("", nodes=nodes) as change, AsyncExitStack() as stack:
+            for shell in (each for each in access.remote.values() if each.name in edited):
+                await stack.enter_async_context(shell.mounted())
+            # a join takes its consent from the options
+            stack.callback(setattr, frame, "options", frame.options)
+            frame.options = with_permits(frame.options, whole.permits)
+            executor = executor_of(change, access, self._actions)
+            outcomes = await roll_back_partial_edits(executor, await executor.carry_out(plan))
+        self.outcomes += outcomes
+        self.has_changed |= any(each.verdict not in _UNTOUCHED for each in outcomes)
+        self._former_servers |= {name: server_id(cluster, name) for name in with_new_files(applied(outcomes))}
+        if not self.restarts:
+            frame.dialogue.tell(afterwards_text(outcomes, _printer(cluster, frame.request)))
+        return outcomes
+
+
+def _needs_new_plan(outcome: Outcome, report: Report) -> bool:
+    """Tell whether the finding of a step may need the same action in another form."""
+    if not outcome.planned.step.rebuilds:
+        return outcome.is_outdated
+    # the damage of a node can change after the plan, and a plan rebuilds only one node of a finding
+    nodes = next((found.finding.nodes for found in report.findings if found.id == outcome.planned.finding), ())
+    has_further_node = outcome.verdict is Verdict.NOT_FIXED and len(nodes) > 1
+    return outcome.verdict is Verdict.REFUSED or has_further_node
+
+
+def _has_two_directions(found: ReportedFinding) -> bool:
+    """Tell whether a repair can go either way. The yes to a whole plan does not choose one."""
+    return any(remedy.values_of for remedy in found.finding.remedies)
+
+
+def _keeping_names(request: Request, cluster: Cluster, whole: WholePlan) -> Request:
+    """Keep the names of nodes whose server_name changes, because the plan restarts them under these."""
+    renamed = renamed_nodes(whole.plan.steps)
+    names = {each.directory: each.name for each in cluster.nodes if each.name in renamed}
+    return replace(
+        request, directories=tuple(replace(it, name=names.get(it.place, it.name)) for it in request.directories)
+    )
+
+
+def has_settled(report: Report, known: Collection[str], *, is_electing: bool) -> bool:
+    """Tell whether a report has no new error that can pass while the servers follow a change."""
+    fresh = [found for found in report.findings if found.id not in known and found.severity >= Severity.ERROR]
+    if is_electing:
+        # while an election is under way some checks cannot tell
+        return not (fresh or report.is_unproven)
+    # the symptoms of a cause that is still there will not pass
+    return all(found.cause in known for found in fresh)
+
+
+def _has_failed(outcomes: Iterable[Outcome], left: Report) -> bool:
+    """Tell whether a step did not do what it was for; one that only took longer did."""
+    there = {found.id for found in left.findings}
+    late = {Verdict.NOT_FIXED, Verdict.REFUSED}
+    return any(
+        each.verdict.is_failure and (each.verdict not in late or each.planned.finding in there) for each in outcomes
+    )
+
+
+def _printer(cluster: Cluster, request: Request) -> Callable[[Iterable[AnyStep | Command | str]], list[Command]]:
+    """Return a function that prints the steps which a repair leaves to a person, behind the gate."""
+    gating, renderer = Gating(cluster), Renderer(cluster, surroundings_of(request, cluster))
+
+    def commands(left: Iterable[AnyStep | Command | str]) -> list[Command]:
+        # the repair has just written the configuration
+        steps = gating.steps(_in_turn(typed(left)), {Ground.CONFIGURATION})
+        refusals = (each.refusal for each in steps if isinstance(each, OkToStop) and each.refusal)
+        return [*renderer.commands(steps), *(Command((), comment=each) for each in refusals)]
+
+    return commands
+
+
+def _in_turn(steps: Sequence[AnyStep]) -> Iterator[AnyStep]:
+    for at, step in enumerate(steps):
+        if at and step.operation is not None and steps[at - 1].operation is not None:
+            yield Wait()
+        yield step

@@ -1,0 +1,1 @@
+"""The use case of ``join``. Start with ``run``."""

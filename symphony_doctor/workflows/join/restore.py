@@ -1,0 +1,127 @@
+"""The streams that only a replaced machine had: the search for their backups, and their restore in a join."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from symphony_doctor.backup.restore.plan import Selection
+from symphony_doctor.changes.session import Frame
+from symphony_doctor.errors import DoctorError
+from symphony_doctor.join.context import Site
+from symphony_doctor.join.record import LostStream
+from symphony_doctor.join.text import wrapped
+from symphony_doctor.model.backups import StreamBackup
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.words import first_few
+from symphony_doctor.polling import poll
+from symphony_doctor.sources import backup_directory
+from symphony_doctor.sources.backups import read_backup
+from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.workflows.backup import restore as backup_restore
+from symphony_doctor.workflows.backup import save as backup_save
+from symphony_doctor.workflows.backup.keys import KeyCommand
+
+_READING = 60.0
+_ASSIGNED = 30.0
+"""Seconds in which the meta group gives a lost stream to another node."""
+
+
+async def with_backups(
+    streams: Sequence[LostStream], directories: Sequence[Path], frame: Frame
+) -> tuple[LostStream, ...]:
+    """Return the streams, each with its newest backup in the ``directories``. Ask for one if some have none."""
+    found = await _search(streams, directories)
+    while frame.dialogue.can_ask and not frame.options.dry_run:
+        names = [stream.name for stream in found if not stream.backup]
+        if not names:
+            break
+        answer = frame.dialogue.ask(f"No backup has {first_few(names, 3)}. Type its directory, or nothing if none:  ")
+        if not answer:
+            break
+        directories = (*directories, Path(answer))
+        found = await _search(streams, directories)
+    return found
+
+
+def saved_directories(frame: Frame) -> list[Path]:
+    """Return the directories to which `backup save` has written, by the journal."""
+    entries = (entry for entry in frame.journal.entries() if entry.action == backup_save.ACTION)
+    return list(dict.fromkeys(Path(entry.where) for entry in entries))
+
+
+async def _search(streams: Sequence[LostStream], directories: Iterable[Path]) -> tuple[LostStream, ...]:
+    read = [await backup_directory.collect(directory.absolute(), Deadline.after(_READING)) for directory in directories]
+    contents = [found.backups.value for found in read if isinstance(found.backups, Seen)]
+    found = []
+    for stream in streams:
+        copies: list[StreamBackup] = list(filter(None, (backups.stream(*stream.key) for backups in contents)))
+        newest = max(copies, key=lambda copy: copy.started_at, default=None)
+        found.append(replace(stream, backup=newest.folder) if newest else stream)
+    return tuple(found)
+
+
+def restore_lines(streams: Iterable[LostStream]) -> Iterator[str]:
+    """Yield the lines of a plan on each lost stream."""
+    for stream in streams:
+        if stream.backup:
+            yield from wrapped(f"{stream.name} is restored from {stream.backup}. Later writes to it are lost.")
+        else:
+            yield from wrapped(f"{stream.name} will be empty: no known backup has it. If one does, use --backup DIR.")
+
+
+async def restore_streams(site: Site) -> None:
+    """Restore the lost streams that have a backup, and record each success. A failure does not stop the join."""
+    record = site.record
+    for index, stream in enumerate(record.lost_streams):
+        if stream.backup and not stream.is_restored:
+            is_empty = await _is_empty(site, stream)
+            try:
+                is_restored = await _restore(stream, site.frame, is_empty=is_empty)
+            except DoctorError as error:
+                site.tell(f"Cannot restore {stream.name}: {error}")
+            else:
+                record.lost_streams[index] = replace(stream, is_restored=is_restored)
+                site.save()
+
+
+async def _is_empty(site: Site, lost: LostStream) -> bool:
+    """Wait until a node serves a lost stream again, and tell whether it has no messages."""
+    async with site.system() as system:
+        async for _ in poll(_ASSIGNED, 0.5):
+            for stream in await site.streams(system):
+                if stream.key == lost.key and stream.leader:
+                    return not stream.messages
+    return True
+
+
+async def _restore(stream: LostStream, outer: Frame, *, is_empty: bool) -> bool:
+    """Restore a stream if it is empty. A bucket that clients have written to since gets only its missing keys."""
+    backup, selection = read_backup(Path(stream.backup)), Selection((stream.account,), (stream.name,))
+    frame = outer.at(outer.request)
+    # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
+    frame.options = replace(outer.options, yes=True, confirmed=frozenset(), typed=_arguments(stream))
+    frame.dialogue = replace(outer.dialogue, yes=True)
+    is_bucket = any(saved.key == stream.key and saved.is_bucket for saved in backup.manifest.streams)
+    if (is_empty or not is_bucket) and await backup_restore.restore(backup, selection, frame) == 0:
+        return True
+    return is_bucket and await KeyCommand(frame, backup, (), only_missing=True).run(selection) == 0
+
+
+def _arguments(stream: LostStream) -> tuple[str, ...]:
+    selection = ("--account", stream.account, f"--stream={stream.name}")
+    return ("backup", "restore", stream.backup or "DIR", *selection, "--temporary-keys")
+
+
+def result_lines(streams: Iterable[LostStream]) -> Iterator[str]:
+    """Yield the state of each lost stream, with the command that restores it if that is still to do."""
+    for stream in streams:
+        if stream.is_restored:
+            yield from wrapped(f"{stream.name} is restored from {stream.backup}. Restart the clients that watch it.")
+        else:
+            way = "To restore it" if stream.backup else "If you have a backup, put its directory for DIR"
+            yield from wrapped(f"WARNING: {stream.name} has lost its messages. {way}:")
+            yield f"  {shell_line('symphony-doctor', *_arguments(stream))}"

@@ -1,0 +1,72 @@
+"""Opens the frame of a change on a live cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.changes.dialogue import Dialogue
+from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.session import Diagnosis, Frame
+from symphony_doctor.model.check import Check
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.kubernetes.discovery import with_containers
+from symphony_doctor.sources.remote.container_host import ContainerHost
+from symphony_doctor.sources.request import Request
+from symphony_doctor.sources.slow_reads import SlowReads
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
+from symphony_doctor.workflows.gather import observe
+
+
+def open_frame(
+    request: Request,
+    options: RepairOptions,
+    checks: Sequence[Check] = (),
+    problems: Sequence[str] = (),
+    *,
+    known: Secrets | None = None,
+    is_json: bool = False,
+    needs_terminal: bool = False,
+) -> Frame:
+    """Return the frame of a command. ``problems`` name the plugins that were not loaded; see also ``Dialogue``."""
+    dialogue = Dialogue(new_secrets() if known is None else known, options.yes, is_json, needs_terminal)
+    slow_reads = request.slow_reads or SlowReads(dialogue.warn)
+    request = replace(with_absolute_paths(request), slow_reads=slow_reads)
+    return Frame(request, options, dialogue, _Live(dialogue.known, problems), checks)
+
+
+def with_absolute_paths(request: Request) -> Request:
+    """Return the request with absolute paths: the journal must mean the same files from any working directory."""
+    directories = tuple(replace(each, directory=each.directory.absolute()) for each in request.directories)
+    return replace(request, directories=directories)
+
+
+class _Live(Struct, frozen=True):
+    known: Secrets
+    problems: Sequence[str]
+
+    async def observe(self, request: Request) -> Cluster:
+        return await observe(await _present(request), self.known)
+
+    async def diagnose(self, request: Request, checks: Sequence[Check], wait: float | None) -> Diagnosis:
+        return await diagnose_with_snapshot(
+            await _present(request),
+            checks,
+            self.known,
+            problems=self.problems,
+            wait=wait or 0.0,
+            confirms=wait is not None,
+        )
+
+
+async def _present(request: Request) -> Request:
+    """Return the request with the present addresses of containers, which a restart can change."""
+    if not any(each.container is not None or isinstance(each.host, ContainerHost) for each in request.directories):
+        return request
+    return replace(
+        request, directories=await asyncio.to_thread(with_containers, request.directories, request.environment)
+    )

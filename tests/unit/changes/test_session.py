@@ -1,0 +1,114 @@
+"""The frame of a change, on clusters that are made by hand: its locks, and the gate at the moment of a stop."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+import symphony_doctor
+from symphony_doctor.changes import services
+from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.session import GateRefused, Outdated
+from symphony_doctor.errors import LockedError, UsageError
+from symphony_doctor.model.command import Operation
+from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.testing import healthy
+from tests.support.sessions import NO_FINDINGS, MadeFrame, without
+from tests.support.virtual_time import run
+from tests.unit.held_streams import NODES, holding, stream
+
+WHOLE, WEAK = healthy(), without(healthy(), "node3")
+
+
+@pytest.fixture(autouse=True)
+def controlled(monkeypatch):
+    calls = []
+
+    async def control(shell, action):
+        calls.append(f"{action} {shell.name}")
+
+    monkeypatch.setattr(services, "control", control)
+    return calls
+
+
+def frame_of(folder, *states):
+    """Return a frame that has planned with the first state, and then sees the others; the last one for ever."""
+    for name in NODES:
+        (folder / name).mkdir()
+    first, *later = [(NO_FINDINGS, each) for each in states]
+    shells, looks = [NodeShell(name, NodeDirectory(folder / name), {}, "") for name in NODES], iter(later)
+    return MadeFrame(folder, first, lambda: next(looks, (NO_FINDINGS, states[-1])), shells=shells)
+
+
+async def stop(frame, name="node2"):
+    async with frame.change() as change:
+        await change.stop([frame.shells[name]], Consent(pauses=True, unknown=True))
+
+
+@pytest.mark.parametrize(
+    ("states", "error"),
+    [((WHOLE, WEAK), Outdated), ((WHOLE, WHOLE, WEAK), GateRefused), ((WEAK,), GateRefused)],
+    ids=["during the prompt", "after the second diagnosis", "before the plan"],
+)
+def test_no_node_stops_after_another_one_has_failed(tmp_path, controlled, states, error):
+    with pytest.raises(error):
+        run(stop(frame_of(tmp_path, *states)))
+    assert controlled == []
+
+
+def test_one_missed_response_is_not_a_lost_node(tmp_path, controlled):
+    run(stop(frame_of(tmp_path, WHOLE, WEAK, WHOLE)))
+    assert controlled == ["stop node2"]
+
+
+def test_a_change_inside_another_keeps_all_locks_until_the_outer_one_ends(tmp_path):
+    frame, folders = frame_of(tmp_path, WHOLE), [tmp_path, *(tmp_path / each for each in NODES)]
+
+    async def nested():
+        async with frame.change():
+            await stop(frame)
+            for folder in folders:
+                with pytest.raises(LockedError), locked([folder]):
+                    pass
+
+    run(nested())
+    with locked(folders), pytest.raises(LockedError) as refused:
+        run(stop(frame))
+    assert "Nothing was changed" not in str(refused.value)
+
+
+def test_only_a_node_that_is_down_may_stay_without_a_lock(tmp_path, controlled):
+    frame = frame_of(tmp_path, WHOLE, WEAK)
+    (tmp_path / "node3").rmdir()
+    with pytest.raises(UsageError, match=r"cannot lock .*node3.*Nothing was changed"):
+        run(stop(frame, "node3"))
+    frame.remember(WEAK)
+    run(stop(frame, "node3"))
+    assert controlled == ["stop node3"]
+
+
+CACHED = holding(WHOLE, stream("CACHE", ("node2",), 1, 9, storage="memory"))
+
+
+@pytest.mark.parametrize(
+    ("planned", "now", "names", "is_gated", "grounds"),
+    [
+        pytest.param(WHOLE, CACHED, ["node2"], True, {Ground.MEMORY}, id="new data in memory"),
+        pytest.param(CACHED, CACHED, ["node2"], True, set(), id="a loss that the plan has named"),
+        pytest.param(WEAK, WEAK, ["node2"], False, {Ground.QUORUM}, id="an undo while another node is down"),
+        pytest.param(WEAK, WEAK, ["node3"], False, set(), id="an undo on the node that is down"),
+        pytest.param(WHOLE, WEAK, ["node3", "node2"], True, set(), id="a planned outage"),
+    ],
+)
+def test_a_step_of_fix_has_only_the_consent_of_its_plan(planned, now, names, is_gated, grounds):
+    consent = Gate(planned).consent_to_step(names, is_gated=is_gated)
+    assert {each.ground for each in Gate(now).without_consent(names[-1:], Operation.STOP, consent)} == grounds
+
+
+def test_only_the_frame_makes_a_change():
+    """The import contract protects the services; this protects the object that uses them."""
+    sources = Path(symphony_doctor.__file__).parent.rglob("*.py")
+    users = (path for path in sources if path.name == "frame.py" or "changes.frame" in path.read_text())
+    assert [path.name for path in users if re.search(r"\bChange\(", path.read_text())] == ["frame.py"]
