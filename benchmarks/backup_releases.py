@@ -16,14 +16,14 @@ import time
 from pathlib import Path
 
 from benchmarks._paired import print_ratio, quartiles, ratios, usage
-from benchmarks.backups import DOCTOR, MOST_MEMORY, STREAMS, one_node
+from benchmarks.backups import DOCTOR, MAX_MEMORY, STREAMS, one_node
 from benchmarks.live import filled
 from symphony_doctor.lab.cluster import Lab
 
 ROUNDS = 5
 ACCOUNTS = 300
 MEGABYTES = 1_000
-MOST_OF_OTHER = 1.2
+MAX_RATIO_TO_OTHER = 1.2
 
 _VALUE = 1_000
 _TOGETHER = 2_000
@@ -47,8 +47,8 @@ async def _compare(lab: Lab, other: Path, rounds: int) -> None:
             peak = max(peak, megabytes) if name == "this" else peak
     for name, values in seconds.items():
         print(f"  {name:8}{quartiles(values)[0]:7.1f} s")
-    print_ratio("this / other", ratios(seconds["this"], seconds["other"]), most=MOST_OF_OTHER)
-    print_ratio("memory in MB", (peak, peak, peak), most=MOST_MEMORY)
+    print_ratio("this / other", ratios(seconds["this"], seconds["other"]), most=MAX_RATIO_TO_OTHER)
+    print_ratio("memory in MB", (peak, peak, peak), most=MAX_MEMORY)
 
 
 async def main(other: Path, rounds: int = ROUNDS, accounts: int = ACCOUNTS, megabytes: int = MEGABYTES) -> None:

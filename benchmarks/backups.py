@@ -32,7 +32,7 @@ ROUNDS = 3
 ACCOUNTS = 300
 STREAMS = 3
 MEGABYTES = 1_000
-MOST_MEMORY = 150
+MAX_MEMORY = 150
 
 DOCTOR = str(Path(sys.executable).with_name("symphony-doctor"))
 _KEYS = 20
@@ -134,7 +134,7 @@ async def _compare(lab: Lab, accounts: Sequence[str], rounds: int) -> dict[str, 
     for name, values in seconds.items():
         print(f"  {name:<24}{quartiles(values)[0]:7.1f} s{megabytes[name]:6.0f} MB")
     most = max(size for name, size in megabytes.items() if not name.startswith("nats"))
-    print_ratio("memory of the doctor in MB", (most, most, most), most=MOST_MEMORY)
+    print_ratio("memory of the doctor in MB", (most, most, most), most=MAX_MEMORY)
     return seconds
 
 
@@ -219,7 +219,7 @@ async def one_key(folder: Path, rounds: int, megabytes: int, kind: str) -> None:
             if (await bucket.get(key)).value != saved:
                 raise SystemExit(f"{name} did not bring back the key")
             shutil.rmtree(folder / "backups" / "journal")
-    print_ratio("memory for one key in MB", (most, most, most), most=MOST_MEMORY)
+    print_ratio("memory for one key in MB", (most, most, most), most=MAX_MEMORY)
     for name in [*ways][1:]:
         print_ratio(f"one key / {name}", ratios(seconds["one key"], seconds[name]), most=1)
 

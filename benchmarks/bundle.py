@@ -18,8 +18,8 @@ from symphony_doctor.lab.cluster import Lab
 ROUNDS = 11
 ACCOUNTS = 2_000
 STREAMS = 10_000
-MOST_OF_TAR = 4.0
-MOST_MEMORY = 200
+MAX_RATIO_TO_TAR = 4.0
+MAX_MEMORY = 200
 HERE = Path(__file__).parent
 
 
@@ -48,9 +48,9 @@ def main(rounds: int, accounts: int, streams: int) -> None:
     print(f"{accounts:,} accounts, {streams:,} streams, {rounds} rounds, median (quartiles):")
     for command, each in seconds.items():
         print(f"  {command:18}{milliseconds(each)}")
-    print_ratio("bundle collect / tar", ratios(seconds["bundle collect"], seconds["tar"]), most=MOST_OF_TAR)
+    print_ratio("bundle collect / tar", ratios(seconds["bundle collect"], seconds["tar"]), most=MAX_RATIO_TO_TAR)
     print(f"  of that, the diagnosis (run / tar): {ratios(seconds['run'], seconds['tar'])[0]:.2f}")
-    goal = MOST_MEMORY if streams <= STREAMS else large.MOST_MEMORY
+    goal = MAX_MEMORY if streams <= STREAMS else large.MAX_MEMORY
     verdict = "met" if most <= goal else "MISSED"
     print(f"  memory of its largest process: {most:.0f} MB, at most {goal} is the goal: {verdict}")
 

@@ -23,7 +23,7 @@ from benchmarks._paired import alternate, milliseconds, print_ratio, quartiles, 
 from symphony_doctor.lab.cluster import Lab
 
 ROUNDS = 21
-MOST_SECONDS = 0.3
+MAX_SECONDS = 0.3
 
 _PROGRAM = """
 import sys
@@ -93,7 +93,7 @@ def main(rounds: int) -> None:
         base = seconds.pop("no connections")
         for name, times in seconds.items():
             added = quartiles([one - other for one, other in zip(times, base, strict=True)])
-            print_ratio(f"{unit} added, {name}", added, most=MOST_SECONDS)
+            print_ratio(f"{unit} added, {name}", added, most=MAX_SECONDS)
 
 
 if __name__ == "__main__":

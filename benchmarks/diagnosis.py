@@ -14,7 +14,7 @@ from benchmarks._paired import alternate, milliseconds, print_ratio, ratios
 from symphony_doctor.lab.cluster import Lab
 
 ROUNDS = 15
-MOST_OF_CLICK = 2.0
+MAX_RATIO_TO_CLICK = 2.0
 
 
 def commands(lab: Lab) -> dict[str, list[str]]:
@@ -46,7 +46,9 @@ def main(rounds: int) -> None:
     print(f"three nodes, {rounds} rounds, median (quartiles):")
     for name, each in seconds.items():
         print(f"  {name:18}{milliseconds(each)}")
-    print_ratio("--version / import click", ratios(seconds["--version"], seconds["import click"]), most=MOST_OF_CLICK)
+    print_ratio(
+        "--version / import click", ratios(seconds["--version"], seconds["import click"]), most=MAX_RATIO_TO_CLICK
+    )
 
 
 if __name__ == "__main__":

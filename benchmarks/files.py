@@ -21,9 +21,9 @@ ROUNDS = 7
 NODES = 5
 ACCOUNTS = 2_000
 STREAMS = 5
-MOST_OF_BARE = 1.5
-MOST_OF_FIND = 1.0
-MOST_EXPONENT = 1.05
+MAX_RATIO_TO_BARE = 1.5
+MAX_RATIO_TO_FIND = 1.0
+MAX_EXPONENT = 1.05
 STEPS = (16, 4, 1)
 """Parts of the whole tree on which growth is measured."""
 HERE = Path(__file__).parent
@@ -68,11 +68,11 @@ def main(rounds: int, accounts: int, streams: int) -> None:
         for command, each in seconds.items():
             print(f"  {command:18}{milliseconds(each)}")
         run = seconds["run, 1/1"]
-        print_ratio("run / bare loop", ratios(run, seconds["bare loop"]), most=MOST_OF_BARE)
-        print_ratio("run / find | xargs cat", ratios(run, seconds["find | xargs cat"]), most=MOST_OF_FIND)
+        print_ratio("run / bare loop", ratios(run, seconds["bare loop"]), most=MAX_RATIO_TO_BARE)
+        print_ratio("run / find | xargs cat", ratios(run, seconds["find | xargs cat"]), most=MAX_RATIO_TO_FIND)
         quarter = seconds["run, 1/4"]
         steps = [math.log(over / under, 4) for over, under in zip(run, quarter, strict=True)]
-        print_ratio("growth exponent, a quarter to the whole", quartiles(steps), most=MOST_EXPONENT)
+        print_ratio("growth exponent, a quarter to the whole", quartiles(steps), most=MAX_EXPONENT)
         print("  memory: " + ", ".join(f"1/{step}: {figure:.0f} MB" for step, figure in most.items()))
         added = (most[1] - most[4]) * 1024 / (accounts * streams * 3 / 4)
         print(f"  memory of each further stream: {added:.2f} KB", flush=True)

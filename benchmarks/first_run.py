@@ -18,8 +18,8 @@ from tests.hosts.machine import why_impossible
 
 ROUNDS = 5
 TIMEOUT = 5.0
-MOST_SECONDS = 2.0
-MOST_TIMEOUTS = 1.5
+MAX_SECONDS = 2.0
+MAX_TIMEOUTS = 1.5
 """One timeout, and less than half of another for all else."""
 
 
@@ -52,10 +52,10 @@ def main(rounds: int) -> None:
     for access, seconds in healthy.items():
         print(f"  healthy, {access:20}{milliseconds(seconds)}")
         if "--ssh" not in access:
-            print_ratio("  in seconds", quartiles(seconds), most=MOST_SECONDS)
+            print_ratio("  in seconds", quartiles(seconds), most=MAX_SECONDS)
         for fault, slow in (("node2 hangs", hung), ("node2 drops all packets", dropped)):
             extra = [one - other for one, other in zip(slow[access], seconds, strict=True)]
-            print_ratio(f"  {fault}, further timeouts", ratios(extra, [TIMEOUT] * rounds), most=MOST_TIMEOUTS)
+            print_ratio(f"  {fault}, further timeouts", ratios(extra, [TIMEOUT] * rounds), most=MAX_TIMEOUTS)
 
 
 if __name__ == "__main__":

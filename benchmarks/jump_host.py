@@ -17,7 +17,7 @@ from tests.hosts.machine import why_impossible
 from tests.hosts.operators import Firewall, let_root_log_in, user_on_jump_host
 
 ROUNDS = 10
-MOST_TIMES = 2.0
+MAX_TIMES = 2.0
 FIREWALLS: tuple[Firewall, ...] = ("drop", "reject")
 
 
@@ -48,7 +48,7 @@ def main(rounds: int) -> None:
             for place, values in seconds.items():
                 print(f"    {place:14}{milliseconds(values)}")
             print_ratio(
-                "  through SSH / on a node", ratios(seconds["through SSH"], seconds["on a node"]), most=MOST_TIMES
+                "  through SSH / on a node", ratios(seconds["through SSH"], seconds["on a node"]), most=MAX_TIMES
             )
 
 

@@ -37,10 +37,10 @@ ROUNDS = 3
 ACCOUNTS = 10_000
 STREAMS = 10
 REPEATED_ACCOUNTS = 10
-MOST_EXPONENT = 1.05
-MOST_MEMORY = 300
-MOST_SECONDS_TO_FIRST_RESULT = 2.0
-MOST_SECONDS_TO_OPEN = 5.0
+MAX_EXPONENT = 1.05
+MAX_MEMORY = 300
+MAX_SECONDS_TO_FIRST_RESULT = 2.0
+MAX_SECONDS_TO_OPEN = 5.0
 PARTS = (4, 1)
 
 _SECONDS_TO_NOTICE = 20.0
@@ -112,10 +112,10 @@ def _print_costs(
         used = [(usage(quarters[command], statuses), usage(line, statuses)) for _ in range(rounds)]
         print(f"  {command:18}{milliseconds([of_whole[0] for _, of_whole in used])}")
         steps = [math.log(of_whole[0] / of_part[0], 4) for of_part, of_whole in used]
-        print_ratio("  growth exponent, a quarter to the whole", quartiles(steps), most=MOST_EXPONENT)
+        print_ratio("  growth exponent, a quarter to the whole", quartiles(steps), most=MAX_EXPONENT)
         most = max(of_whole[1] for _, of_whole in used)
-        verdict = "met" if most <= MOST_MEMORY else "MISSED"
-        print(f"    memory: {most:.0f} MB, at most {MOST_MEMORY} is the goal: {verdict}", flush=True)
+        verdict = "met" if most <= MAX_MEMORY else "MISSED"
+        print(f"    memory: {most:.0f} MB, at most {MAX_MEMORY} is the goal: {verdict}", flush=True)
 
 
 def _measure(lab: Lab, folder: Path, rounds: int, accounts: int, *, run_only: bool = False) -> None:
@@ -130,7 +130,7 @@ def _measure(lab: Lab, folder: Path, rounds: int, accounts: int, *, run_only: bo
         if run_only:
             return
         first = [_seconds_to_first_result(commands["run"]) for _ in range(rounds)]
-        print_ratio("seconds until the first result", quartiles(first), most=MOST_SECONDS_TO_FIRST_RESULT)
+        print_ratio("seconds until the first result", quartiles(first), most=MAX_SECONDS_TO_FIRST_RESULT)
         _print_page(folder / "page.html", rounds)
 
 
@@ -184,7 +184,7 @@ def _print_page(page: Path, rounds: int) -> None:
         return
     opened, scrolled = zip(*(_open(browser, page) for _ in range(rounds)), strict=True)
     print(f"{size}; from its first to its last stream:{milliseconds(scrolled)}")
-    print_ratio("seconds until it is open", quartiles(opened), most=MOST_SECONDS_TO_OPEN)
+    print_ratio("seconds until it is open", quartiles(opened), most=MAX_SECONDS_TO_OPEN)
 
 
 def main(rounds: int, accounts: int, streams: int, *, with_failure: bool = True, run_only: bool = False) -> None:

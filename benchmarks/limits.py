@@ -31,7 +31,7 @@ Case = tuple[str, float, Callable[[], object]]
 """A name, the most seconds of processor time, and the work."""
 
 SIZE = 60_000
-MOST_TIME = 100e-6
+MAX_TIME = 100e-6
 """Seconds of processor time a byte; the slowest reader needs a third of it."""
 INTERRUPT = 3.0
 """Seconds from Ctrl-C to the end: one, and what a busy machine takes."""
@@ -97,7 +97,7 @@ DETECTED = (
 def hostile() -> Iterator[Case]:
     """Yield input that is made to be slow."""
     for name, (reader, data) in SLOW.items():
-        yield f"{reader}: {name}", MOST_TIME * SIZE, partial(QUICK[reader].keeps_its_promise, data)
+        yield f"{reader}: {name}", MAX_TIME * SIZE, partial(QUICK[reader].keeps_its_promise, data)
     for name, part in FREE_TEXT.items():
         yield f"free text: {name}", 3, partial(find.find, part * (SIZE // len(part)))
     for part in DETECTED:
@@ -116,16 +116,16 @@ def large() -> Iterator[Case]:
     document = "".join(line % (keys[number % 50], number) for number in range(40_000)).encode()
     yield "detector: 5 MB", 5, partial(_finds_nothing, lambda: list(detect(document)))
 
-    known = Secrets(os.urandom(32))
+    secrets = Secrets(os.urandom(32))
     for index in range(25):
-        known.fingerprint(nkey.create_seed(nkey.Kind.ACCOUNT))
-        known.fingerprint(f'p@ss"{index}<w>&/{os.urandom(6).hex()}')
+        secrets.fingerprint(nkey.create_seed(nkey.Kind.ACCOUNT))
+        secrets.fingerprint(f'p@ss"{index}<w>&/{os.urandom(6).hex()}')
     line = json.dumps({"name": "KV_symphony", "admin": keys[0]}) + "\n"
-    yield "leaks: 3 MB", 3, partial(_finds_nothing, partial(known.leaks, line * (3_000_000 // len(line))))
+    yield "leaks: 3 MB", 3, partial(_finds_nothing, partial(secrets.leaks, line * (3_000_000 // len(line))))
 
-    known = Secrets(bytes(32))
-    known.fingerprint("Tr0ub4dor&3")
-    yield "masking: 100,000 names", 1, partial(known.redact, "\n".join(f"KV_ext_{at:06}" for at in range(100_000)))
+    secrets = Secrets(bytes(32))
+    secrets.fingerprint("Tr0ub4dor&3")
+    yield "masking: 100,000 names", 1, partial(secrets.redact, "\n".join(f"KV_ext_{at:06}" for at in range(100_000)))
 
     values = {f"group{one}": {f"key{two}": f"value {one} of {two}" for two in range(100)} for one in range(50)}
     values |= {"naming": {f"k{at}": "x" * 300 for at in range(5000)}}

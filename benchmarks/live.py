@@ -26,7 +26,7 @@ ROUNDS = 5
 NODES = 3
 ACCOUNTS = 300
 STREAMS = 3
-MOST_OF_A_ROUND_TRIP = 3.0
+MAX_RATIO_TO_A_ROUND_TRIP = 3.0
 LEAST_OF_AUDIT = 20.0
 AT_ONCE = 8
 HERE = Path(__file__).parent
@@ -89,7 +89,7 @@ def main(rounds: int, accounts: int, streams: int) -> None:
     for command, each in seconds.items():
         print(f"  {command:18}{milliseconds(each)}")
     run = seconds["run, NATS alone"]
-    print_ratio("run / round trip", ratios(run, seconds["round trip"]), most=MOST_OF_A_ROUND_TRIP)
+    print_ratio("run / round trip", ratios(run, seconds["round trip"]), most=MAX_RATIO_TO_A_ROUND_TRIP)
     print_ratio("why / run", ratios(seconds["why"], run), most=1.5)
     print_ratio("why / run, with files", ratios(seconds["why with files"], seconds["run with files"]), most=1.5)
     if "audit" not in seconds:

@@ -16,7 +16,7 @@ from benchmarks._paired import alternate, milliseconds, quartiles
 from symphony_doctor.lab.cluster import Lab
 
 ROUNDS = 20
-MOST_SECONDS = 3.0
+MAX_SECONDS = 3.0
 
 
 async def main(rounds: int) -> None:
@@ -31,8 +31,8 @@ async def main(rounds: int) -> None:
     print(f"three nodes, {rounds} rounds, median (quartiles):")
     for command, each in seconds.items():
         print(f"  {command:8}{milliseconds(each)}, slowest {max(each) * 1000:.0f} ms")
-    is_met = quartiles(seconds["probe"])[0] < MOST_SECONDS
-    print(f"  probe in under {MOST_SECONDS:g} s is the goal: {'met' if is_met else 'MISSED'}")
+    is_met = quartiles(seconds["probe"])[0] < MAX_SECONDS
+    print(f"  probe in under {MAX_SECONDS:g} s is the goal: {'met' if is_met else 'MISSED'}")
 
 
 if __name__ == "__main__":

@@ -33,7 +33,7 @@ STREAMS = 3
 SECONDS = 5.0
 """How long each turn takes at least."""
 
-MOST_ADDED = 1.0
+MAX_ADDED = 1.0
 """Milliseconds that the doctor's requests may add to the 99th percentile with ``--gentle``."""
 
 RECORD = bytes(1024)
@@ -115,7 +115,7 @@ async def _measure(lab: Lab, rounds: int, seconds: float, *options: str) -> None
         print(f"  p{percent}: " + ", ".join(f"{statistics.median(took):.2f} ms {name}" for name, took in each.items()))
         added = [ours - others for ours, others in zip(*list(each.values())[1:], strict=True)]
         middle, low, high = quartiles(added)
-        goal = f", at most {MOST_ADDED:g} is the goal: {'met' if middle <= MOST_ADDED else 'MISSED'}"
+        goal = f", at most {MAX_ADDED:g} is the goal: {'met' if middle <= MAX_ADDED else 'MISSED'}"
         has_goal = percent > 50 and options
         print(f"       the requests add {middle:.2f} ms ({low:.2f} to {high:.2f}){goal if has_goal else ''}")
     print(

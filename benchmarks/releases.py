@@ -22,7 +22,7 @@ ACCOUNTS = 15
 STREAMS = 3
 """Streams of each account. With the lab's own, the cluster has 79."""
 
-MOST_OF_OTHER = 1.2
+MAX_RATIO_TO_OTHER = 1.2
 
 
 def main(other: Path, rounds: int = ROUNDS, accounts: int = ACCOUNTS) -> None:
@@ -42,7 +42,7 @@ def main(other: Path, rounds: int = ROUNDS, accounts: int = ACCOUNTS) -> None:
     print(f"{screens['this'][0].partition('  ')[0]}, {rounds} rounds, median (quartiles):")
     for name, each in seconds.items():
         print(f"  {name:18}{milliseconds(each)}  {screens[name][-1]}")
-    print_ratio("this / other", ratios(seconds["this"], seconds["other"]), most=MOST_OF_OTHER)
+    print_ratio("this / other", ratios(seconds["this"], seconds["other"]), most=MAX_RATIO_TO_OTHER)
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ from tests.hosts.machine import why_impossible
 from tests.measure.following.hosts import Site
 
 ROUNDS = 3
-MOST_SECONDS = 60.0
+MAX_SECONDS = 60.0
 
 _STAMPED = 'while IFS= read -r line; do echo "$(date +%s.%N) $line"; done'
 _PLANNED = "Replaced files are kept"
@@ -51,9 +51,7 @@ def main(rounds: int) -> None:
     if why := why_impossible():
         print(f"replacing: {why}")
         return
-    print(
-        f"join --replace on hosts, from the confirmation, {rounds} rounds (goal: {MOST_SECONDS:g} s to three copies):"
-    )
+    print(f"join --replace on hosts, from the confirmation, {rounds} rounds (goal: {MAX_SECONDS:g} s to three copies):")
     for lost in (("node3",), ("node2", "node3")):
         copies, totals = zip(*(timed(lost) for _ in range(rounds)), strict=True)
         print(

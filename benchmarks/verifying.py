@@ -23,8 +23,8 @@ from symphony_doctor.lab.cluster import Lab
 ROUNDS = 5
 MEGABYTES = 1_000
 MESSAGES = (1_000, 60)
-MOST_OF_SHA256SUM = 2.0
-MOST_MEMORY = 150
+MAX_RATIO_TO_SHA256SUM = 2.0
+MAX_MEMORY = 150
 
 _IN_FLIGHT = 2_000_000
 """Bytes that are published before an acknowledgement is awaited."""
@@ -53,8 +53,8 @@ def _measure(label: str, nodes: list[Path], rounds: int) -> None:
     print(f"{label}, {sum(each.stat().st_size for each in blocks) / 1e6:,.0f} MB, {rounds} rounds, median (quartiles):")
     for command, each in seconds.items():
         print(f"  {command:18}{milliseconds(each)}")
-    print_ratio("verify / sha256sum", ratios(seconds["verify"], seconds["sha256sum"]), most=MOST_OF_SHA256SUM)
-    print(f"  memory: {most:.0f} MB, at most {MOST_MEMORY} is the goal: {'met' if most <= MOST_MEMORY else 'MISSED'}")
+    print_ratio("verify / sha256sum", ratios(seconds["verify"], seconds["sha256sum"]), most=MAX_RATIO_TO_SHA256SUM)
+    print(f"  memory: {most:.0f} MB, at most {MAX_MEMORY} is the goal: {'met' if most <= MAX_MEMORY else 'MISSED'}")
 
 
 def main(rounds: int = ROUNDS, megabytes: int = MEGABYTES, *messages: int) -> None:

@@ -20,7 +20,7 @@ from symphony_doctor.lab.cluster import Lab
 SECONDS = 180
 ACCOUNTS = 100
 STREAMS = 10
-MOST_PERCENT = 1.0
+MAX_PERCENT = 1.0
 
 
 def _cpu_seconds(process: int) -> float:
@@ -54,8 +54,8 @@ def main(seconds: float, accounts: int, streams: int) -> None:
             print(f"3 nodes, {accounts:,} accounts, {accounts * streams:,} streams, watched for {seconds:g} s:")
             for label, what in (("servers", servers), ("servers and node directories", nodes)):
                 used = _percent([doctor, "run", "--watch", *what, *access], seconds)
-                verdict = "met" if used <= MOST_PERCENT else "MISSED"
-                print(f"  {label}: {used:.1f} % of a core, at most {MOST_PERCENT:g} is the goal: {verdict}", flush=True)
+                verdict = "met" if used <= MAX_PERCENT else "MISSED"
+                print(f"  {label}: {used:.1f} % of a core, at most {MAX_PERCENT:g} is the goal: {verdict}", flush=True)
         finally:
             asyncio.run(Lab.open(lab.root).stop())
 

@@ -388,7 +388,7 @@ def _of_another_operator(cluster: Cluster, issuer: str, accounts: list[str]) -> 
     )
 
 
-_MOST_MOVED = 50
+_MAX_MOVED = 50
 """Files in one remedy: a report of thousands of accounts stays readable."""
 
 
@@ -397,7 +397,7 @@ def _move_aside(files: Mapping[str, list[str]]) -> tuple[AnyStep, ...]:
     return tuple(
         MoveAside(path, Aside(parent(paths[0]), f"/{path.rpartition('/')[2]}"), node=node)
         for node, paths in files.items()
-        for path in paths[:_MOST_MOVED]
+        for path in paths[:_MAX_MOVED]
     )
 
 

@@ -27,7 +27,7 @@ from ..common.unread import find_out, unread
 from ..common.wording import account_words, listing, short_key, verb
 from ..remedies.commands import WAIT_UP, edit, push_commands, restart, restart_commands
 
-_MOST = 10
+_MAX_LISTED = 10
 """Accounts that are named one by one."""
 
 
@@ -68,7 +68,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
             for node, seen in sorted(claims.items())
             if (held := {each.key for each in seen.value} & {*accounts})
         }
-        names = listing((account_words(cluster, each) for each in accounts), _MOST)
+        names = listing((account_words(cluster, each) for each in accounts), _MAX_LISTED)
         running = [node.name for node in cluster.nodes if not node.is_down]
         yield node_finding(
             title=f"The operator JWT does not list the key {short_key(key)}, which signed "
@@ -92,7 +92,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
                 "If the key was removed on purpose, reissue the accounts' JWTs with a listed key. Save each as "
                 "KEY.jwt, push them to all servers, and restart one node at a time",
                 (
-                    *(command for each in accounts[:_MOST] for command in push_commands(f"{each}.jwt")),
+                    *(command for each in accounts[:_MAX_LISTED] for command in push_commands(f"{each}.jwt")),
                     *restart_commands(running, wait=WAIT_UP),
                 ),
                 Risk.DISRUPTIVE,
@@ -107,7 +107,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _partly_listed(cluster: Cluster, key: str, lacking: tuple[str, ...], model: str) -> Finding:
     """Report nodes with a former JWT of the operator, which does not list a newer signing key."""
     accounts = sorted(account_issuers(cluster)[key])
-    names = listing((account_words(cluster, each) for each in accounts), _MOST)
+    names = listing((account_words(cluster, each) for each in accounts), _MAX_LISTED)
     renewed = [node for node in lacking if _has_key_in_file(cluster, node, key)]
     outdated = [node for node in lacking if node not in renewed]
     change, setting = f"set operator to the value of {model}", SettingChange("operator", "copy", model)

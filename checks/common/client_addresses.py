@@ -37,7 +37,7 @@ def client_addresses(cluster: Cluster) -> tuple[list[ClientAddress], dict[str, S
 
 
 _FASTEST_CHECK = 0.4
-_MOST_CHECKERS = 8
+_MAX_CHECKERS = 8
 _REGULAR = 0.75
 
 
@@ -53,7 +53,7 @@ def _is_regular(times: list[float]) -> bool:
     mean = (times[-1] - times[0]) / (len(times) - 1)
     if mean < _FASTEST_CHECK:
         return False
-    for checkers in range(1, max(1, min(_MOST_CHECKERS, len(times) // 3)) + 1):
+    for checkers in range(1, max(1, min(_MAX_CHECKERS, len(times) // 3)) + 1):
         gaps = [later - earlier for first in range(checkers) for earlier, later in pairwise(times[first::checkers])]
         period = median(gaps)
         near = sum(abs(gap - period) <= max(0.25 * period / checkers, 0.05 * period) for gap in gaps)

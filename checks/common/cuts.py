@@ -15,7 +15,7 @@ from symphony_doctor.internal_api import by_key, timing
 _SHORTEST_IDLE = 3.0
 _SHORTEST_LIFETIME = 10.0
 _RECONNECT_SECONDS = 5.0
-_MOST = 0.8
+_MIN_SHARE = 0.8
 """The share of comparable connections that must agree."""
 _SAME_MOMENT = 0.1
 _MANY_USERS = 3
@@ -163,7 +163,7 @@ def _is_limit(group: Sequence[ClientConnection], comparable: list[ClientConnecti
     is_over = any(at > max(ends) + _margin(longest) for at in meanwhile)
     still_open = sum(each.ending is Ending.OPEN and measure(each) > bound for each in comparable)
     survivors = max(len(meanwhile), still_open)
-    return max(ends) - min(ends) >= _SAME_MOMENT and not is_over and len(group) >= _MOST * (len(group) + survivors)
+    return max(ends) - min(ends) >= _SAME_MOMENT and not is_over and len(group) >= _MIN_SHARE * (len(group) + survivors)
 
 
 def _margin(seconds: float) -> float:

@@ -52,7 +52,7 @@ _BURST = 20
 
 _SHORTEST_PAUSE, _LONGEST_PAUSE, _MISSED = 10.0, 300.0, 3
 _LONGEST_TITLE = 120
-_MOST_EVIDENCE = 10
+_MAX_EVIDENCE = 10
 
 
 class _Complaint(Struct, frozen=True):
@@ -215,7 +215,7 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
         nodes=nodes,
         evidence=(
             EvidenceEntry(each.node, each.line.where, "no such lines", f"{_frequency(each)}: {each.line.text}")
-            for each in complaints[:_MOST_EVIDENCE]
+            for each in complaints[:_MAX_EVIDENCE]
         ),
         remedies=remedies,
         severity=None if first.is_ongoing and not is_accepted else Severity.INFO,

@@ -28,7 +28,7 @@ from symphony_doctor.internal_api import by_key, keeping_settings, node_of
 from ..common.wording import listing, verb
 from .commands import PREPARED_START, STOP, WAIT, nats
 from .paths import storage_of, stream_directories
-from .procedures import MOST_STREAMS, owner, step, stored_replicas
+from .procedures import MAX_STREAMS, owner, step, stored_replicas
 from .scaling import config_of, scale_later
 
 _COUNT_CONSUMERS = (
@@ -49,7 +49,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     """
     everyone = tuple(node.name for node in cluster.nodes)
     holders = [node_of(cluster, name) for name in names]
-    chosen = streams[:MOST_STREAMS]
+    chosen = streams[:MAX_STREAMS]
     stored = stored_replicas(holders)
     held = {node.name: held_streams(node) for node in holders}
     sources = {key: next(node for node in holders if key in held[node.name]) for key in chosen}
@@ -76,8 +76,8 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     commands += step("8. Wait until the cluster is healthy", WAIT)
     replicated = [(key, 1) for key in chosen if key in stored]
     commands += scale_later("9. Add the replicas", replicated, replicas_wanted(cluster.size))
-    if len(streams) > MOST_STREAMS:
-        commands += step(f"Do the same with the other {len(streams) - MOST_STREAMS} streams")
+    if len(streams) > MAX_STREAMS:
+        commands += step(f"Do the same with the other {len(streams) - MAX_STREAMS} streams")
     return Remedy(
         f"Save {plural(len(streams), 'stream')} of {listing(names)}, create {verb(len(streams), 'it', 'them')} again, "
         "and put the data back",

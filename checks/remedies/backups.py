@@ -34,7 +34,7 @@ from .commands import (
     open_file,
 )
 from .paths import accounts_of, move_store_aside
-from .procedures import MOST_STREAMS, discard, owner, step, whole_store
+from .procedures import MAX_STREAMS, discard, owner, step, whole_store
 from .scaling import can_replicate, config_of, scale_later
 
 
@@ -133,7 +133,7 @@ def back_up_stream(cluster: Cluster, key: StreamKey, server: str | None = None) 
 
 def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
     """Yield a command that fails unless a backup of each stream is there. It stands before their data is given up."""
-    if files := [f"{_backup_of(key)}/backup.json" for key in sorted(streams)[:MOST_STREAMS]]:
+    if files := [f"{_backup_of(key)}/backup.json" for key in sorted(streams)[:MAX_STREAMS]]:
         yield Run(("ls", *files))
 
 
@@ -162,15 +162,15 @@ def replicate_restored(heading: str, cluster: Cluster, streams: Iterable[StreamK
 
 def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
     """Yield the commands that restore streams on the host that has the backup."""
-    for key in streams[:MOST_STREAMS]:
+    for key in streams[:MAX_STREAMS]:
         yield from step(
             f"7. Restore, with credentials of account {owner(cluster, key.account)}",
             restore_stream(cluster, key),
             node=name,
             account=key.account,
         )
-    if len(streams) > MOST_STREAMS:
-        yield from step(f"Restore the other {len(streams) - MOST_STREAMS} streams of {name} in the same way")
+    if len(streams) > MAX_STREAMS:
+        yield from step(f"Restore the other {len(streams) - MAX_STREAMS} streams of {name} in the same way")
 
 
 def _with_empty_stores(cluster: Cluster, stopped: Mapping[str, tuple[StreamKey, ...]]) -> Iterator[AnyStep]:

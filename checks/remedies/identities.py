@@ -39,7 +39,7 @@ from ..common.wording import listing, verb
 from .backups import back_up_streams, replicate_restored, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, open_file
 from .paths import accounts_of, copy_accounts, copy_store, move_store_aside, storage_of
-from .procedures import MOST_STREAMS, discard, owner, step
+from .procedures import MAX_STREAMS, discard, owner, step
 
 
 def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str, ...]:
@@ -309,7 +309,7 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
     taken = {(owner(cluster, key.account), key.name) for key in held_by(cluster, source)}
     held = {name: held_streams(node_of(cluster, name)) for name in targets}
     every = tuple(streams)
-    for key in every[:MOST_STREAMS]:
+    for key in every[:MAX_STREAMS]:
         holder = next(name for name, there in held.items() if key in there)
         account = owner(cluster, key.account)
         if (account, key.name) in taken:
@@ -324,5 +324,5 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
             node=holder,
             account=key.account,
         )
-    if len(every) > MOST_STREAMS:
-        yield from step(f"Restore the other {len(every) - MOST_STREAMS} streams in the same way")
+    if len(every) > MAX_STREAMS:
+        yield from step(f"Restore the other {len(every) - MAX_STREAMS} streams in the same way")

@@ -28,7 +28,7 @@ from .commands import (
     WAIT,
 )
 
-MOST_STREAMS = 50
+MAX_STREAMS = 50
 """Streams that one procedure has commands for."""
 
 

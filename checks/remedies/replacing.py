@@ -41,7 +41,7 @@ from .paths import (
     store_aside,
     stream_directories,
 )
-from .procedures import MOST_STREAMS, step, stored_replicas, while_stopped
+from .procedures import MAX_STREAMS, step, stored_replicas, while_stopped
 
 
 def has_every_replicated(cluster: Cluster, name: str) -> bool:
@@ -112,15 +112,15 @@ def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep
     """Yield the commands that put the streams back which the source lacks, after the store was replaced."""
     storage, holder = storage_of(node), cluster.node(source)
     streams = tuple(sorted(held_streams(node) - held_streams(holder))) if holder is not None else ()
-    for key in streams[:MOST_STREAMS]:
+    for key in streams[:MAX_STREAMS]:
         yield from step(
             f"3. Restore the streams of {node.name} that {source} does not have",
             CopyFiles(store_aside(node), node.name, storage, stream_directories(key)),
             node=node.name,
         )
-    if len(streams) > MOST_STREAMS:
+    if len(streams) > MAX_STREAMS:
         yield from step(
-            f"Restore the other {len(streams) - MOST_STREAMS} streams of {node.name} in the same way", node=node.name
+            f"Restore the other {len(streams) - MAX_STREAMS} streams of {node.name} in the same way", node=node.name
         )
 
 

@@ -37,12 +37,12 @@ from .commands import (
     peer_removal,
 )
 from .paths import beside_store
-from .procedures import MOST_STREAMS, discard, owner, step, while_stopped
+from .procedures import MAX_STREAMS, discard, owner, step, while_stopped
 from .scaling import can_replicate, config_of, missing_tier, scale_down_and_back, scale_later
 
 _ALL_REPLICATED = Wait(f"{Goal.CURRENT.value},JS001", 5)
 
-_MOST_REMEDIES = 5
+_MAX_REMEDIES = 5
 """Streams that a finding has a remedy of their own for: the next report has the next ones."""
 
 
@@ -109,7 +109,7 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
 
     Its other streams stay, also those with a single copy.
     """
-    every = tuple(streams)[:MOST_STREAMS]
+    every = tuple(streams)[:MAX_STREAMS]
     store = node.store.value.path if isinstance(node.store, Seen) else node.jetstream.get().store_dir
     kept = f"{beside_store(node, store)}/diverged"
     logs = MoveAside(
@@ -167,11 +167,11 @@ def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> 
     if misled:
         return tuple(
             _lead(cluster, vote.stream, whole)
-            for vote in misled[:_MOST_REMEDIES]
+            for vote in misled[:_MAX_REMEDIES]
             if (whole := next((cluster.node(copy.node) for copy in vote.kept if copy.is_current), None)) is not None
         )
     # with its Raft logs the node would give up the best copy of another stream
-    return tuple(refill(cluster, vote.stream) for vote in votes[:_MOST_REMEDIES] if _can_fetch(cluster, node))
+    return tuple(refill(cluster, vote.stream) for vote in votes[:_MAX_REMEDIES] if _can_fetch(cluster, node))
 
 
 def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:

@@ -8,10 +8,10 @@ from symphony_doctor.api import Cluster, Doctor, Remedy, Risk, Seen, StreamBacku
 
 from ..common.wording import listing, time_words, verb
 from .commands import option
-from .procedures import MOST_STREAMS, step
+from .procedures import MAX_STREAMS, step
 
 _ANY_DIRECTORY = "DIR"
-_MOST_NAMES = 3
+_MAX_NAMES = 3
 
 
 def is_saved(cluster: Cluster, streams: Iterable[StreamKey]) -> bool:
@@ -39,11 +39,11 @@ def restore_from_backup(
         which = "another backup" if isinstance(cluster.backups, Seen) else "a backup"
         title = f"If you have {which}, restore {_names(every)} from it. Replace {_ANY_DIRECTORY} with its directory"
     restored = [*saved] or every
-    left = len(restored) - MOST_STREAMS
+    left = len(restored) - MAX_STREAMS
     return Remedy(
         ". ".join(filter(None, (lead, title, then))),
         (
-            *(_restore(cluster, key, saved.get(key)) for key in restored[:MOST_STREAMS]),
+            *(_restore(cluster, key, saved.get(key)) for key in restored[:MAX_STREAMS]),
             *(step(f"Restore the other {left} streams in the same way") if left > 0 else ()),
         ),
         Risk.DESTRUCTIVE if replaces else Risk.SAFE,
@@ -51,7 +51,7 @@ def restore_from_backup(
 
 
 def _names(streams: Iterable[StreamKey]) -> str:
-    return listing(dict.fromkeys(key.name for key in streams), _MOST_NAMES)
+    return listing(dict.fromkeys(key.name for key in streams), _MAX_NAMES)
 
 
 def _saved(cluster: Cluster, key: StreamKey) -> StreamBackup | None:

@@ -37,7 +37,7 @@ from .commands import (
     open_file,
 )
 from .paths import parent, storage_of, store_aside
-from .procedures import MOST_STREAMS, discard, step, them, while_stopped, whole_store
+from .procedures import MAX_STREAMS, discard, step, them, while_stopped, whole_store
 
 
 def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False) -> Remedy:
@@ -171,7 +171,7 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
     for name in names:
         former, streams = unused[name]
         node, moves = node_of(cluster, name), list[AnyStep]()
-        for key in streams[:MOST_STREAMS]:
+        for key in streams[:MAX_STREAMS]:
             below = f"/{key.account}/streams/{key.name}"
             here, kept = f"{storage_of(node)}/jetstream{below}", replace(store_aside(node), below=below)
             moves += (MoveAside(here, kept, discards=discard(node, (key,))), CopyFiles(former + below, name, here))

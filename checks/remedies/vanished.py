@@ -30,7 +30,7 @@ from ..common.wording import listing, verb
 from .backups import back_up_stream
 from .commands import PREPARED_START, STOP, WAIT
 from .paths import storage_of
-from .procedures import MOST_STREAMS, owner, step, while_stopped
+from .procedures import MAX_STREAMS, owner, step, while_stopped
 from .restoring import restore_from_backup
 
 _OPEN_FILES = Inspect(
@@ -38,7 +38,7 @@ _OPEN_FILES = Inspect(
 )
 """Linux shows the present path of an open file, followed by "(deleted)" if it has none."""
 
-_MOST_NAMED = 3
+_MAX_NAMED = 3
 
 
 def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Iterator[Remedy]:
@@ -53,7 +53,7 @@ def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Itera
     losses = [copy.words for copy in lost]
     source = None if vanished.can_peers_refill else vanished.source()
     if source is not None and (behind := vanished.behind(source)):
-        names = listing(dict.fromkeys(key.name for key in behind), _MOST_NAMED)
+        names = listing(dict.fromkeys(key.name for key in behind), _MAX_NAMED)
         losses.append(f"any messages of {names} that {source.name} has not received")
     if source is not None and not losses:
         yield _restart_with_copy(vanished, source, losses)
@@ -116,10 +116,10 @@ def _put_back(vanished: VanishedStores) -> Remedy:
 
 def _try_backup(cluster: Cluster, streams: list[StreamKey]) -> Remedy:
     steps: list[AnyStep] = []
-    for key in streams[:MOST_STREAMS]:
+    for key in streams[:MAX_STREAMS]:
         heading = f"With credentials of account {owner(cluster, key.account)}"
         steps += step(heading, back_up_stream(cluster, key), account=key.account)
-    names = listing((key.name for key in streams), _MOST_NAMED)
+    names = listing((key.name for key in streams), _MAX_NAMED)
     return Remedy(f"Try to back up {names} now. The server may still have the messages in memory", tuple(steps))
 
 
@@ -129,7 +129,7 @@ def _set_remains_aside(node: Node) -> MoveTorn:
 
 
 def _last_resort(title: str, losses: list[str]) -> str:
-    return f"Last resort: {title}. This loses {listing(losses, _MOST_NAMED)}" if losses else title
+    return f"Last resort: {title}. This loses {listing(losses, _MAX_NAMED)}" if losses else title
 
 
 def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]) -> Remedy:
@@ -151,7 +151,7 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     title = f"Restart {listing(vanished.names)} with a copy of the store of {source.name}, which stops meanwhile"
     title = _last_resort(title, losses)
     if unknown := vanished.unknown(source):
-        names = listing(dict.fromkeys(key.name for key in unknown), _MOST_NAMED)
+        names = listing(dict.fromkeys(key.name for key in unknown), _MAX_NAMED)
         title += f". If {source.name} is behind, this loses the newest messages of {names}"
     return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if losses or unknown else Risk.DISRUPTIVE)
 

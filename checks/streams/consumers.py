@@ -43,7 +43,7 @@ from ..remedies.requests import with_request
 _STARTED = 60.0
 """Seconds in which clients come back to a server that was restarted."""
 
-_MOST_NAMED = 20
+_MAX_NAMED = 20
 _EPHEMERAL_FACTOR = 10
 
 
@@ -232,7 +232,7 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
             nodes=sorted({node for node, _ in consumers}),
             evidence=(
                 EvidenceEntry(node, "JSZ", "a client that waits for messages", f"none for consumer {each.name}")
-                for node, each in consumers[:_MOST_NAMED]
+                for node, each in consumers[:_MAX_NAMED]
             ),
             remedies=Remedy(
                 f"List the consumers, and delete those that no client needs. {login(cluster, account)}",

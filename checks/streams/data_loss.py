@@ -70,13 +70,13 @@ from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import keep_name, keep_system_account, rejoin, restore_named_storage
 from ..remedies.stores import intended_store_dir, move_store, replace_former_store, restore_storage, use_former_store
 
-_MOST_ACCOUNTS = 5
+_MAX_ACCOUNTS = 5
 """Accounts whose directories are searched for."""
 
 _CLOCKS = 2 * timing.CLOCK_TOLERANCE
 """Seconds by which the clocks of two stopped nodes can have differed. They cannot be read."""
 
-_MOST_EVIDENCE = 200
+_MAX_EVIDENCE = 200
 """Streams that one finding names in its evidence."""
 
 
@@ -641,7 +641,7 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
         f"and its newest messages of {_names(streams)} would be deleted.",
         subject=Subject("cluster", "storage"),
         nodes=(model,),
-        evidence=(entry for key in streams[:_MOST_EVIDENCE] for entry in newest[model][key]),
+        evidence=(entry for key in streams[:_MAX_EVIDENCE] for entry in newest[model][key]),
         remedies=copy_storage(cluster, model, others)
         if can_replace_others(cluster, model)
         else start_in_order(cluster, _newest_first(cluster, stores)),
@@ -744,7 +744,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
         "backup, in a disk snapshot, or on a node that has not started since.",
         subject=Subject("cluster", "deleted streams"),
         nodes=deleted,
-        evidence=logged_lines(events[:_MOST_EVIDENCE], "the stream is kept"),
+        evidence=logged_lines(events[:_MAX_EVIDENCE], "the stream is kept"),
         remedies=_deleted_remedies(cluster, every),
     )
 
@@ -780,7 +780,7 @@ def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:
                     as_root=True,
                     is_inside=True,
                 )
-                for account in sorted(accounts)[:_MOST_ACCOUNTS]
+                for account in sorted(accounts)[:_MAX_ACCOUNTS]
             ),
         ),
     )
@@ -839,9 +839,9 @@ def _names(streams: tuple[StreamKey, ...]) -> str:
 def _evidence(node: str, where: str, expected: str, streams: tuple[StreamKey, ...]) -> tuple[EvidenceEntry, ...]:
     return tuple(
         EvidenceEntry(node, where, expected, f"{each.name} of account {each.account}")
-        for each in sorted(streams)[:_MOST_EVIDENCE]
+        for each in sorted(streams)[:_MAX_EVIDENCE]
     )
 
 
 def _of_nodes(places: Iterable[tuple[str, str, tuple[StreamKey, ...]]], expected: str) -> list[EvidenceEntry]:
-    return [entry for node, where, keys in places for entry in _evidence(node, where, expected, keys)][:_MOST_EVIDENCE]
+    return [entry for node, where, keys in places for entry in _evidence(node, where, expected, keys)][:_MAX_EVIDENCE]

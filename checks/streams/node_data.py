@@ -35,7 +35,7 @@ from ..common.causes import AT_RISK, DIVIDED, FULL_DISK, ISOLATED, anywhere, on_
 from ..common.unread import read_first
 from ..common.wording import listing, short_key
 
-_MOST_EVIDENCE = 10
+_MAX_EVIDENCE = 10
 
 
 @one_sample("only an operator changes an owner")
@@ -128,7 +128,7 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield node_finding(
             title=f"The store of {node.name} {'is incomplete' if _has_content(node) else 'has vanished'}",
             detail=f"{damage.store} lacks {_lacking(damage)}. A plain restart of {node.name} can lose messages.",
-            evidence=list(_evidence(node, damage))[:_MOST_EVIDENCE],
+            evidence=list(_evidence(node, damage))[:_MAX_EVIDENCE],
             remedies=remedy or Remedy(f"Do not restart {node.name} yet: {damage.obstacle}. Repair that first", ()),
         )
 

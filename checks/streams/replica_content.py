@@ -29,7 +29,7 @@ from ..common.causes import DIVIDED, anywhere
 from ..common.wording import listing, verb
 from ..remedies.replicas import fetch_again, rebuild
 
-_MOST_EVIDENCE = 50
+_MAX_EVIDENCE = 50
 """Streams that a finding names in its evidence."""
 
 _COMPARE = Remedy("Compare the messages in all stores", (Doctor("verify"),))
@@ -131,7 +131,7 @@ def _finding(node: Node, votes: list[Vote], where: str, remedies: tuple[Remedy, 
         nodes=(node.name,),
         evidence=(
             EvidenceEntry(node.name, where, f"{vote.stream.name} with {other.numbers}, as on {other.node}", own.numbers)
-            for vote in votes[:_MOST_EVIDENCE]
+            for vote in votes[:_MAX_EVIDENCE]
             for own in vote.odd
             if own.node == node.name
             for other in vote.kept

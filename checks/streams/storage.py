@@ -120,7 +120,7 @@ _LIMIT_STREAM = Remedy(
     (),
 )
 
-_MOST_NAMED = 3
+_MAX_NAMED = 3
 _NOTABLE = 0.05
 """The share of the used space from which on a stream is named."""
 
@@ -132,7 +132,7 @@ def _largest(cluster: Cluster, streams: Iterable[StreamState], used: int, *, all
         return state.stored_bytes * (state.config.num_replicas if all_replicas else 1)
 
     parts = []
-    for state in sorted(streams, key=size, reverse=True)[:_MOST_NAMED]:
+    for state in sorted(streams, key=size, reverse=True)[:_MAX_NAMED]:
         if used > 0 and size(state) >= _NOTABLE * used:
             is_limited = any(retention.number(state.config, key) for key in ("max_bytes", "max_msgs", "max_age"))
             parts.append(

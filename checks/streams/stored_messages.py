@@ -40,10 +40,10 @@ from ..remedies.procedures import stored_replicas
 from ..remedies.replicas import rebuild
 from ..remedies.restoring import restore_from_backup
 
-_MOST_STREAMS = 50
+_MAX_STREAMS = 50
 """Streams that a finding names in its evidence."""
 
-_MOST_TOLD = 3
+_MAX_LISTED = 3
 """Streams whose keys a finding's detail names."""
 
 _DAMAGE = {
@@ -168,14 +168,14 @@ def _numbers_agree(cluster: Cluster, copy: StoredCopy) -> bool:
 
 def _finding(cluster: Cluster, node: Node, faulty: list[StoredCopy], state: str) -> Finding:
     streams = f"{verb(len(faulty), 'Stream', 'Streams')} {listing(dict.fromkeys(each.stream for each in faulty))}"
-    named = [each for each in faulty if each.affected.names][:_MOST_TOLD]
+    named = [each for each in faulty if each.affected.names][:_MAX_LISTED]
     affected = (f"Affected{f' in {each.stream}' if len(faulty) > 1 else ''}: {_names(each)}." for each in named)
     contested = dict.fromkeys(each.stream for each in faulty if each.is_contested)
     return node_finding(
         title=f"{streams} {state}",
         detail=" ".join(("A read fails or returns other data whenever this node serves it.", *affected)),
         nodes=(node.name,),
-        evidence=(entry for each in faulty[:_MOST_STREAMS] for entry in _evidence(node, each)),
+        evidence=(entry for each in faulty[:_MAX_STREAMS] for entry in _evidence(node, each)),
         remedies=_remedies(cluster, node, faulty),
         decision=f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
         if contested

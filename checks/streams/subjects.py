@@ -52,7 +52,7 @@ from ..remedies.requests import with_request
 _OF_SYMPHONY = "cirata.services.>"
 """Symphony responds on these subjects in every account, through an import."""
 
-_MOST_NAMED = 20
+_MAX_NAMED = 20
 
 
 @check("JS027", name="stream-takes-requests", severity=Severity.WARNING, needs=(Kind.JETSTREAM,))
@@ -123,7 +123,7 @@ def _takes_requests(cluster: Cluster, stream: Stream, taken: Sequence[tuple[str,
             *(EvidenceEntry(node, "JSZ", "no_ack, or other subjects", own) for node in nodes[:1]),
             *(
                 EvidenceEntry(node, "CONNZ", "no service", f"a client responds on {each.subject}")
-                for node, each in taken[:_MOST_NAMED]
+                for node, each in taken[:_MAX_NAMED]
             ),
         ),
         remedies=(

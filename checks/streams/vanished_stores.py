@@ -10,7 +10,7 @@ from ..common.wording import listing, verb
 from ..remedies.paths import storage_of
 from ..remedies.vanished import vanished_store_remedies
 
-_MOST_EVIDENCE = 200
+_MAX_EVIDENCE = 200
 
 
 @one_sample("a server never removes its own store while it runs")
@@ -60,7 +60,7 @@ def _evidence(vanished: VanishedStores) -> Iterator[EvidenceEntry]:
     """Yield the empty stores, and all that only they had. The title of a remedy names only the first few losses."""
     for node in vanished.nodes:
         yield EvidenceEntry(node.name, node.store.where, "a store", "missing or empty")
-    for copy in vanished.only_copies()[:_MOST_EVIDENCE]:
+    for copy in vanished.only_copies()[:_MAX_EVIDENCE]:
         yield EvidenceEntry("cluster", f"account {copy.account}", "a copy in an intact store", f"none of {copy.words}")
 
 

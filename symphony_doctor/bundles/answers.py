@@ -15,7 +15,7 @@ from symphony_doctor.bundles.files import BundleText
 from symphony_doctor.formats.nats.stream_meta import masked_text
 from symphony_doctor.formats.position import NOT_JSON
 
-MOST: Final = 64 * 1024 * 1024
+MAX_BYTES: Final = 64 * 1024 * 1024
 """Bytes of all answers together, packed; those that come after are counted and not kept."""
 
 _FAST: Final = 1
@@ -26,7 +26,7 @@ class Answers:
 
     __slots__ = ("_fingerprint", "_kept", "_left", "_most", "dropped")
 
-    def __init__(self, fingerprint: Callable[[str], str], most: int = MOST) -> None:
+    def __init__(self, fingerprint: Callable[[str], str], most: int = MAX_BYTES) -> None:
         self._fingerprint = fingerprint
         self._kept: list[tuple[str, str, bytes]] = []
         self._left = self._most = most

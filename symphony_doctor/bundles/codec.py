@@ -83,7 +83,7 @@ def codec(kind: object) -> Codec:
 
 
 _SCALARS: dict[type, tuple[type, ...]] = {str: (str,), bool: (bool,), int: (int,), float: (float, int)}
-_MOST_BITS = 64
+_MAX_BITS = 64
 _NAMES = {
     dict: "an object",
     list: "a list",
@@ -110,8 +110,8 @@ def _scalar(kind: type) -> Codec:
         # the exact type: a truth value is an integer to Python, and none to the model
         if type(value) not in accepted:
             raise CodecError(_NAMES[kind], _found(value))
-        if type(value) is int and value.bit_length() > _MOST_BITS:
-            raise CodecError(f"a number of {_MOST_BITS} bits", "a larger number")
+        if type(value) is int and value.bit_length() > _MAX_BITS:
+            raise CodecError(f"a number of {_MAX_BITS} bits", "a larger number")
         return value
 
     return Codec(_same, decode)

@@ -16,7 +16,7 @@ from symphony_doctor.bundles.manifest import Manifest
 from symphony_doctor.model.offers import PROGRAM
 
 COLLECTION: Final = "collection.json"
-MOST_BYTES: Final = 256 * 1024
+MAX_BYTES: Final = 256 * 1024
 
 _PROGRAM_PATH: Final = re.compile(r"(?:/[^\0]*/)?symphony-doctor[\w.-]*")
 _OF_SUDO: Final = re.compile(r"-[EH]{1,2}|--preserve-env(?:=[\w,]+)?")

@@ -12,9 +12,9 @@ from typing import Any, Final
 _BLOCK: Final = 64 * 1024
 PIECE_LIMIT: Final = 1024 * 1024
 """Characters of one value that is read at once; lists of many are read one by one."""
-_MOST_AHEAD: Final = 2 * PIECE_LIMIT
+_MAX_AHEAD: Final = 2 * PIECE_LIMIT
 _SPACE: Final = re.compile(r"[ \t\n\r]*")
-_MOST_REMEMBERED: Final = 256
+_MAX_REMEMBERED: Final = 256
 
 
 class PieceError(ValueError):
@@ -80,7 +80,7 @@ class JsonStream:
                     self._at = end
                     return value if self._change is None else self._change(value)
             size *= 2
-            if len(self._text) - self._at > _MOST_AHEAD:
+            if len(self._text) - self._at > _MAX_AHEAD:
                 raise PieceError(f"more than {PIECE_LIMIT:,} characters in one value") from None
 
     def decoded(self, decode: Callable[[Any], Any]) -> Any:  # noqa: ANN401 - whatever ``decode`` makes
@@ -95,7 +95,7 @@ class JsonStream:
         found = self._remembered.get(spelt)
         if found is None:
             found = decode(value)
-            if len(self._remembered) >= _MOST_REMEMBERED:
+            if len(self._remembered) >= _MAX_REMEMBERED:
                 self._remembered.clear()
             self._remembered[spelt] = found
         return found

@@ -33,7 +33,7 @@ REDACTION: Final = "redaction.json"
 
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}(?:/[A-Za-z0-9_][A-Za-z0-9._-]{0,99}){0,2}")
 _LATEST: Final = 2.0**35
-_MOST_VALUES: Final = 100_000
+_MAX_VALUES: Final = 100_000
 """In a manifest, which is read at once: ten thousand files need half of them."""
 
 
@@ -128,8 +128,8 @@ def _upgrade_from(schema: int) -> Callable[[Any], Any]:
 
 def read_manifest(data: bytes) -> Manifest:
     """Read a manifest; raise ``BundleError``, also where a newer doctor wrote it."""
-    if sum(map(data.count, (b",", b"[", b"{"))) > _MOST_VALUES:
-        raise BundleError(f"its {MANIFEST} contains more than {_MOST_VALUES:,} values")
+    if sum(map(data.count, (b",", b"[", b"{"))) > _MAX_VALUES:
+        raise BundleError(f"its {MANIFEST} contains more than {_MAX_VALUES:,} values")
     found = _checked(MANIFEST, lambda: json.loads(data))
     if not isinstance(found, dict) or found.get("kind") != KIND:
         raise BundleError(f"its {MANIFEST} is not from a support bundle")

@@ -11,7 +11,7 @@ from symphony_doctor.bundles.files import BundleFile
 from symphony_doctor.bundles.manifest import REDACTION
 from symphony_doctor.formats.secrets.find import FINGERPRINT
 
-_MOST_PLACES: Final = 50
+_MAX_PLACES: Final = 50
 """Places of one secret that are named; the others are counted."""
 
 
@@ -32,8 +32,8 @@ def mask_report(files: Iterable[BundleFile], kind_of: Callable[[str], str]) -> B
         {
             "fingerprint": mark,
             "kind": kind_of(mark),
-            "places": where[:_MOST_PLACES],
-            "further_places": max(0, len(where) - _MOST_PLACES),
+            "places": where[:_MAX_PLACES],
+            "further_places": max(0, len(where) - _MAX_PLACES),
         }
         for mark, where in sorted(places.items())
         if mark != "secret:empty"

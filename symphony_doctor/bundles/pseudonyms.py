@@ -206,7 +206,7 @@ _NAMED: Final = re.compile(r"[^=,/+]+")
 _NAMING_FIELDS: Final = frozenset({"Token.name", "Certificate.subject", "Certificate.issuer"})
 """Fields that name people and companies in several words, such as ``General Data Systems``."""
 _SPOKEN: Final = re.compile(r"[\w&.-]*[\w&]")
-_MOST_WORDS: Final = 6
+_MAX_WORDS: Final = 6
 
 _TITLE: Final = re.compile(
     r"(?:(?<=[a-z] )|(?<=[\"'`(\u201c\u2018]))(?:[^\W\d_a-z][\w&.-]{0,40} ){1,4}[^\W\d_a-z][\w&.-]{0,40}"
@@ -307,9 +307,9 @@ class Pseudonyms:
         if field in _NAMING_FIELDS and " " in text:
             for name in _NAMED.findall(text):
                 words = tuple(_SPOKEN.findall(name.lower()))
-                if 1 < len(words) <= _MOST_WORDS:
+                if 1 < len(words) <= _MAX_WORDS:
                     self._phrases.setdefault(words[0], set()).add(words)
-        if field not in _SENTENCES | _EXACT and text.count(" ") < _MOST_WORDS:
+        if field not in _SENTENCES | _EXACT and text.count(" ") < _MAX_WORDS:
             self.name(text)
         return text
 
@@ -395,7 +395,7 @@ class Pseudonyms:
             known = self._phrases.get(first[0].lower())
             if known is None or first.start() < end:
                 continue
-            following = tuple(each[0].lower() for each in words[at : at + _MOST_WORDS])
+            following = tuple(each[0].lower() for each in words[at : at + _MAX_WORDS])
             size = next((size for size in range(len(following), 1, -1) if following[:size] in known), 0)
             if size:
                 last = words[at + size - 1].end()

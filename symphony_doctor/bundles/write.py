@@ -69,13 +69,13 @@ HELD: Final = "it contained a secret that could not be masked"
 _FORMS: Final = {"json": Form.QUOTED, "html": Form.MARKUP}
 
 
-def clean(files: Iterable[BundleFile], known: Secrets) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
+def clean(files: Iterable[BundleFile], secrets: Secrets) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
     """Search each file for the secrets of this run, and mask them there; leave out the one that still holds one."""
     kept: list[BundleFile] = []
     left_out: list[Omitted] = []
     for each in files:
-        name = _clean_name(each.name, known, {other.name for other in kept})
-        masked = _clean(each, name, known)
+        name = _clean_name(each.name, secrets, {other.name for other in kept})
+        masked = _clean(each, name, secrets)
         if masked is None:
             left_out.append(Omitted(name, len(each.content), HELD))
         else:
@@ -83,24 +83,24 @@ def clean(files: Iterable[BundleFile], known: Secrets) -> tuple[list[BundleFile]
     return kept, tuple(left_out)
 
 
-def _clean(file: BundleFile, name: str, known: Secrets) -> BundleFile | None:
-    origin, _ = known.clean(file.origin)
+def _clean(file: BundleFile, name: str, secrets: Secrets) -> BundleFile | None:
+    origin, _ = secrets.clean(file.origin)
     is_profile = name.endswith(pprof.SUFFIX)
-    _register_seen(pprof.texts_of(file.content) if is_profile else file.content, known)
-    if not known.leaks(file.content, words=False):
+    _register_seen(pprof.texts_of(file.content) if is_profile else file.content, secrets)
+    if not secrets.leaks(file.content, words=False):
         same = name == file.name and origin == file.origin
         return file if same else BundleFile(name, file.content, origin)
     if is_profile:
         return None  # masking would break its lengths
     form = _FORMS.get(name.rpartition(".")[2], Form.PLAIN)
-    text, _ = known.clean(file.content.decode("utf-8", "replace"), form)
+    text, _ = secrets.clean(file.content.decode("utf-8", "replace"), form)
     # a second time, it finds nothing, or masking brings forth what it looks for
-    if known.clean(text, form)[1] and name != SNAPSHOT:
+    if secrets.clean(text, form)[1] and name != SNAPSHOT:
         return None
     return BundleFile(name, text.encode("utf-8", "backslashreplace"), origin)
 
 
-def _register_seen(content: bytes, known: Secrets) -> None:
+def _register_seen(content: bytes, secrets: Secrets) -> None:
     """Make known what is a secret by itself, whoever wrote it, so that it is masked wherever it stands."""
     text = content.decode("utf-8", "replace")
     if not secret_values.may_stand_alone(text):
@@ -108,39 +108,39 @@ def _register_seen(content: bytes, known: Secrets) -> None:
     for span in secret_values.find(text):
         secret = text[span.start : span.end]
         if span.kind in _BY_THEMSELVES or secret.startswith("eyJ"):
-            known.fingerprint(secret)
+            secrets.fingerprint(secret)
             # in JSON its lines end with an escape
-            known.fingerprint(secret.replace("\\n", "\n"))
+            secrets.fingerprint(secret.replace("\\n", "\n"))
 
 
 _BY_THEMSELVES: Final = frozenset({SecretKind.SEED, SecretKind.PRIVATE_KEY, SecretKind.PASSWORD_HASH})
 
 
-def _clean_name(name: str, known: Secrets, taken: set[str]) -> str:
+def _clean_name(name: str, secrets: Secrets, taken: set[str]) -> str:
     """Return the name of a file without secrets, which is one that a bundle may have and no other file has."""
-    masked, count = known.clean(name)
+    masked, count = secrets.clean(name)
     if not count:
         return name
     parts = masked.replace(":", "-").rpartition(".")
     chosen, number = "".join(parts), 2
     while chosen in taken or not is_safe_name(chosen):
-        if number > _MOST_NAMESAKES:
+        if number > _MAX_NAMESAKES:
             return f"file-{len(taken)}.{parts[2]}"
         chosen = f"{parts[0]}-{number}{parts[1]}{parts[2]}"
         number += 1
     return chosen
 
 
-_MOST_NAMESAKES: Final = 1000
+_MAX_NAMESAKES: Final = 1000
 
 
-def complete(manifest: Manifest, files: Iterable[BundleFile], known: Secrets) -> tuple[Manifest, list[BundleFile]]:
+def complete(manifest: Manifest, files: Iterable[BundleFile], secrets: Secrets) -> tuple[Manifest, list[BundleFile]]:
     """Return the manifest with every file in it, and all files with the manifest before them.
 
     What the manifest says is searched for the secrets of this run as well; the files were: see ``clean``.
     """
     every = list(files)
-    said, _ = known.clean_value(manifest)
+    said, _ = secrets.clean_value(manifest)
     manifest = replace(said, files=tuple(map(entry_of, every)))
     return manifest, [BundleFile(MANIFEST, to_json(Manifest, manifest)), *every]
 

@@ -1,1 +1,1 @@
-"""The frame of every change to a cluster: confirm, lock, diagnose again, stop nodes, record."""
+"""The session of every change to a cluster: confirm, lock, diagnose again, stop nodes, record."""

@@ -22,12 +22,12 @@ _OFTEN: Final = 0.1
 
 
 class Dialogue(Struct, frozen=True):
-    """Output without the ``known`` secrets, and confirmations by a person or by ``--yes``.
+    """Output without the ``secrets`` secrets, and confirmations by a person or by ``--yes``.
 
     With ``is_json``, all text goes to ``err``, because standard output gets a document.
     """
 
-    known: Secrets
+    secrets: Secrets
     yes: bool = False
     is_json: bool = False
     needs_terminal: bool = False
@@ -81,4 +81,4 @@ class Dialogue(Struct, frozen=True):
         return line.strip()
 
     def _clean(self, text: str) -> str:
-        return printable(self.known.clean(text)[0])
+        return printable(self.secrets.clean(text)[0])

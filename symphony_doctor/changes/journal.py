@@ -36,7 +36,7 @@ PLANNED, BEGAN, DONE, FAILED, REFUSED, UNDONE = "planned", "began", "done", "fai
 ADDED, REMOVED = "added", "removed"
 """Phases of a temporary signing key."""
 
-_MOST = 256 * 1024 * 1024
+_MAX_BYTES = 256 * 1024 * 1024
 
 
 class Entry(Struct, frozen=True):
@@ -145,7 +145,7 @@ class Journal:
 
     def entries(self) -> tuple[Entry, ...]:
         """Read all complete entries, oldest first. Raises ``InputError`` if the journal cannot be read."""
-        found = read_file(self.path, _MOST)
+        found = read_file(self.path, _MAX_BYTES)
         if isinstance(found, Missing):
             if found.is_absence:
                 return ()
@@ -197,10 +197,10 @@ class StepRecord(Struct, frozen=True):
         self.write(BEGAN, before=before)
 
 
-def open_journal(directory: Path, known: Secrets) -> Journal:
-    """Return the journal in a directory. None of the ``known`` secrets gets into it."""
+def open_journal(directory: Path, secrets: Secrets) -> Journal:
+    """Return the journal in a directory. None of the ``secrets`` secrets gets into it."""
     return Journal(
-        directory.absolute(), partial(known.leaks, words=False), lambda line: known.clean(line, Form.QUOTED)[0]
+        directory.absolute(), partial(secrets.leaks, words=False), lambda line: secrets.clean(line, Form.QUOTED)[0]
     )
 
 

@@ -17,7 +17,7 @@ from symphony_doctor.errors import LockedError, UsageError
 
 NAME = ".symphony-doctor.lock"
 _TRIES = 50
-_MOST = 4096
+_MAX_BYTES = 4096
 
 RENEWAL = 10.0
 """Seconds between two renewals of a lock."""
@@ -81,12 +81,12 @@ def _acquire(path: Path) -> int:
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
-            content = os.pread(handle, _MOST, 0)
+            content = os.pread(handle, _MAX_BYTES, 0)
             os.close(handle)
             raise LockedError(locked_message(content, path)) from None
         if _is_still(handle, path):
             if _is_held_remotely(handle):
-                content = os.pread(handle, _MOST, 0)
+                content = os.pread(handle, _MAX_BYTES, 0)
                 os.close(handle)
                 raise LockedError(locked_message(content, path))
             return handle
@@ -103,7 +103,7 @@ def locked_message(content: bytes, place: object) -> str:
 def _is_held_remotely(handle: int) -> bool:
     """Tell whether a doctor on another host holds the lock. It uses only the file, not ``flock``."""
     is_renewed = time.time() - os.fstat(handle).st_mtime < VALID
-    return is_renewed and b'"id"' in os.pread(handle, _MOST, 0)
+    return is_renewed and b'"id"' in os.pread(handle, _MAX_BYTES, 0)
 
 
 def _is_still(handle: int, path: Path) -> bool:

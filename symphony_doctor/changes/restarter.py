@@ -75,18 +75,18 @@ class Restarter:
         within: float = WITHIN,
         note: Callable[[str, Phase], None] = lambda *_: None,
     ) -> None:
-        self._change, self._frame, self.tell = change, change.frame, change.frame.dialogue.tell
+        self._change, self._session, self.tell = change, change.session, change.session.dialogue.tell
         self.consent, self.within, self.note = consent, within, note
 
     @property
     def cluster(self) -> Cluster:
         """Return the newest state."""
-        return self._frame.cluster
+        return self._session.cluster
 
     @property
     def seen(self) -> Diagnosis:
         """Return the newest report and the newest state."""
-        return self._frame.report, self.cluster
+        return self._session.report, self.cluster
 
     async def in_turn(self, names: Iterable[str], command: str = "", *, begun: Collection[str] = ()) -> None:
         """Restart nodes one at a time, in the order of ``in_order``. End at the first failure.
@@ -94,7 +94,7 @@ class Restarter:
         ``command`` runs while a node is down. The nodes that have ``begun`` were stopped by an earlier call, which has
         also run the command: they are only started and awaited.
         """
-        left, known = list(names), _missing_accounts(self._frame.report)
+        left, known = list(names), _missing_accounts(self._session.report)
         while left:
             name = self.current = in_order(self.cluster, left, begun)[0]
             left.remove(name)
@@ -106,14 +106,14 @@ class Restarter:
             else:
                 await self._restart(name, "" if name in begun else command, is_up_enough=is_up_enough)
             self.note(name, Phase.DONE)
-        await self._await_accounts(_missing_accounts(self._frame.report) - known)
+        await self._await_accounts(_missing_accounts(self._session.report) - known)
 
     async def _await_accounts(self, missing: set[str]) -> None:
         """Wait for the accounts that were created while a node was down. Its resolver gets them at its next sync."""
         if not missing:
             return
         self.tell(f"Waiting up to {self.within:g} s until all nodes have {plural(len(missing), 'new account')} ...")
-        if not await self._frame.wait_for(lambda report: missing.isdisjoint(_missing_accounts(report)), self.within):
+        if not await self._session.wait_for(lambda report: missing.isdisjoint(_missing_accounts(report)), self.within):
             self.tell(f"Some nodes still lack new accounts. {repair_advice()}")
 
     async def _restart(self, name: str, command: str, *, is_up_enough: bool) -> None:
@@ -127,7 +127,7 @@ class Restarter:
 
     async def _while_down(self, shell: NodeShell, command: str) -> None:
         name = shell.name
-        if node_of(await self._frame.observe(), name).is_up:
+        if node_of(await self._session.observe(), name).is_up:
             raise RestartFailed(f"{name} is still up, so the command was not run. {_wrong_service(shell, 'stop')}")
         self.note(name, Phase.RUNNING)
         self.tell(f"{name}: run the command ...")
@@ -139,7 +139,7 @@ class Restarter:
             ) from None
         self.note(name, Phase.STARTING)
         # the command can have changed the configuration or the store
-        if found := Gate(await self._frame.observe()).without_consent((name,), Operation.START, self.consent):
+        if found := Gate(await self._session.observe()).without_consent((name,), Operation.START, self.consent):
             raise RestartFailed(f"{name} is down, and was not started: {found[0].sentence}")
         await self._operate(shell, Operation.START)
 
@@ -147,13 +147,13 @@ class Restarter:
         """Move the leaders away from a node, and start, stop or restart it. Return the state right before that."""
         name = shell.name
         # no leader moves for a stop that would be refused
-        if found := await self._frame.objections((name,), operation, self.consent):
+        if found := await self._session.objections((name,), operation, self.consent):
             raise GateRefused((name,), operation, found[0])
         gate, node = Gate(self.cluster), node_of(self.cluster, name)
         if operation is Operation.START:
             self.note(name, Phase.STARTING)
         elif node.is_up and gate.has_quorum and gate.serves((name,)):
-            moved = await move_leaders(self._frame.keys, self.cluster, leads_of(self.cluster, node))
+            moved = await move_leaders(self._session.keys, self.cluster, leads_of(self.cluster, node))
             if moved != Moved():
                 self.tell(f"{name}: {_moved_words(moved)}")
         return await self._operate(shell, operation)
@@ -172,7 +172,7 @@ class Restarter:
             else:
                 await self._change.stop([shell], self.consent, operation, ready=ready)
         except NodeFailed as error:
-            before, after = self.seen, await self._frame.diagnose()
+            before, after = self.seen, await self._session.diagnose()
             is_up = node_of(self.cluster, name).is_up
             # something else has started it: the operator's command, or a doctor that was killed
             if is_up and operation is Operation.START:
@@ -188,7 +188,7 @@ class Restarter:
             return
         renewed.update(leads)
         self.tell(f"{name}: {plural(len(leads), 'replica')} stalled; change the leaders ...")
-        if (await move_leaders(self._frame.keys, self.cluster, leads.values())).without_access:
+        if (await move_leaders(self._session.keys, self.cluster, leads.values())).without_access:
             self.tell(f"{name}: no credentials for that. Use --temporary-keys or --repair-creds FILE")
 
     async def recover(
@@ -206,8 +206,8 @@ class Restarter:
         reported_at, renewed, obstacle = 0.0, set[tuple[str, str, str]](), ""
         await asyncio.sleep(1)
         async for attempt in polling.poll(every=1):
-            obstacle = wait.obstacle(await self._frame.diagnose(), is_up_enough=is_up_enough)
-            remains = _concerns(self._frame.report, name)
+            obstacle = wait.obstacle(await self._session.diagnose(), is_up_enough=is_up_enough)
+            remains = _concerns(self._session.report, name)
             is_old = wait.sees_more(self.cluster) and attempt.waited > timing.ELECTION
             if not obstacle and (is_up_enough or not remains or wait.is_over or is_old):
                 self.tell(f"{name}: {'restarted; some findings remain' if remains else 'healthy'}")
@@ -228,7 +228,7 @@ class Restarter:
         raise RestartFailed("\n".join((f"{name} did not return: {obstacle}", *_causes(self.seen, name))))
 
     def _shell(self, name: str) -> NodeShell:
-        if (shell := self._frame.shells.get(name)) is None:
+        if (shell := self._session.shells.get(name)) is None:
             raise RestartFailed(f"{name} cannot be restarted from here. Use --ssh, or --node for its directory")
         return shell
 

@@ -1,4 +1,4 @@
-"""Runs the commands of a node's service manager. Only the frame may import this, so that no stop avoids the gate."""
+"""Runs the commands of a node's service manager. Only the session may import this, so that no stop avoids the gate."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The frame of every change: plan, confirm, lock, diagnose again, run, record.
+"""The session of every change: plan, confirm, lock, diagnose again, run, record.
 
-A command plans with a ``Frame``, and runs its own phases in ``async with frame.change() as change``. Only that
-``Change`` can stop a node.
+A command plans with a ``ChangeSession``, and runs its own phases in ``async with session.change() as change``.
+Only that ``Change`` can stop a node.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Observer(Protocol):
         """Return the present state with the findings of some checks."""
 
 
-class Frame:
+class ChangeSession:
     """One command's view of its cluster, with its journal and its locks.
 
     ``cluster`` is the newest state, and ``report`` the newest result of the ``checks``.
@@ -92,7 +92,7 @@ class Frame:
         checks: Sequence[Check] = (),
     ) -> None:
         self.request, self.options, self.dialogue, self.checks = request, options, dialogue, checks
-        self.journal = open_journal(options.journal or default_directory(request.environment), dialogue.known)
+        self.journal = open_journal(options.journal or default_directory(request.environment), dialogue.secrets)
         self.locks = Locks(self.journal)
         self.cluster = Cluster(0.0, "", ())
         self.elections = timing.ELECTION
@@ -103,8 +103,8 @@ class Frame:
         self._slow_reads = request.slow_reads
         self._reporting: set[str] = set()
 
-    def at(self, request: Request) -> Frame:
-        """Return a frame for other nodes or addresses, which shares the journal and the locks."""
+    def at(self, request: Request) -> ChangeSession:
+        """Return a session for other nodes or addresses, which shares the journal and the locks."""
         other = copy.copy(self)
         other.request, other.cluster = request, Cluster(0.0, "", ())
         return other
@@ -225,10 +225,13 @@ class Frame:
 
 
 class Change:
-    """A confirmed change that holds the locks. Only ``Frame.change`` makes one. Its methods raise ``NodeFailed``."""
+    """A confirmed change that holds the locks. Only ``ChangeSession.change`` makes one.
 
-    def __init__(self, frame: Frame) -> None:
-        self.frame = frame
+    Its methods raise ``NodeFailed``.
+    """
+
+    def __init__(self, session: ChangeSession) -> None:
+        self.session = session
 
     async def stop(
         self,
@@ -245,8 +248,8 @@ class Change:
         names = [each.name for each in nodes]
         # no answer of the gate could prevent such a stop, and the wait for it would prolong the outage
         if names and not consent.is_outage:
-            await self.frame.observe()
-            if found := await self.frame.objections(names, operation, consent):
+            await self.session.observe()
+            if found := await self.session.objections(names, operation, consent):
                 raise GateRefused(names, operation, found[0])
         if ready is not None:
             await ready()
@@ -258,7 +261,7 @@ class Change:
         await self._control(node, Operation.START)
 
     async def _control(self, node: NodeShell, operation: Operation) -> None:
-        around = None if operation is Operation.STOP else self.frame.key_starts.pop(node.name, None)
+        around = None if operation is Operation.STOP else self.session.key_starts.pop(node.name, None)
         async with around() if around else nullcontext():
             await services.control(node, operation)
 

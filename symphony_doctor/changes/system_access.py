@@ -15,7 +15,7 @@ from symphony_doctor.changes import system_key
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.restarter import Restarter, operation_for
-from symphony_doctor.changes.session import Change, Frame, Outdated
+from symphony_doctor.changes.session import Change, ChangeSession, Outdated
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
@@ -189,28 +189,28 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
 
     Only the former raises a ``DoctorError``. The latter reports a failure, and the block continues without the account.
     """
-    frame, addition = change.frame, _Addition(change.frame, plan)
+    session, addition = change.session, _Addition(change.session, plan)
     try:
         await addition.begin()
         if plan.is_extra:
-            if plan.node in frame.key_starts:
+            if plan.node in session.key_starts:
                 await _restart(change, plan)
             await addition.finish()
         yield
         await addition.finish()
     finally:
-        frame.key_starts.pop(plan.node, None)
+        session.key_starts.pop(plan.node, None)
 
 
 async def _restart(change: Change, plan: KeyPlan) -> None:
-    frame, name = change.frame, plan.node
-    _, cluster = await frame.diagnose()
-    node, shells = cluster.node(name) or Node(name), frame.shells
+    session, name = change.session, plan.node
+    _, cluster = await session.diagnose()
+    node, shells = cluster.node(name) or Node(name), session.shells
     if why := _flaw(cluster, node, shells[name]) if name in shells else f"{name} is unreachable":
         raise Outdated(why)
     restarter, operation = Restarter(change, consent_to_restart(cluster, node, pauses=plan.pauses)), operation_for(node)
     is_up_enough = not Gate(cluster).has_quorum
-    async with frame.locks.held(others=[shells[name]]):
+    async with session.locks.held(others=[shells[name]]):
         before = await restarter.control(shells[name], operation)
         await restarter.recover(
             name, before, is_up_enough=is_up_enough, former=server_id(cluster, name), is_repair=True
@@ -226,15 +226,15 @@ class _Addition:
     """the key was written, and a node that was down may lack it"""
     _told = ""
 
-    def __init__(self, frame: Frame, plan: KeyPlan) -> None:
-        self._frame, self._plan = frame, plan
+    def __init__(self, session: ChangeSession, plan: KeyPlan) -> None:
+        self._session, self._plan = session, plan
 
     async def begin(self) -> None:
         """Spread the key if a server accepts it already. Otherwise, leave it to the next start of the node."""
         async with self._reporting():
-            node = self._frame.cluster.node(self._plan.node)
+            node = self._session.cluster.node(self._plan.node)
             if node is not None and _has_no_full_resolver(node):
-                self._frame.key_starts[node.name] = self._around_start
+                self._session.key_starts[node.name] = self._around_start
                 return
             await self._find()
             if await self._key.accepting():
@@ -242,10 +242,10 @@ class _Addition:
                 self._is_due = True
                 with suppress(RepairFailed):
                     if await self._spread(0.0):
-                        await self._frame.diagnose()
+                        await self._session.diagnose()
                         return
             if self._plan.node:
-                self._frame.key_starts[self._plan.node] = self._around_start
+                self._session.key_starts[self._plan.node] = self._around_start
             elif not self._is_due:
                 raise Outdated("no server accepts the key")
 
@@ -260,7 +260,7 @@ class _Addition:
                     await self._take_back(str(error))
                     raise
             self._is_due = False
-            await self._frame.diagnose()
+            await self._session.diagnose()
 
     @asynccontextmanager
     async def _around_start(self) -> AsyncIterator[None]:
@@ -276,18 +276,18 @@ class _Addition:
 
     async def _take_back(self, why: str) -> None:
         """Remove a key that only one server accepts: a diagnosis with it would see that server alone."""
-        key = replace(self._key, cluster=await self._frame.observe())
+        key = replace(self._key, cluster=await self._session.observe())
         if self._record is not None and len(await key.accepting()) == 1:
-            await key.remove(self._record.entry(journals.FAILED), self._frame.journal)
+            await key.remove(self._record.entry(journals.FAILED), self._session.journal)
             self._record = None
             raise RepairFailed(f"{key.node.name} could not pass it on, so it was removed again ({why})")
 
     async def _find(self) -> None:
-        frame = self._frame
-        self._key = await system_key.find(frame.access, frame.cluster, frame.request.seconds, self._plan.node)
+        session = self._session
+        self._key = await system_key.find(session.access, session.cluster, session.request.seconds, self._plan.node)
 
     def _begin_step(self) -> None:
-        journal, issued_at = self._frame.journal, self._key.jwt.issued_at
+        journal, issued_at = self._session.journal, self._key.jwt.issued_at
         key = self._key = self._key.with_key()
         public = nkey.public_of_seed(key.seed or "")
         earlier = (each for each in journal.entries() if each.action == system_key.ACTION)
@@ -298,7 +298,7 @@ class _Addition:
 
     async def _spread(self, seconds: float) -> bool:
         """Push the key as soon as a server accepts it. Return false if none does in time."""
-        without_login = self._frame.at(replace(self._frame.request, uses_seeds=False))
+        without_login = self._session.at(replace(self._session.request, uses_seeds=False))
         async for attempt in poll(seconds, 0.5):
             key = replace(self._key, cluster=await without_login.observe())
             if self._record is not None and (through := await key.accepting()):
@@ -308,7 +308,7 @@ class _Addition:
                 self._record.write(journals.DONE, words)
                 if words != self._told:
                     undo = doctor_line("fix undo", self._record.template.step)
-                    self._frame.dialogue.tell(f"{words}. To remove it: {undo}")
+                    self._session.dialogue.tell(f"{words}. To remove it: {undo}")
                 self._told = words
                 return True
             if any(each.loading for each in key.cluster.nodes):
@@ -326,4 +326,4 @@ class _Addition:
                 words += f". To remove what was written: {doctor_line('fix undo', self._record.template.step)}"
             if self._plan.is_extra:
                 raise KeyFailed(words) from None
-            self._frame.dialogue.tell(words)
+            self._session.dialogue.tell(words)

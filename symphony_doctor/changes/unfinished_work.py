@@ -28,7 +28,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import system_account
 
 _PATTERN: Final = "unfinished-*.json"
-_MOST_BYTES: Final = 4 * 1024 * 1024
+_MAX_BYTES: Final = 4 * 1024 * 1024
 
 
 class Work(Struct, frozen=True, kw_only=True):
@@ -86,7 +86,7 @@ def _read_unlocked(directory: Path) -> Iterator[tuple[Path, Work]]:
         try:
             with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:  # noqa: PTH123
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                work = msgspec.json.decode(file.read(_MOST_BYTES) or b"", type=Work)
+                work = msgspec.json.decode(file.read(_MAX_BYTES) or b"", type=Work)
         except (OSError, *NOT_JSON):
             continue
         yield path, work

@@ -8,10 +8,10 @@ import logging
 import os
 import platform
 import re
-import secrets
 import traceback
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from secrets import token_bytes
 from types import CodeType, TracebackType
 from typing import Any, Final
 
@@ -33,8 +33,8 @@ def traceback_of(error: BaseException, invocation: Invocation) -> str:
     """Return the tracebacks of an error and of its causes, without secrets."""
     text = "".join(_paragraphs(error, invocation.registries, set()))
     # the empty registry masks by pattern, which also covers a crash before any secret was read
-    for known in (*invocation.registries, Secrets(secrets.token_bytes(32))):
-        text = known.redact(text)
+    for secrets in (*invocation.registries, Secrets(token_bytes(32))):
+        text = secrets.redact(text)
     return text
 
 
@@ -134,7 +134,7 @@ def _message(error: BaseException, registries: Sequence[Secrets]) -> str:
     def is_harmless(quoted: str) -> bool:
         return names.issuperset(part[1:-1] for part in _PART.findall(quoted))
 
-    if any(known.is_in(_QUOTED.sub("", text)) for known in registries):
+    if any(secrets.is_in(_QUOTED.sub("", text)) for secrets in registries):
         # if the secret is an ordinary word of a known message, masking only that word would reveal it
         return "(message omitted: it contains a secret)"
     return _QUOTED.sub(lambda match: match[0] if is_harmless(match[0]) else "'...'", text)

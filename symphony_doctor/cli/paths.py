@@ -26,7 +26,7 @@ from symphony_doctor.sources.remote.container_host import (
 )
 from symphony_doctor.sources.remote.host import SshUrlError, is_host_name, is_remote, parse
 
-_MOST_NAMED: Final = 5
+_MAX_NAMED: Final = 5
 
 
 def balancer_file(path: Path, option: str = "--load-balancer") -> Path:
@@ -104,7 +104,7 @@ def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--no
     if not _is_node(path) and (inside := _nodes_in(path)):
         raise UsageError(
             f"{option}: {directory} is not the directory of a node, but contains some. Use {option} for each: "
-            f"{', '.join(map(str, inside[:_MOST_NAMED]))}"
+            f"{', '.join(map(str, inside[:_MAX_NAMED]))}"
         )
     if not _is_node(path) and has_data(path, LOCAL):
         from symphony_doctor.sources.discovery.local import configuration_of

@@ -13,7 +13,7 @@ import click
 from symphony_doctor.formats.times import TimeError, TimeForm, read_duration, read_time, trimmed
 
 TIME_FLAGS: Final = frozenset({"--since", "--until", "--at"})
-_MOST_WORDS: Final = 8
+_MAX_WORDS: Final = 8
 _DURATIONS: Final = "Expected a number of seconds or, for example, 500ms, 30s, 5m or 1h30m"
 _TIMES: Final = "Expected, for example, 1h30m, 14:08, yesterday or '2026-12-24 02:00 UTC'"
 
@@ -77,7 +77,7 @@ def join_pasted_times(arguments: Sequence[str]) -> list[str]:
         if flag in TIME_FLAGS:
             first = position if equals else position + 1
             words = [value, *joined[first + 1 :]] if equals else joined[first:]
-            end = first + _words_of_time(words[:_MOST_WORDS])
+            end = first + _words_of_time(words[:_MAX_WORDS])
             if end > first + 1:
                 joined[first:end] = [" ".join(joined[first:end])]
         position += 1

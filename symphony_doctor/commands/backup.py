@@ -105,16 +105,16 @@ def save(
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.backup.retention.policy import Retention
     from symphony_doctor.workflows.backup import save as backup_save
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
     encryption = encryption_of(recipients, passphrase_file)
     request = request_of(target, is_for_change=True)
     directory = directory or _required(request.backups)
     wanted = backup_save.SaveRequest(directory.absolute(), encryption, Retention(**keep) if keep else None, exclude)
-    frame = open_frame(request, options, is_json=is_json, needs_terminal=True)
-    document = run_interruptible(backup_save.save(wanted, frame))
+    session = open_session(request, options, is_json=is_json, needs_terminal=True)
+    document = run_interruptible(backup_save.save(wanted, session))
     if is_json:
-        write_json(document, frame.dialogue.known)
+        write_json(document, session.dialogue.secrets)
     return 0 if document["whole"] else 1
 
 

@@ -33,7 +33,7 @@ from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import UsageError
 
 if TYPE_CHECKING:
-    from symphony_doctor.changes.session import Frame
+    from symphony_doctor.changes.session import ChangeSession
     from symphony_doctor.sources.backups import Backup
 
 
@@ -95,11 +95,11 @@ def restore(
 
     if (keys or missing) and (options.confirmed or deleted_accounts):
         raise UsageError("--keys and --missing cannot be used with --yes-destructive or --deleted-accounts")
-    frame, backup = _open(directory, at, target, options, is_json)
+    session, backup = _open(directory, at, target, options, is_json)
     selection = Selection(accounts, streams, options.confirmed, deleted_accounts)
     if keys or missing:
-        return run_interruptible(KeyCommand(frame, backup, keys, missing).run(selection))
-    return run_interruptible(workflow.restore(backup, selection, frame))
+        return run_interruptible(KeyCommand(session, backup, keys, missing).run(selection))
+    return run_interruptible(workflow.restore(backup, selection, session))
 
 
 @click.command("diff", cls=GroupedCommand)
@@ -126,16 +126,16 @@ def diff(accounts: tuple[str, ...], streams: tuple[str, ...], keys: tuple[str, .
 
 def _open(
     directory: Path | None, at: datetime | None, target: Target, options: RepairOptions, is_json: bool
-) -> tuple[Frame, Backup]:
+) -> tuple[ChangeSession, Backup]:
     from symphony_doctor.sources.backups import open_backup
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
     request = request_of(target, is_for_change=True)
     if (directory := directory or request.backups) is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
-    frame, backup = open_frame(request, options, is_json=is_json), open_backup(directory, at)
+    session, backup = open_session(request, options, is_json=is_json), open_backup(directory, at)
     carry(backup=(str(backup.folder),))
-    return frame, backup
+    return session, backup
 
 
 @click.command("restore-node")
@@ -175,7 +175,7 @@ def restore_node(
     from symphony_doctor.sources.remote.host import is_remote, parse
     from symphony_doctor.sources.request import Request
     from symphony_doctor.workflows.backup import restore as workflow
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
     if sudo and not is_remote(target):
         use_local_sudo()
@@ -190,6 +190,6 @@ def restore_node(
     if place.is_only_host:
         raise UsageError(f"TARGET: {target!r} has no directory. Expected ssh://[USER@]HOST[:PORT]/DIR")
     shell = shell_of(node, place, os.environ, "")
-    frame = open_frame(Request(environment=os.environ), options, is_json=is_json)
+    session = open_session(Request(environment=os.environ), options, is_json=is_json)
     secret = partial(secret_for, backup.manifest.identity, key, passphrase_file)
-    return run_interruptible(workflow.restore_node(backup, secret, shell, frame))
+    return run_interruptible(workflow.restore_node(backup, secret, shell, session))

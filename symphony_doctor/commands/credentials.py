@@ -52,12 +52,12 @@ def command(
     from symphony_doctor.workflows.access_step import diagnosis
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.credentials import find_signer
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
     path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
     _check_output(path, force=force)
-    frame = open_frame(request_of(target, is_for_change=True), options, load_checks(()).checks)
-    signer = run_interruptible(find_signer(frame))
+    session = open_session(request_of(target, is_for_change=True), options, load_checks(()).checks)
+    signer = run_interruptible(find_signer(session))
     if signer is None:
         return 0
     now, lifetime = time.time(), expires or (_REPAIR_LASTS if repair else None)
@@ -70,8 +70,8 @@ def command(
         raise UsageError(f"cannot write {path}: {os_error_message(error)}") from None
     until = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
     click.echo(printable(f"Wrote {path}: system account, {'for repairs' if repair else 'read-only'}, {until}."))
-    if frame.locks.has_changed:
-        frame.dialogue.tell(f"Next: {diagnosis(frame)}")
+    if session.locks.has_changed:
+        session.dialogue.tell(f"Next: {diagnosis(session)}")
     return 0
 
 

@@ -66,17 +66,17 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
                 credentials=creds_file(lab.system_credentials),
             )
             _say("2. Diagnosing the healthy cluster:")
-            known = new_secrets()
-            report = await diagnose_cluster(request, checks, known, wait=30.0)
-            write(report, known, color=color)
+            secrets = new_secrets()
+            report = await diagnose_cluster(request, checks, secrets, wait=30.0)
+            write(report, secrets, color=color)
             if not report.is_healthy:
                 raise DemoFailed("the new cluster is not healthy")
             broken = await lab.break_(fault)
             _say(f"3. Breaking the cluster: {broken.text}.")
             _say("4. Diagnosing the cluster again:")
-            known = new_secrets()
-            report = await diagnose_cluster(request, checks, known)
-            write(report, known, color=color)
+            secrets = new_secrets()
+            report = await diagnose_cluster(request, checks, secrets)
+            write(report, secrets, color=color)
             if report.is_healthy:
                 raise DemoFailed("the diagnosis did not find the fault")
             _say("5. Repairing the cluster:")
@@ -84,8 +84,8 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
                 _say("The doctor cannot repair this fault. Follow the report.")
                 return
             _say("6. Verifying the repair:")
-            report = await diagnose_cluster(request, checks, known, wait=30.0)
-            write(report, known, color=color)
+            report = await diagnose_cluster(request, checks, secrets, wait=30.0)
+            write(report, secrets, color=color)
             if not report.is_healthy:
                 raise DemoFailed("the cluster is not healthy after the repair")
 
@@ -94,14 +94,14 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
     """Do as `fix --yes` with everybody's credentials, and restart where it says so; tell whether it did anything."""
     from symphony_doctor.sources.nats.credentials import creds_file
     from symphony_doctor.workflows.fix.repair import Repair
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)
-    frame = open_frame(request, repair_options, checks)
-    frame.dialogue = replace(frame.dialogue, err=click.echo)
-    repair = Repair(frame)
-    await repair.once((await frame.diagnose())[0])
+    session = open_session(request, repair_options, checks)
+    session.dialogue = replace(session.dialogue, err=click.echo)
+    repair = Repair(session)
+    await repair.once((await session.diagnose())[0])
     for outcome in repair.outcomes:
         if outcome.planned.step.waits:
             await lab.restart_node(outcome.planned.step["node"])

@@ -41,13 +41,13 @@ def command(target: Target, is_json: bool) -> int:
     request = request_of(target)
     if not request.directories and not request.bundles:
         raise UsageError("diff needs at least two nodes. Use --node DIR or --bundle FILE for each")
-    known = new_secrets()
-    cluster = run_interruptible(observe(replace(request, network=False, read_logs=False, read_data=False), known))
+    secrets = new_secrets()
+    cluster = run_interruptible(observe(replace(request, network=False, read_logs=False, read_data=False), secrets))
     found = config_differences(cluster)
     if is_json:
-        write_clean(differences_json(found), known, form=Form.QUOTED)
+        write_clean(differences_json(found), secrets, form=Form.QUOTED)
         for line in dict.fromkeys(unread_file_lines(cluster)):
             click.echo(line, err=True)
     else:
-        write_clean(list_differences(cluster, found), known)
+        write_clean(list_differences(cluster, found), secrets)
     return UNPROVEN if any(unread_file_lines(cluster, asked=True)) else 0

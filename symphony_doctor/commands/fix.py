@@ -123,8 +123,8 @@ def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.sources.request import Request
     from symphony_doctor.workflows.fix.undo import undo
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
-    frame = open_frame(Request(environment=os.environ), replace(options, restart=True))
+    session = open_session(Request(environment=os.environ), replace(options, restart=True))
     context = click.get_current_context()  # another thread needs it to mask the secrets that it reads
-    run_interruptible(undo(frame, step, lambda: context.invoke(request_of, target, is_for_change=True)))
+    run_interruptible(undo(session, step, lambda: context.invoke(request_of, target, is_for_change=True)))

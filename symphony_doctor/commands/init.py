@@ -72,8 +72,8 @@ def _other(node: Node, directories: tuple[NodeDirectory, ...]) -> Table:
     if node.client_url is not None and isinstance(node.greeting, Seen):
         why = "Its server responds. To read its files too, complete `dir`, and `ssh` if it is on another host."
         return Table(node.name, (Entry("nats", node.client_url), *files), why)
-    known = " and ".join(node.known_from) or "the other nodes"
-    return Table(node.name, files, f"Found through {known}, but unreachable from here.", proposed=True)
+    origins = " and ".join(node.known_from) or "the other nodes"
+    return Table(node.name, files, f"Found through {origins}, but unreachable from here.", proposed=True)
 
 
 def _top(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
@@ -157,19 +157,19 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
         raise UsageError(f"{output} already exists. Use --force to replace it, or --output FILE")
     check_writable(output)
     warn_of_suffix(output, "TOML")
-    request, known = _request(replace(target, no_inventory=True)), new_secrets()
-    cluster = run_interruptible(observe(request, known))
+    request, secrets = _request(replace(target, no_inventory=True)), new_secrets()
+    cluster = run_interruptible(observe(request, secrets))
     if request.network:
         further = advertised(request, cluster)
         if further:
-            request, cluster = run_interruptible(_with_further(request, further, known))
+            request, cluster = run_interruptible(_with_further(request, further, secrets))
     found = tables(request, cluster, os.environ)
     try:
         text = inventory_text(found, f"symphony-doctor {__version__} init")
         read_inventory(text.encode(), str(output))
     except UnicodeEncodeError:
         raise InputError("cannot write the inventory: a path is not valid UTF-8") from None
-    write_clean(text, known, output)
+    write_clean(text, secrets, output)
     if os.geteuid() == 0 and output.is_file():
         # under sudo, the doctor ignores an inventory of an ordinary user
         with suppress(OSError):
@@ -193,10 +193,10 @@ def _request(target: Target) -> Request:
             raise nowhere from None
 
 
-async def _with_further(request: Request, urls: tuple[str, ...], known: Secrets) -> tuple[Request, Cluster]:
+async def _with_further(request: Request, urls: tuple[str, ...], secrets: Secrets) -> tuple[Request, Cluster]:
     """Look again, with the servers that others tell of: those that answer have a name."""
     from symphony_doctor.sources.collect import server_address
 
     further = tuple(server_address(url, "connect_urls") for url in urls)
     again = replace(request, servers=(*request.servers, *further))
-    return again, await observe(again, known)
+    return again, await observe(again, secrets)

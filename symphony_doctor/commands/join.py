@@ -98,7 +98,7 @@ def command(
     from symphony_doctor.model.action import RepairRefused
     from symphony_doctor.workflows.join.run import JoinRequest, Mode, join
     from symphony_doctor.workflows.join.survey import has_unfinished_key, require_key_plan, survey, system_user_of
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
     if undo and (options.dry_run or config_only):
         raise UsageError("--undo cannot be used with --dry-run or --config-only")
@@ -117,29 +117,29 @@ def command(
         uses_seeds=not target.no_seeds,
     )
     given = login.credentials if wanted.is_any else ()
-    frame = open_frame(access, replace(options, credentials=(*options.credentials, *given)), needs_terminal=True)
-    start = run_interruptible(survey(_shells((primary, *others), inventory, target, options, replaced), frame))
+    session = open_session(access, replace(options, credentials=(*options.credentials, *given)), needs_terminal=True)
+    start = run_interruptible(survey(_shells((primary, *others), inventory, target, options, replaced), session))
     fitting = [each for each in login.credentials if each.account == start.account]
     # a user of the environment comes after one from a seed, because it may only be allowed to read
     found = [*fitting, *given] if given or isinstance(start.user, str) else [start.user]
-    lacks_key = not found or (found == [start.user] and has_unfinished_key(frame))
+    lacks_key = not found or (found == [start.user] and has_unfinished_key(session))
     if lacks_key and replaced and not target.no_seeds:
-        found, frame.request = [], replace(access, tls=start.tls)  # a node that starts anyway brings it
+        found, session.request = [], replace(access, tls=start.tls)  # a node that starts anyway brings it
     elif lacks_key and (mode is Mode.JOIN or (mode is Mode.DRY_RUN and replaced)):
         run_interruptible(read_nodes(start.shells, hosts))  # no restart for nodes that cannot be read
         try:
-            found = [run_interruptible(system_user_of(start.shells[0], frame))]
+            found = [run_interruptible(system_user_of(start.shells[0], session))]
         except RepairRefused as error:
             raise UsageError(f"cannot read and compare all streams: {error}") from None
     elif lacks_key and mode is Mode.DRY_RUN and start.is_up and not target.no_seeds:
-        run_interruptible(require_key_plan(start.shells[0], frame))
+        run_interruptible(require_key_plan(start.shells[0], session))
     # without --creds, --config-only and a dry run of nodes that are down need no server
     if found and (given or mode in {Mode.JOIN, Mode.UNDO} or (mode is Mode.DRY_RUN and start.is_up)):
-        frame.request = replace(access, credentials=found[0], tls=start.tls)
+        session.request = replace(access, credentials=found[0], tls=start.tls)
         print_notices(login.said if found[0] in login.credentials else ())
     backups = tuple(filter(None, (backup, inventory.backups if inventory is not None else None)))
     request = JoinRequest(start.shells, hosts, tuple(dict.fromkeys(replaced)), mode, backups)
-    return run_interruptible(join(request, frame))
+    return run_interruptible(join(request, session))
 
 
 def _prepare_access(texts: tuple[str, ...], inventory: LoadedInventory | None, target: Target) -> None:

@@ -46,15 +46,15 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     from symphony_doctor.workflows.next_command import credentials_command
 
     request = request_of(target)
-    known = new_secrets()
-    cluster = run_interruptible(observe(request, known))
+    secrets = new_secrets()
+    cluster = run_interruptible(observe(request, secrets))
     if missing := [name for name in names if cluster.node(name) is None]:
         nodes = ", ".join(printable(node.name) for node in cluster.nodes) or "none"
         raise UsageError(f"The cluster has no node {missing[0]}. Its nodes: {nodes}")
     found = stopping(cluster, names)
     # a restart can give the lead to a copy that lacks messages
     if (found.needs_second_sample or Copies(cluster).doubtful) and request.is_live:
-        found = stopping(run_interruptible(sampled_again(cluster, partial(observe, request, known))), names)
+        found = stopping(run_interruptible(sampled_again(cluster, partial(observe, request, secrets))), names)
     text = (
         json.dumps(stopping_document(found), indent=2)
         if is_json
@@ -63,7 +63,7 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     if not is_json and found.is_safe and found.unknown and is_blind(cluster):
         making = credentials_command(cluster, request)
         text += f"\nTo see all streams, run `{shell_line(*making)}` once." if making else "\nUse --creds FILE."
-    write_clean(f"{text}\n", known)
+    write_clean(f"{text}\n", secrets)
     if not found.is_safe:
         return NO
     return UNKNOWN if found.unknown else 0

@@ -38,6 +38,6 @@ def command(target: Target, reporting: ReportOptions) -> int:
     checks = choose(Loaded(loaded.of_probe, loaded.broken), codes(reporting.selected), codes(reporting.ignored))
     if reporting.output is not None:
         check_writable(reporting.output)
-    known = new_secrets()
-    probing = probe_cluster(request, checks, known, problems=not_loaded(loaded), wait=reporting.wait or 0.0)
-    return reporting.finish(run_interruptible(probing), known)
+    secrets = new_secrets()
+    probing = probe_cluster(request, checks, secrets, problems=not_loaded(loaded), wait=reporting.wait or 0.0)
+    return reporting.finish(run_interruptible(probing), secrets)

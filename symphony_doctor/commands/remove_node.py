@@ -56,15 +56,15 @@ def command(target: Target, name: str, options: RepairOptions, is_json: bool) ->
     from symphony_doctor.safety.gate import Consent
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.remove_node import NodeRemoval
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
     request = request_of(target, is_for_change=True)
     if not request.network or request.bundles:
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
     checks = load_checks(None, request.judging).checks
-    frame = open_frame(request, options, checks, is_json=is_json, needs_terminal=True)
-    result = run_interruptible(NodeRemoval(name, frame, Consent(pauses=options.allow_pause)).run())
-    frame.dialogue.tell(result_text(result))
+    session = open_session(request, options, checks, is_json=is_json, needs_terminal=True)
+    result = run_interruptible(NodeRemoval(name, session, Consent(pauses=options.allow_pause)).run())
+    session.dialogue.tell(result_text(result))
     if is_json:
-        write_json(result_document(result), frame.dialogue.known)
+        write_json(result_document(result), session.dialogue.secrets)
     return 0 if result.status in {Status.REMOVED, Status.PLANNED} else 1

@@ -76,15 +76,15 @@ def command(
     from symphony_doctor.safety.gate import Consent
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
-    from symphony_doctor.workflows.sessions import open_frame
+    from symphony_doctor.workflows.sessions import open_session
 
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")
     request, consent = request_of(target, is_for_change=True), Consent(allow_pause, allow_unknown, options.confirmed)
-    frame = open_frame(request, options, load_checks(None, request.judging).checks, is_json=is_json)
+    session = open_session(request, options, load_checks(None, request.judging).checks, is_json=is_json)
     wanted = RestartOptions(names, while_down or "", consent, WITHIN if wait is None else wait, resumes=not no_resume)
-    result = run_interruptible(RollingRestart(frame, wanted).run())
-    frame.dialogue.tell(result.message)
+    result = run_interruptible(RollingRestart(session, wanted).run())
+    session.dialogue.tell(result.message)
     if is_json:
-        write_json(msgspec.to_builtins(result), frame.dialogue.known)
+        write_json(msgspec.to_builtins(result), session.dialogue.secrets)
     return result.status

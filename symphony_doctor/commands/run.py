@@ -63,7 +63,7 @@ from symphony_doctor.workflows.diagnose import diagnose_cluster, new_secrets, wr
 if TYPE_CHECKING:
     from symphony_doctor.reports.json_v1 import ReportV1
 
-_MOST_CHANGES = 6
+_MAX_CHANGES = 6
 _KEPT = 10
 _USUAL_PAUSE = 5.0
 _LONGEST_PAUSE = 60.0
@@ -90,17 +90,17 @@ class ReportOptions(Struct, frozen=True):
     checks_directories: tuple[Path, ...] = ()
     wait: float | None = None
 
-    def write(self, report: Report, known: Secrets) -> None:
+    def write(self, report: Report, secrets: Secrets) -> None:
         """Write the report to its file or to standard output."""
         verbosity = -1 if self.quiet else self.verbose + bool(self.verbose and is_debugging())
-        write(report, known, format_=self.format_, output=self.output, color=not self.no_color, verbosity=verbosity)
+        write(report, secrets, format_=self.format_, output=self.output, color=not self.no_color, verbosity=verbosity)
 
     def finish(
-        self, report: Report, known: Secrets, *, has_failed_repair: bool = False, shown: Report | None = None
+        self, report: Report, secrets: Secrets, *, has_failed_repair: bool = False, shown: Report | None = None
     ) -> int:
         """Write the final report, or the one that is ``shown`` in its place, and return its exit status."""
         report = narrow(report, self.baseline)
-        self.write(report if shown is None else narrow(shown, self.baseline), known)
+        self.write(report if shown is None else narrow(shown, self.baseline), secrets)
         return exit_status(report, Severity[self.fail_on.upper()], self.format_, has_failed_repair=has_failed_repair)
 
 
@@ -193,7 +193,7 @@ REPAIRS: Final = change_options(
 async def keep_watching(
     run_checks: Callable[..., Awaitable[Report]],
     request: Request,
-    known: Secrets,
+    secrets: Secrets,
     *,
     every: float | None,
     color: bool,
@@ -207,7 +207,7 @@ async def keep_watching(
     """
     color = is_colored(color=color)
     before: Report | None = None
-    changes: deque[str] = deque(maxlen=_MOST_CHANGES)
+    changes: deque[str] = deque(maxlen=_MAX_CHANGES)
     async with node_hosts(request.directories, request.environment) as hosts, Session() as session:
         while True:
             began, used = time.monotonic(), _processor_seconds()
@@ -219,36 +219,36 @@ async def keep_watching(
             if save is not None:
                 save(report)
             else:
-                _show(shown, lines, changes, known, color=color)
+                _show(shown, lines, changes, secrets, color=color)
             if capture is not None and (words := await capture(report)):
                 changes.append(line := f"{time.strftime('%H:%M:%S', time.gmtime())} {one_line(words)}")
-                _show(shown, [line], changes, known, color=color)
+                _show(shown, [line], changes, secrets, color=color)
             before = shown
             pause = every or watch_pause(_processor_seconds() - used, is_healthy=report.is_healthy)
             await asyncio.sleep(max(0.1, pause - (time.monotonic() - began)))
             await hosts.reconnect()
 
 
-def _show(report: Report, lines: list[str], changes: Iterable[str], known: Secrets, *, color: bool) -> None:
+def _show(report: Report, lines: list[str], changes: Iterable[str], secrets: Secrets, *, color: bool) -> None:
     """Redraw a terminal, with the latest ``changes`` above the verdict; elsewhere print the new ``lines``."""
     if is_screen(sys.stdout):
         from symphony_doctor.reports.text.screen import to_screen
 
         page = to_screen(report, width=shutil.get_terminal_size().columns, color=color, changes=tuple(changes))
-        write_clean(_CLEARED + page, known)
+        write_clean(_CLEARED + page, secrets)
     elif lines:
-        write_clean("".join(f"{line}\n" for line in lines), known)
+        write_clean("".join(f"{line}\n" for line in lines), secrets)
     sys.stdout.flush()
 
 
 def _capturing(
-    directory: Path | None, keep: int, request: Request, known: Secrets
+    directory: Path | None, keep: int, request: Request, secrets: Secrets
 ) -> Callable[[Report], Awaitable[str]] | None:
     if directory is None:
         return None
     from symphony_doctor.workflows.capture import Capturer
 
-    return Capturer(directory, keep, request, known).consider
+    return Capturer(directory, keep, request, secrets).consider
 
 
 def watch_pause(used: float, *, is_healthy: bool) -> float:
@@ -330,7 +330,7 @@ def diagnose(
         check_writable(output)
     repair_options = replace(options, findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
-    known, problems = new_secrets(), not_loaded(loaded)
+    secrets, problems = new_secrets(), not_loaded(loaded)
     journal = options.journal or default_directory(request.environment)
 
     def marked(report: Report) -> Report:
@@ -338,23 +338,27 @@ def diagnose(
         return replace(report, is_narrowed=request.verification is None and len(report.results) < len(loaded.checks))
 
     async def run_checks(request: Request, **options: Any) -> Report:  # noqa: ANN401 - passed on
-        return marked(await diagnose_cluster(request, checks, known, journal, problems=problems, **options))
+        return marked(await diagnose_cluster(request, checks, secrets, journal, problems=problems, **options))
 
     if fix:
         from symphony_doctor.workflows.fix.repair import diagnose_and_repair
-        from symphony_doctor.workflows.sessions import open_frame
+        from symphony_doctor.workflows.sessions import open_session
 
-        frame = open_frame(request, repair_options, loaded.checks, problems, known=known, is_json=not say_on_stdout)
+        session = open_session(
+            request, repair_options, loaded.checks, problems, secrets=secrets, is_json=not say_on_stdout
+        )
         shown = choose(loaded, (), codes(reporting.ignored)) if format_ == "terminal" and output is None else ()
         plugins = providers(reporting.checks_directories)
-        done = run_interruptible(diagnose_and_repair(frame, checks, plugins, wait or 0.0, shown=shown))
+        done = run_interruptible(diagnose_and_repair(session, checks, plugins, wait or 0.0, shown=shown))
         if done.shown is None and say_on_stdout and not reporting.verbose:
             reporting = replace(reporting, quiet=True)
         return reporting.finish(
-            marked(done.report), known, has_failed_repair=done.has_failed, shown=done.shown and marked(done.shown)
+            marked(done.report), secrets, has_failed_repair=done.has_failed, shown=done.shown and marked(done.shown)
         )
     if watch:
-        save = partial(reporting.write, known=known) if output else None
-        repeat = partial(keep_watching, run_checks, request, known, every=watching.every, color=not reporting.no_color)
-        run_interruptible(repeat(save=save, capture=_capturing(capture, keep or _KEPT, request, known)))
-    return reporting.finish(run_interruptible(run_checks(request, wait=wait or 0.0, stoppable=True)), known)
+        save = partial(reporting.write, secrets=secrets) if output else None
+        repeat = partial(
+            keep_watching, run_checks, request, secrets, every=watching.every, color=not reporting.no_color
+        )
+        run_interruptible(repeat(save=save, capture=_capturing(capture, keep or _KEPT, request, secrets)))
+    return reporting.finish(run_interruptible(run_checks(request, wait=wait or 0.0, stoppable=True)), secrets)

@@ -31,10 +31,10 @@ def command(target: Target) -> int:
     from symphony_doctor.reports.access import access_page
 
     request = request_of(target)
-    known = new_secrets()
+    secrets = new_secrets()
     loaded = load_checks(None, request.judging)
-    diagnosis = diagnose_with_snapshot(request, loaded.checks, known, problems=not_loaded(loaded), confirms=True)
+    diagnosis = diagnose_with_snapshot(request, loaded.checks, secrets, problems=not_loaded(loaded), confirms=True)
     report, cluster = run_interruptible(diagnosis)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
-    write_clean(access_page(cluster, report, loaded.checks, width=width), known)
+    write_clean(access_page(cluster, report, loaded.checks, width=width), secrets)
     return UNPROVEN if report.is_unproven else 0

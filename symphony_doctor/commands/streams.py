@@ -55,8 +55,8 @@ def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], f
     )
 
     request = request_of(target)
-    known = new_secrets()
-    cluster = with_assigned_streams(run_interruptible(observe(replace(request, reads_meta_log=True), known)))
+    secrets = new_secrets()
+    cluster = with_assigned_streams(run_interruptible(observe(replace(request, reads_meta_log=True), secrets)))
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else _PIPE_WIDTH
     missing = tuple(unknown_stream_lines(cluster))
     with checking_notice(cluster):
@@ -64,7 +64,7 @@ def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], f
         document = (
             streams_json(cluster, rows) if is_json else list_streams(cluster, rows, problems=missing, width=width)
         )
-    write_clean(document, known, form=Form.QUOTED if is_json else Form.PLAIN)
+    write_clean(document, secrets, form=Form.QUOTED if is_json else Form.PLAIN)
     for line in missing if is_json else ():
         click.echo(line, err=True)
     return UNPROVEN if any(unknown_stream_lines(cluster, asked=True)) or not cluster.nodes else 0

@@ -65,20 +65,20 @@ def command(
       symphony-doctor timeline --since 2h --until 2026-12-24T03:00+01:00
       symphony-doctor timeline --bundle node1.tar.gz --bundle node2.tar.gz
     """  # noqa: D301 - \b keeps click from joining lines
-    request, known = request_of(target), new_secrets()
+    request, secrets = request_of(target), new_secrets()
     # the repairs of this machine are not those of somebody else's bundle
     repairs = journal or (None if request.bundles else default_directory(request.environment))
-    timeline, cluster = run_interruptible(past_of(request, since, until, repairs, known))
-    (timeline, name), masked = known.clean_value((timeline, cluster.name))
+    timeline, cluster = run_interruptible(past_of(request, since, until, repairs, secrets))
+    (timeline, name), masked = secrets.clean_value((timeline, cluster.name))
     if is_json:
         document = json.dumps(timeline_document(timeline, name), indent=2) + "\n"
     else:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
         document = timeline_screen(timeline, name, width=width, color=is_colored(color=not no_color), verbose=verbose)
     for line in cluster.unseen:
-        click.echo(known.redact(one_line(line)), err=True)
+        click.echo(secrets.redact(one_line(line)), err=True)
     form = Form.QUOTED if is_json else Form.PLAIN
-    write_clean(ascii_only(document) if is_ascii() else document, known, form=form, masked=masked)
+    write_clean(ascii_only(document) if is_ascii() else document, secrets, form=form, masked=masked)
     failed = any(
         isinstance(node.log, Missing) and node.log.state is not State.NOT_ASKED and not node.log.is_absence
         for node in cluster.nodes

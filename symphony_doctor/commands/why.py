@@ -91,7 +91,7 @@ class _Presentation(Struct, frozen=True):
     verbose: bool
     no_color: bool
 
-    def write(self, to_screen: Callable[..., str], to_json: Callable[[], str], known: Secrets, masked: int) -> None:
+    def write(self, to_screen: Callable[..., str], to_json: Callable[[], str], secrets: Secrets, masked: int) -> None:
         """Write the answer to its file or to standard output. ``to_screen`` takes the width and ``color``."""
         from symphony_doctor.why.report import embedded
 
@@ -102,7 +102,7 @@ class _Presentation(Struct, frozen=True):
             document = to_ascii(document) if is_ascii() else document
         else:
             document = embedded(to_screen(WIDTH, color=False), self.format_)
-        write_clean(document, known, self.output, form=FORMS.get(self.format_, Form.PLAIN), masked=masked)
+        write_clean(document, secrets, self.output, form=FORMS.get(self.format_, Form.PLAIN), masked=masked)
 
 
 def _error_text(words: tuple[str, ...], *, has_names: bool) -> str:
@@ -123,13 +123,13 @@ def _error_text(words: tuple[str, ...], *, has_names: bool) -> str:
     return as_utf8(content).decode("utf-8", "replace")
 
 
-def _explain(complaint: Complaint, presentation: _Presentation, known: Secrets) -> None:
+def _explain(complaint: Complaint, presentation: _Presentation, secrets: Secrets) -> None:
     """Write the meaning of an error, for a machine without a cluster."""
     from symphony_doctor.why.without_cluster import to_document, to_screen
 
     error = known_error(complaint.error) or KnownError()
-    shown, masked = known.clean_value(replace(complaint, error=known.redact(complaint.error)))
-    presentation.write(partial(to_screen, shown, error), partial(to_document, shown, error), known, masked)
+    shown, masked = secrets.clean_value(replace(complaint, error=secrets.redact(complaint.error)))
+    presentation.write(partial(to_screen, shown, error), partial(to_document, shown, error), secrets, masked)
     sys.stdout.flush()
 
 
@@ -182,7 +182,7 @@ def command(
 
     if as_user is not None and has_secret(str(as_user)):
         raise UsageError(f"--as: {MASK} is a seed or a JWT, not a path. {_USE_A_FILE}")
-    known = new_secrets()
+    secrets = new_secrets()
     complaint = complaint_of(_error_text(words, has_names=names != Complaint() or as_user is not None), names)
     if complaint == Complaint() and as_user is None:
         raise UsageError("Give an error text, or a name with --account, --bucket, --stream, --subject or --consumer")
@@ -195,17 +195,17 @@ def command(
         request = request_of(target)
     except NoClusterError:
         if complaint.error:
-            _explain(complaint, presentation, known)
+            _explain(complaint, presentation, secrets)
         raise
     if not request.network and (listen or user):
         raise UsageError("--listen and --as need the running cluster, and cannot be used with --bundle or --offline")
     loaded = load_checks(None, request.judging)
-    result = run_interruptible(find_cause(request, loaded.checks, known, complaint, user, listen, not_loaded(loaded)))
-    result, masked = known.clean_value(
-        replace(result, complaint=replace(result.complaint, error=known.redact(result.complaint.error)))
+    result = run_interruptible(find_cause(request, loaded.checks, secrets, complaint, user, listen, not_loaded(loaded)))
+    result, masked = secrets.clean_value(
+        replace(result, complaint=replace(result.complaint, error=secrets.redact(result.complaint.error)))
     )
     screen = partial(to_screen, result, verbose=presentation.verbose)
-    presentation.write(screen, partial(to_document, result), known, masked)
+    presentation.write(screen, partial(to_document, result), secrets, masked)
     threshold = Severity[fail_on.upper()]
     has_failed = result.answer.failed is not None and threshold <= Severity.ERROR
     return exit_status(result.report, threshold, has_failed_repair=has_failed) or 3 * result.answer.is_unproven

@@ -33,10 +33,10 @@ def carry(**options: object) -> None:
     click.get_current_context().with_resource(carrying(**options))
 
 
-def remember(known: Secrets) -> Secrets:
+def remember(secrets: Secrets) -> Secrets:
     """Let the crash log of this call mask the secrets of a registry; return the registry."""
     context = click.get_current_context(silent=True)
     invocation = context.find_object(Invocation) if context is not None else None
     if invocation is not None:
-        invocation.registries.append(known)
-    return known
+        invocation.registries.append(secrets)
+    return secrets

@@ -50,14 +50,14 @@ def check_writable(path: Path) -> None:
         raise UsageError(f"--output: {path}: permission denied")
 
 
-def write_json(document: object, known: Secrets) -> None:
+def write_json(document: object, secrets: Secrets) -> None:
     """Write a JSON document to standard output, as ``write_clean`` does."""
-    write_clean(f"{json.dumps(document, indent=2)}\n", known)
+    write_clean(f"{json.dumps(document, indent=2)}\n", secrets)
 
 
 def write_clean(
     document: str | Iterable[str],
-    known: Secrets,
+    secrets: Secrets,
     output: Path | None = None,
     *,
     form: Form = Form.PLAIN,
@@ -74,7 +74,7 @@ def write_clean(
         for part in parts:
             if last:
                 yield last
-            last, count = known.clean(part, form)
+            last, count = secrets.clean(part, form)
             places += count
         # before the last part: a terminal ends with the verdict
         warn_of_masked("report", places)

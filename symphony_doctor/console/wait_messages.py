@@ -12,11 +12,11 @@ from symphony_doctor.reports.waiting import waiting_lines
 from symphony_doctor.secrets.redaction import Secrets
 
 
-def tell_waiting(before: Report | None, now: Report, checks: Iterable[Check], left: float, known: Secrets) -> None:
+def tell_waiting(before: Report | None, now: Report, checks: Iterable[Check], left: float, secrets: Secrets) -> None:
     """Say what is still waited for, with ``left`` seconds to go, where that has changed since ``before``."""
     transient = frozenset(check.code for check in checks if check.transient)
     for line in waiting_lines(before, now, transient, max(0.0, left)):
-        click.echo(known.redact(line), err=True)
+        click.echo(secrets.redact(line), err=True)
 
 
 def tell_interrupted() -> None:

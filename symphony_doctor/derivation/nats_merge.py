@@ -29,7 +29,7 @@ _DECIDED: Final = (("server_name",), ("system_account",), ("cluster", "name"))
 """Settings that have only one right value."""
 _ESSENTIAL: Final = frozenset({"server_name", "cluster", "jetstream", "operator", "resolver", "resolver_preload"})
 _EMPTY: Final = frozenset({'""', "''", "[]"})
-_MOST_PROBLEMS: Final = 50
+_MAX_PROBLEMS: Final = 50
 
 
 def mended_config(own: str, model: str, peers: Sequence[str], faulty_lines: Iterable[int], store: str) -> str:
@@ -154,7 +154,7 @@ class _Merger:
 
     def resolve_problems(self) -> None:
         """Replace or remove each setting that the server refuses. Raises ``EditError`` if one stays."""
-        for _ in range(_MOST_PROBLEMS):
+        for _ in range(_MAX_PROBLEMS):
             config = parsed(self.text, NATS)
             refused = [problem for problem in (*problems(config), *start_problems(config, None)) if not problem.warning]
             # the model runs, so its server's version accepts what the model has

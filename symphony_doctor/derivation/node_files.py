@@ -33,7 +33,7 @@ from symphony_doctor.sources.task_group import TaskGroup
 NATS, SYMPHONY = "nats.config", "symphony.config"
 CLUSTER: Final = "symphony-cluster"
 _UI: Final = ("network", "uiport")
-_MOST_PORT: Final = 65535
+_MAX_PORT: Final = 65535
 _LABEL: Final = re.compile(r"(?!symphony)[A-Za-z][A-Za-z0-9-]*")
 """A host or directory name that can serve as a server name. Most directories are called symphony, so that cannot."""
 
@@ -366,7 +366,7 @@ class _Ports:
         if port is None:
             port = next(
                 each
-                for each in range(own or usual, _MOST_PORT)
+                for each in range(own or usual, _MAX_PORT)
                 if each not in taken
                 and (each not in self._wanted[node.machine])
                 and (node.machine not in self._here or _is_free(each))

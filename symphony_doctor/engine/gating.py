@@ -30,7 +30,7 @@ COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 
 _STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
 _FORBID: Final = COMING_BACK | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
-_MOST: Final = 3
+_MAX_LISTED: Final = 3
 
 
 class Gating:
@@ -122,8 +122,8 @@ class Gating:
         steps = ((each.operation, each.node) for each in remedy.procedure if each.operation and each.node)
         risks = self._holdings.lost_in_turn(steps)
         lost = [each.words for each in risks if isinstance(each, OnlyCopy)]
-        if len(lost) > _MOST:
-            lost[_MOST:] = [f"{len(lost) - _MOST} more (see {doctor_command('ok-to-stop')})"]
+        if len(lost) > _MAX_LISTED:
+            lost[_MAX_LISTED:] = [f"{len(lost) - _MAX_LISTED} more (see {doctor_command('ok-to-stop')})"]
         # without access to a server every remedy would have the same doubt: the report lists that only once
         answering = {node.name for node in self._cluster.nodes if isinstance(node.jetstream, Seen)}
         doubts = (danger_words(each) for each in risks if isinstance(each, PossibleLoss) and each.node in answering)

@@ -22,7 +22,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.finding import Finding, Gap, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding, Status
 
-_MOST_NAMED: Final = 3
+_MAX_NAMED: Final = 3
 """Unconfirmed findings of one check whose titles a report shows."""
 
 _CONFIGURATION: Final = frozenset({
@@ -154,5 +154,5 @@ def _note(findings: Sequence[Finding]) -> Finding:
 
 
 def _titles(findings: Sequence[Finding]) -> str:
-    more = f" (and {len(findings) - _MOST_NAMED:,} more)" if len(findings) > _MOST_NAMED else ""
-    return "; ".join(each.title for each in findings[:_MOST_NAMED]) + more
+    more = f" (and {len(findings) - _MAX_NAMED:,} more)" if len(findings) > _MAX_NAMED else ""
+    return "; ".join(each.title for each in findings[:_MAX_NAMED]) + more

@@ -24,7 +24,7 @@ from symphony_doctor.model.report import CheckResult, Status
 DEADLINE = 20.0
 """Seconds of CPU time that one check may take: over a hundred times what the slowest needs on a large cluster."""
 
-MOST_FINDINGS = 100_000
+MAX_FINDINGS = 100_000
 """Findings and gaps that one check may yield before it is taken for one that never ends, or two for each stream."""
 
 _NO_NODE = Missing.of(Reason.NO_CONNECTION, detail="no node found")
@@ -141,7 +141,7 @@ def _run_one(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) ->
     gaps: list[Gap] = []
     parts: dict[Any, Any] = {}
     crash = ""
-    most = max(MOST_FINDINGS, 2 * len(cluster.streams))
+    most = max(MAX_FINDINGS, 2 * len(cluster.streams))
     began = time.perf_counter()
     try:
         for said in results_of(check, cluster, thresholds):

@@ -24,9 +24,9 @@ from symphony_doctor.model.words import first_few, join_names, plural
 _FEWEST: Final = 3
 """Findings of one check that are worth a summary."""
 
-_MOST_NAMED: Final = 3
-_MOST_EVIDENCE: Final = 20
-_MOST_REQUESTS: Final = 50
+_MAX_NAMED: Final = 3
+_MAX_EVIDENCE: Final = 20
+_MAX_REQUESTS: Final = 50
 """Remedies that a summary joins. Nobody types more by hand."""
 
 _BY_OBJECT: Final = frozenset({"prometheus", "junit", "sarif"})
@@ -122,14 +122,14 @@ def _summary(group: _Group, names: dict[str, str]) -> ReportedFinding:
         subject = Subject("account", group.account) if group.account else Subject("cluster", first.name)
     if group.account:
         place += f" in account {names.get(group.account) or group.account}"
-    objects = first_few(dict.fromkeys(each.finding.subject.name for each in group.members), _MOST_NAMED)
+    objects = first_few(dict.fromkeys(each.finding.subject.name for each in group.members), _MAX_NAMED)
     more = f" {plural(len(group.others), 'finding')} of other checks may have the same cause." if group.others else ""
     finding = Finding(
         title=f"{len(group.members):,} {first.symptom}{place}",
         detail=f"These are {objects}. Their common cause is unknown.{more}",
         subject=subject,
         nodes=tuple(sorted({node for each in every for node in each.finding.nodes})),
-        evidence=tuple(islice(_evidence(every), _MOST_EVIDENCE)),
+        evidence=tuple(islice(_evidence(every), _MAX_EVIDENCE)),
         remedies=tuple(_remedies(group.members)),
     )
     # a single finding of the check can have the same subject
@@ -170,11 +170,11 @@ def _all_requests(members: Sequence[ReportedFinding]) -> Remedy | None:
     firsts = {member.finding.subject: remedy for member in members for remedy in member.finding.remedies[:1]}
     requests = {subject: remedy for subject, remedy in firsts.items() if _only_sends_requests(remedy)}
     remedies = list(dict.fromkeys(requests.values()))
-    if not remedies or len(set(firsts.values())) == 1 or len(remedies) > _MOST_REQUESTS:
+    if not remedies or len(set(firsts.values())) == 1 or len(remedies) > _MAX_REQUESTS:
         return None
     title = ". ".join(dict.fromkeys(remedy.title for remedy in remedies))
     if len(requests) < len(members):
-        names = first_few((subject.name for subject in requests), _MOST_NAMED)
+        names = first_few((subject.name for subject in requests), _MAX_NAMED)
         title += f". This is for {names}; then diagnose again"
     return replace(
         remedies[0],

@@ -23,13 +23,13 @@ T = TypeVar("T")
 _LONGEST = 300
 """Maximum characters kept of a name, because certificates are untrusted input."""
 
-_MOST = 200
+_MAX_NAMES = 200
 """Maximum names kept for one certificate."""
 
 _BEGIN, _END = b"-----BEGIN CERTIFICATE-----", b"-----END CERTIFICATE-----"
 _KEY = lazy_pattern(rb"-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
 
-_MOST_SIGNERS = 10
+_MAX_SIGNERS = 10
 """Maximum length of a chain to follow."""
 
 _BLOCK = lazy_pattern(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
@@ -44,7 +44,7 @@ def parse_der(der: bytes, where: str, others: Iterable[bytes] | None = None) -> 
     try:
         found = x509.load_der_x509_certificate(der)
         content = _content(found, hashlib.sha256(der).hexdigest())
-        return content if others is None else replace(content, chain=_chain(found, islice(others, _MOST_SIGNERS)))
+        return content if others is None else replace(content, chain=_chain(found, islice(others, _MAX_SIGNERS)))
     except _errors() as error:
         raise FormatError(Position(where, 1, 1), "a certificate", f"something else ({type(error).__name__})") from None
 
@@ -231,4 +231,4 @@ def _names(found: x509.Certificate) -> tuple[str, ...]:
         *names.get_values_for_type(x509.DNSName),
         *(str(address) for address in names.get_values_for_type(x509.IPAddress)),
     ]
-    return tuple(name[:_LONGEST] for name in every[:_MOST])
+    return tuple(name[:_LONGEST] for name in every[:_MAX_NAMES])

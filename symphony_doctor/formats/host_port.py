@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 HIGHEST_PORT = 65535
-_MOST_DIGITS = 20
+_MAX_DIGITS = 20
 
 
 def host_port(text: str, default: int | None = None) -> tuple[str, int | None] | None:
@@ -23,6 +23,6 @@ def host_port(text: str, default: int | None = None) -> tuple[str, int | None] |
     if not port:
         return host, default
     # Python refuses to read a number with thousands of digits
-    if not (port.isascii() and port.isdigit()) or len(port) > _MOST_DIGITS or not 0 < int(port) <= HIGHEST_PORT:
+    if not (port.isascii() and port.isdigit()) or len(port) > _MAX_DIGITS or not 0 < int(port) <= HIGHEST_PORT:
         return None
     return host, int(port)

@@ -23,7 +23,7 @@ from symphony_doctor.formats.position import FormatError, Position
 TomlPath: TypeAlias = tuple[str | int, ...]
 """The keys that lead to a value; in a list, the index."""
 
-_MOST_DOTS: Final = 1000
+_MAX_DOTS: Final = 1000
 """Maximum dots in a line: tomllib takes quadratic time in the number of parts of a key."""
 
 _ERROR_POSITION: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
@@ -131,8 +131,8 @@ def read_inventory(raw: bytes, file: str) -> InventoryFile:
 def _read_toml(text: str, file: str) -> dict[str, Any]:
     lines = text.split("\n")
     for number, content in enumerate(lines, 1):
-        if content.count(".") > _MOST_DOTS:
-            raise FormatError(Position(file, number, 1), f"at most {_MOST_DOTS:,} dots in a line", "more")
+        if content.count(".") > _MAX_DOTS:
+            raise FormatError(Position(file, number, 1), f"at most {_MAX_DOTS:,} dots in a line", "more")
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

@@ -17,8 +17,8 @@ from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets import find as secret_values
 
-MOST_ADDRESSES: Final = 5
-_MOST_LEVELS: Final = 4
+MAX_ADDRESSES: Final = 5
+_MAX_LEVELS: Final = 4
 _LONGEST: Final = 2048
 
 _VERSION: Final = lazy_pattern(r"v?([0-9]{1,6}\.[0-9]{1,6}(?:\.[0-9]{1,8})?(?:[-+][0-9A-Za-z.+-]{1,48})?)")
@@ -58,7 +58,7 @@ def nats_addresses(body: bytes) -> tuple[tuple[str, int], ...]:
             scheme, _, rest = part.strip().rpartition("://")
             if (place := _place(rest)) and (scheme in {"nats", "tls"} or (not scheme and "nats" in key and place[1])):
                 found[place[0], place[1] or DEFAULT_CLIENT_PORT] = None
-    return tuple(found)[:MOST_ADDRESSES]
+    return tuple(found)[:MAX_ADDRESSES]
 
 
 def issuer(body: bytes) -> str:
@@ -88,7 +88,7 @@ def host_names(jwt: str) -> tuple[str, ...]:
             continue
         if scheme in {"http", "https", "nats", "tls"} or label or _DOMAIN.fullmatch(place[0]) or _is_ip(place[0]):
             found[place[0]] = None
-    return tuple(found)[:MOST_ADDRESSES]
+    return tuple(found)[:MAX_ADDRESSES]
 
 
 def _place(text: str) -> tuple[str, int | None] | None:
@@ -114,9 +114,9 @@ def _leaves(value: object, path: tuple[str, ...] = (), level: int = 0) -> Iterat
     """Yield each text with the keys above it, in lower case."""
     if isinstance(value, str) and len(value) <= _LONGEST:
         yield path, value
-    elif isinstance(value, dict) and level < _MOST_LEVELS:
+    elif isinstance(value, dict) and level < _MAX_LEVELS:
         for key, part in value.items():
             yield from _leaves(part, (*path, key.lower()), level + 1)
-    elif isinstance(value, list) and level < _MOST_LEVELS:
+    elif isinstance(value, list) and level < _MAX_LEVELS:
         for part in value:
             yield from _leaves(part, path, level + 1)

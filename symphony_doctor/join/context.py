@@ -13,7 +13,7 @@ from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.restarter import Restarter
-from symphony_doctor.changes.session import Change, Frame, GateRefused, Outdated
+from symphony_doctor.changes.session import Change, ChangeSession, GateRefused, Outdated
 from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account
 from symphony_doctor.changes.temporary_keys import KeyRecord
 from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
@@ -113,34 +113,36 @@ async def require_tested(nodes: Sequence[PlannedNode], access: Request, recorded
     return versions.get(nodes[0].name, "")
 
 
-class Site:
-    """The nodes, the record and the frame of a join or its undo. ``nodes`` begin with the primary.
+class JoinContext:
+    """The nodes, the record and the session of a join or its undo. ``nodes`` begin with the primary.
 
-    The credentials of the frame's request are those of the system account. A join that only writes files has none.
+    The credentials of the session's request are those of the system account. A join that only writes files has none.
     """
 
     _change: Change
 
-    def __init__(self, nodes: Sequence[PlannedNode], record: JoinRecord, file: RecordFile, frame: Frame) -> None:
+    def __init__(
+        self, nodes: Sequence[PlannedNode], record: JoinRecord, file: RecordFile, session: ChangeSession
+    ) -> None:
         self.nodes = tuple(nodes)
         self.primary = self.nodes[0]
         self.others = self.nodes[1:]
         self.record = record
         self.file = file
-        self.frame = frame
-        self.tell = frame.dialogue.tell
+        self.session = session
+        self.tell = session.dialogue.tell
         self.confirmed: Collection[str] = ()
         """the names that confirm losses found during a resumed join, which has no plan to confirm them in"""
         self._runs: dict[str, bool] = {}
-        self._keys = KeyRecord(frame.journal)
+        self._keys = KeyRecord(session.journal)
         self._accounts = {*record.keys, *(each.account for each in record.streams)}
         self._endpoint = Endpoint(self.primary.client)
         self.server_name = self.primary.name
         """the name under which the primary's server runs now"""
         self.logins = AccountLogins(
-            by_account(frame.options.credentials),
+            by_account(session.options.credentials),
             (self.primary.before.symphony or b"").decode("utf-8", "replace"),
-            makes_keys=frame.options.temporary_keys,
+            makes_keys=session.options.temporary_keys,
             note=self._keys.added,
             files=self._account_files,
             lifetime=_LOGIN,
@@ -150,7 +152,7 @@ class Site:
     async def change(self, question: str, verify: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[None]:
         """Confirm, lock all nodes that exist, and ``verify`` the plan. Nodes can stop and start only in this block."""
         existing = [each.shell for each in self.nodes if await each.shell.exists(each.shell.directory)]
-        async with self.frame.change(question, nodes=existing) as self._change:
+        async with self.session.change(question, nodes=existing) as self._change:
             if self.file.has_changed():
                 raise Outdated("another join has run")
             if verify is not None:
@@ -159,7 +161,7 @@ class Site:
                 for key in keys:
                     self._keys.added(account, key)
             self.record.keys = {}
-            self.frame.request = request_for(self.frame.request, self.nodes)
+            self.session.request = request_for(self.session.request, self.nodes)
             yield
 
     @asynccontextmanager
@@ -168,7 +170,7 @@ class Site:
         shells = [each.shell for each in self.others]
         for each in shells:
             await each.run('umask 077; mkdir -p -- "$1"', each.directory, what=f"create {each.directory}")
-        async with self.frame.locks.held(shells):
+        async with self.session.locks.held(shells):
             yield
 
     # --- the record --------------------------------------------------------------------------------------------------
@@ -232,20 +234,20 @@ class Site:
 
     async def get_system_account(self, node: PlannedNode) -> None:
         """Log in to the system account, if the join began without it. ``node`` brings the key with a start."""
-        frame, request = self.frame, self.frame.request
+        session, request = self.session, self.session.request
         if request.credentials is not None:
             return
         # without a quorum the primary is alone, and the new nodes get the key with its accounts
-        frame.request = request if self.record.grows else request_for(request, (node,))
-        if lacks_system_account(await frame.observe(), frame.access):
+        session.request = request if self.record.grows else request_for(request, (node,))
+        if lacks_system_account(await session.observe(), session.access):
             plan = KeyPlan(node.name, is_extra=False, lines=(), spreads=self.record.grows)
             async with adding_key(self._change, plan):
-                if node.name in frame.key_starts:
+                if node.name in session.key_starts:
                     await self.stop((node,), _KEY_RESTART if node.is_member and self.record.grows else OUTAGE)
                 await self.start((node,))
-            if lacks_system_account(await frame.observe(), frame.access):
+            if lacks_system_account(await session.observe(), session.access):
                 raise JoinFailed(f"no access to the system account. Check the log of {node.name}")
-        frame.request = replace(request, credentials=await system_user(frame.access, frame.cluster))
+        session.request = replace(request, credentials=await system_user(session.access, session.cluster))
 
     def restarter(self) -> Restarter:
         """Return the restarter for the members of a cluster that keeps serving."""
@@ -281,13 +283,13 @@ class Site:
 
     async def is_up(self) -> bool:
         """Tell whether the primary accepts clients; without credentials it counts as down."""
-        access = self.frame.request
+        access = self.session.request
         return access.credentials is not None and isinstance(await find_endpoint(self.primary.client, access), tuple)
 
     @asynccontextmanager
     async def system(self) -> AsyncIterator[JetStream]:
         """Connect to the primary as a user of the system account; wait while it starts."""
-        access = self.frame.request
+        access = self.session.request
         if access.credentials is None:
             raise JoinFailed("system-account credentials are missing. Use --creds FILE")
         # it accepts clients only after it has loaded all streams
@@ -307,7 +309,7 @@ class Site:
         self, login: Credentials, subject: str, renew: Renew | None = None
     ) -> AsyncIterator[JetStream]:
         try:
-            async with connect_renewing([self._endpoint], login, self.frame.request.seconds, renew) as client:
+            async with connect_renewing([self._endpoint], login, self.session.request.seconds, renew) as client:
                 yield client
         except GateRefused:
             raise
@@ -335,7 +337,7 @@ class Site:
 
     async def room(self) -> Room:
         """Return the current room of the cluster."""
-        return Room.of_cluster(await self.frame.observe())
+        return Room.of_cluster(await self.session.observe())
 
     async def leader(self, system: JetStream) -> ServerState | None:
         """Return what the meta leader reports of itself, if there is one."""

@@ -11,7 +11,7 @@ from msgspec import Struct, field
 from symphony_doctor.changes.session import GateRefused
 from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.join.context import Site, service_shell
+from symphony_doctor.join.context import JoinContext, service_shell
 from symphony_doctor.model.command import Operation
 from symphony_doctor.safety.recovery import server_id
 
@@ -24,24 +24,24 @@ class _Varz(Struct):
     cluster: _Routes = field(default_factory=_Routes)
 
 
-async def load_routes(site: Site) -> list[str]:
+async def load_routes(context: JoinContext) -> list[str]:
     """Restart the members that run with other routes, one at a time. Return those that the gate does not let stop."""
-    async with site.system() as system:
-        outdated = [node for node in site.nodes if node.is_member and await _has_other_routes(system, node)]
-    restarter, refused = site.restarter(), []
+    async with context.system() as system:
+        outdated = [node for node in context.nodes if node.is_member and await _has_other_routes(system, node)]
+    restarter, refused = context.restarter(), []
     # the doctor's own connections go to the primary
     for node in reversed(outdated):
-        await site.frame.diagnose()
-        site.record.restarting = node.name
-        site.save()
+        await context.session.diagnose()
+        context.record.restarting = node.name
+        context.save()
         try:
             before = await restarter.control(service_shell(node), Operation.RESTART)
         except GateRefused as error:
-            site.tell(str(error))
+            context.tell(str(error))
             refused.append(node.name)
         else:
             await restarter.recover(node.name, before, former=server_id(before[1], node.name))
-    site.record.restarting = ""
+    context.record.restarting = ""
     return refused
 
 

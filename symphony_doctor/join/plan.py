@@ -13,7 +13,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.changes.node_shell import NodeShell
-from symphony_doctor.changes.session import Frame
+from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.changes.system_key import seed_holder
 from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.derivation.route_hosts import resolve
@@ -103,21 +103,21 @@ class JoinPlan(Struct, frozen=True):
 async def plan_join(
     shells: Sequence[NodeShell],
     addresses: Mapping[str, str],
-    frame: Frame,
+    session: ChangeSession,
     replaced: Sequence[str] = (),
     mark: str = "",
 ) -> JoinPlan:
     """Examine all nodes and plan the join. Raises ``UsageError`` or ``InputError`` for an obstacle.
 
-    Only a replacement is planned in full without the system account. Afterwards the frame has the state of the
+    Only a replacement is planned in full without the system account. Afterwards the session has the state of the
     primary's cluster.
     """
-    files, access = await read_nodes(shells, addresses), frame.request
+    files, access = await read_nodes(shells, addresses), session.request
     needs_key = access.credentials is None
     if access.credentials is not None:
         state, leader, streams = await _primary(files[0], access, access.credentials, replaced)
     elif replaced:
-        state, streams = await _primary_from_files(files, frame), ()
+        state, streams = await _primary_from_files(files, session), ()
         leader = state if state.leader else None
     else:
         return JoinPlan(plan_nodes(files, members=await _stored_members(files)))
@@ -125,8 +125,8 @@ async def plan_join(
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     size, inherits = 0, False
     request = request_for(access, [each for each in nodes if each.is_member])
-    frame.request = replace(request, reads_meta_log=bool(replaced))
-    cluster = await frame.observe()
+    session.request = replace(request, reads_meta_log=bool(replaced))
+    cluster = await session.observe()
     streams = with_refills(streams, refilled(cluster))
     if leader is not None:
         require_lost(cluster, files, members, replaced)
@@ -152,7 +152,7 @@ async def plan_join(
         await _must_resolve_routes(nodes)
         replacement, losses = plan_replacement(cluster, nodes, replaced, inherits=inherits, needs_key=needs_key)
     if needs_key:
-        _must_have_operator_seed(frame)
+        _must_have_operator_seed(session)
     losses += [] if state.leader else restart_losses(streams, state, nodes[0].network.cluster_name)
     room = await _future_room(cluster, nodes, streams, state)
     limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
@@ -166,13 +166,13 @@ async def _stored_members(files: Sequence[NodeFiles]) -> frozenset[str]:
     return frozenset([node.server_name for node in configured if node.server_name and await _streams_in(node)])
 
 
-async def _primary_from_files(files: Sequence[NodeFiles], frame: Frame) -> ServerState:
+async def _primary_from_files(files: Sequence[NodeFiles], session: ChangeSession) -> ServerState:
     """Return the state of the primary without the system account. Raises ``InputError`` if it is down."""
-    _, greeting = await _endpoint(files[0], frame.request)
+    _, greeting = await _endpoint(files[0], session.request)
     configured = [files[0], *(node for node in files[1:] if node.is_in_cluster_of(files[0]))]
     places = tuple(replace(node.shell.place, name=None) for node in configured)
-    request = replace(frame.request, directories=places, servers=(), read_logs=False)
-    return state_from_files(await frame.at(request).observe(), greeting)
+    request = replace(session.request, directories=places, servers=(), read_logs=False)
+    return state_from_files(await session.at(request).observe(), greeting)
 
 
 async def _endpoint(files: NodeFiles, access: Request) -> tuple[Endpoint, Greeting]:
@@ -182,9 +182,9 @@ async def _endpoint(files: NodeFiles, access: Request) -> tuple[Endpoint, Greeti
     return found
 
 
-def _must_have_operator_seed(frame: Frame) -> None:
+def _must_have_operator_seed(session: ChangeSession) -> None:
     try:
-        seed_holder(frame.access, frame.cluster)
+        seed_holder(session.access, session.cluster)
     except RepairRefused as error:
         raise UsageError(f"cannot read and compare all streams: {error}") from None
 

@@ -31,7 +31,7 @@ Their join recreated each stream, and can still be continued or undone. From ver
 of the node that it replaces, and a replacement can begin without the system account.
 """
 
-_MOST = 512 * 1024 * 1024
+_MAX_BYTES = 512 * 1024 * 1024
 
 
 class Phase(StrEnum):
@@ -154,7 +154,7 @@ class RecordFile:
         shutil.rmtree(self.backups(record), ignore_errors=True)
 
     def _read(self) -> bytes | None:
-        found = read_file(self.path, _MOST)
+        found = read_file(self.path, _MAX_BYTES)
         if isinstance(found, Missing) and not found.is_absence:
             raise InputError(f"cannot read the join record: {found.why}")
         return None if isinstance(found, Missing) else found.value

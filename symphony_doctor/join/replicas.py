@@ -14,7 +14,7 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.join.context import Site, Tell, with_own_data
+from symphony_doctor.join.context import JoinContext, Tell, with_own_data
 from symphony_doctor.join.record import JoinRecord
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
@@ -81,8 +81,8 @@ async def present(client: JetStream, streams: Sequence[StreamRecord]) -> list[st
 class Replication:
     """The scaling of all streams in a join. ``limited`` are the streams left with too few replicas, by reason."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: JoinContext) -> None:
+        self._context = context
         self._turns = asyncio.Semaphore(AT_ONCE)
         self._failed = False
         self.limited: dict[str, list[str]] = {}
@@ -90,35 +90,35 @@ class Replication:
 
     async def run(self, system: JetStream) -> list[str]:
         """Scale all streams, and return a sentence for each remaining difference."""
-        site = self._site
+        context = self._context
         found = await self._scale_all(system)
         if self._failed:
             # a 2.10 server sometimes joins no stream's Raft group after its start
-            late = {name for each in await site.streams(system) for name in each.late}
-            for node in site.others:
+            late = {name for each in await context.streams(system) for name in each.late}
+            for node in context.others:
                 if (
                     node.name in late
                     and not node.is_member
-                    and await site.restart(system, node, "its replicas are late")
+                    and await context.restart(system, node, "its replicas are late")
                 ):
-                    await site.members(system)
+                    await context.members(system)
                     return await self._scale_all(system)
         return found
 
     async def _scale_all(self, system: JetStream) -> list[str]:
-        site, wanted = self._site, replicas_wanted(len(self._site.nodes))
+        context, wanted = self._context, replicas_wanted(len(self._context.nodes))
         self.limited.clear()
-        site.tell(f"Scaling each stream to {wanted} replicas")
+        context.tell(f"Scaling each stream to {wanted} replicas")
         # clients create streams meanwhile, too
-        now = await site.streams(system)
-        before = {each.key: each for each in site.record.streams}
+        now = await context.streams(system)
+        before = {each.key: each for each in context.record.streams}
         streams = with_own_data(now)
-        refused = without_room(await site.room(), streams, wanted)
-        progress = Progress(len(streams), tell=site.tell)
+        refused = without_room(await context.room(), streams, wanted)
+        progress = Progress(len(streams), tell=context.tell)
         found: list[str] = []
 
         async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
-            account, ledger = own[0].account, ledger_of(client, system, len(site.nodes), site.tell)
+            account, ledger = own[0].account, ledger_of(client, system, len(context.nodes), context.tell)
             record = await take_record(ledger.account, account, await present(client, own), servers=ledger.servers)
             replicas = {each.name: each.config["num_replicas"] for each in record.streams}
 
@@ -134,7 +134,7 @@ class Replication:
             ]
             differences = await ledger.verify(replace(record, streams=tuple(whole)), replicas)
             names = {each.name for each in whole} - {each.stream for each in differences}
-            earlier = recorded(site.record, (before[account, name] for name in names if (account, name) in before))
+            earlier = recorded(context.record, (before[account, name] for name in names if (account, name) in before))
             differences += await compare_with_earlier(ledger, Record(account, earlier, record.full), replicas)
             self.compared.update((account, each.name) for each in whole)
             found.extend(dict.fromkeys(f"account {account}: {each.text}" for each in differences))
@@ -143,8 +143,8 @@ class Replication:
             for each in own:
                 self.limited.setdefault(f"No credentials for account {each.account}", []).append(each.name)
 
-        await site.in_accounts(system, streams, work, len(site.nodes), skipped=skipped)
-        return [*found, *vanished(site.record, {each.key for each in now})]
+        await context.in_accounts(system, streams, work, len(context.nodes), skipped=skipped)
+        return [*found, *vanished(context.record, {each.key for each in now})]
 
     async def _scale(self, ledger: Ledger, stream: str, replicas: dict[str, int], wanted: int) -> str:
         """Scale a stream, and store its resulting count in ``replicas``. Return the reason for a shortfall, or ""."""

@@ -18,7 +18,7 @@ from symphony_doctor.derivation.node_files import NATS, PlannedNode
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.join.context import JoinFailed, Site
+from symphony_doctor.join.context import JoinContext, JoinFailed
 from symphony_doctor.join.memory import create_again
 from symphony_doctor.join.new_routes import load_routes
 from symphony_doctor.join.record import Phase
@@ -45,35 +45,35 @@ _SAMPLE: Final = 16
 class Join:
     """The steps of one join. Each can be repeated, and is complete before the next is recorded."""
 
-    def __init__(self, site: Site) -> None:
-        self.site = site
-        self.record = site.record
-        self.replication = Replication(site)
+    def __init__(self, context: JoinContext) -> None:
+        self.context = context
+        self.record = context.record
+        self.replication = Replication(context)
         self.outdated: list[str] = []
         """the members that still run with their former routes"""
 
     async def run(self) -> None:
         """Run the steps after ``connect``. Losses and differences are added to the record."""
-        site = self.site
-        async with site.system() as system:
-            await site.members(system)
+        context = self.context
+        async with context.system() as system:
+            await context.members(system)
             if self.record.version == 1 and not self.record.grows:
                 # a join of version 1 did not register the streams in memory
                 memory = [each for each in self.record.streams if not each.is_file]
-                await site.in_accounts(system, memory, _create_again, len(site.nodes), skipped=lambda _: None)
+                await context.in_accounts(system, memory, _create_again, len(context.nodes), skipped=lambda _: None)
             differences = await self.replication.run(system)
-            await site.remove_keys(system, len(site.nodes))
+            await context.remove_keys(system, len(context.nodes))
         if self.record.grows:
-            self.outdated = await load_routes(site)
+            self.outdated = await load_routes(context)
         self.record.lost += differences
         if not self.record.lost:
-            site.file.remove_backups(self.record)
-        site.complete(Phase.COMPLETE)
+            context.file.remove_backups(self.record)
+        context.complete(Phase.COMPLETE)
 
     @property
     def is_before_start(self) -> bool:
         """Tell whether the files of the nodes are still to be written."""
-        phase, config = self.record.phase, self.site.primary.before.config
+        phase, config = self.record.phase, self.context.primary.before.config
         # without its cluster block, the primary may have run standalone since then
         is_outdated = phase is Phase.PREPARED and (config is None or config.cluster is None)
         return is_outdated or phase in {Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE}
@@ -84,12 +84,12 @@ class Join:
         if record.phase is Phase.PREPARED and self.is_before_start:
             record.phase = Phase.SAVED
         elif record.phase is Phase.PREPARED:
-            await self._write(0, self.site.primary)
+            await self._write(0, self.context.primary)
         if self.is_before_start:
             await (self._grow() if record.grows else self._inherit() if record.inherits else self._prepare())
         if record.phase is Phase.PREPARED:
             await self._start_cluster()
-        await self.site.start(node for node in self.site.nodes if node.name == record.restarting)
+        await self.context.start(node for node in self.context.nodes if node.name == record.restarting)
         if record.replaced:
             await self._get_system_account()
         if record.phase is Phase.ADOPTED:
@@ -99,59 +99,59 @@ class Join:
 
     async def _prepare(self) -> None:
         """Stop all nodes, copy the storage of the primary, and write the files of the cluster."""
-        site, primary = self.site, self.site.primary
-        await site.stop(site.others)
+        context, primary = self.context, self.context.primary
+        await context.stop(context.others)
         await self._take_back_earlier_release()
         await self._stop_primary()
         await self._save_storage()
-        site.tell(f"Registering {len(self.record.streams)} streams in the cluster")
+        context.tell(f"Registering {len(self.record.streams)} streams in the cluster")
         streams = assets(self.record.streams, set(self.record.carried))
         state = first_meta_state(
-            primary.network.cluster_name, [each.name for each in site.nodes], primary.name, streams
+            primary.network.cluster_name, [each.name for each in context.nodes], primary.name, streams
         )
         config = primary.before.config
         system_account = config.system_account.value if config and config.system_account else ""
-        for at, node in reversed(list(enumerate(site.nodes))):
+        for at, node in reversed(list(enumerate(context.nodes))):
             folder = f"{node.after.store}/jetstream/{system_account}/_js_"
-            kept = f"{site.kept_storage(node.after)}-raft"
+            kept = f"{context.kept_storage(node.after)}-raft"
             if node is primary:
-                await site.note(at, folder, kept)
+                await context.note(at, folder, kept)
             else:
                 await self._take_over_accounts(at, node)
                 await self._keep_streams(node)
             await write_state(node.shell, folder, state, kept)
             if node is primary:
-                site.complete(Phase.PREPARED)
+                context.complete(Phase.PREPARED)
             await self._write(at, node)
 
     async def _keep_streams(self, node: PlannedNode) -> None:
         """Move aside the streams that clients created on a node since an earlier attempt. The new state lacks them."""
         if await read_metafiles(node.shell, node.after.store, is_running=False):
-            kept = f"{await _unused(node, self.site.kept_storage(node.after))}/jetstream"
+            kept = f"{await _unused(node, self.context.kept_storage(node.after))}/jetstream"
             await node.shell.move_aside(f"{node.after.store}/jetstream", kept)
-            self.site.tell(f"{node.name}: its streams are kept in {kept}")
+            self.context.tell(f"{node.name}: its streams are kept in {kept}")
 
     async def _take_back_earlier_release(self) -> None:
         """Restore the primary's streams for a record of version 1, whose join may have let a server delete them."""
-        site, sealed = self.site, [each for each in self.record.kept if each.is_sealed]
+        context, sealed = self.context, [each for each in self.record.kept if each.is_sealed]
         if sealed or self.record.phase is Phase.ALONE:
-            await site.stop((site.primary,))
+            await context.stop((context.primary,))
             for each in sealed:
-                await site.primary.shell.put_back(each.path, each.kept, is_new=False)
+                await context.primary.shell.put_back(each.path, each.kept, is_new=False)
                 self.record.kept.remove(each)
             if self.record.saved:
-                await restore_missing(site.primary.shell, self.record.saved, site.primary.before.store)
-            site.complete(Phase.RECORDED)
+                await restore_missing(context.primary.shell, self.record.saved, context.primary.before.store)
+            context.complete(Phase.RECORDED)
 
     async def _stop_primary(self) -> None:
         """Stop the primary, and record the streams and consumers that it had at that moment."""
-        site, record, primary = self.site, self.record, self.site.primary
+        context, record, primary = self.context, self.record, self.context.primary
         for left in reversed(range(_STOP_ATTEMPTS)):
-            if not await site.is_up() and record.digests is None:
-                await site.start((primary,))
-            if record.digests is None or await site.is_up():
+            if not await context.is_up() and record.digests is None:
+                await context.start((primary,))
+            if record.digests is None or await context.is_up():
                 await self._record_streams()
-            await site.stop((primary,))
+            await context.stop((primary,))
             metafiles = await read_metafiles(primary.shell, primary.before.store, is_running=False)
             try:
                 record.streams = as_stopped(record.streams, record.digests or {}, metafiles)
@@ -167,49 +167,49 @@ class Join:
 
     async def _record_streams(self) -> None:
         """Record the streams of the primary, and back up those in memory."""
-        site, record, primary = self.site, self.record, self.site.primary
-        async with site.system() as system:
-            await site.verify_versions(system, (site.server_name,))
+        context, record, primary = self.context, self.record, self.context.primary
+        async with context.system() as system:
+            await context.verify_versions(system, (context.server_name,))
             # after an interruption, memory streams are frozen or exist only in their backups
-            await site.bring_back(system, 1)
+            await context.bring_back(system, 1)
             before = digests(await read_metafiles(primary.shell, primary.before.store, is_running=True))
-            found = {each.key: each for each in await site.streams(system, (site.server_name,))}
+            found = {each.key: each for each in await context.streams(system, (context.server_name,))}
             # memory streams that an interruption has lost stay in the record, to be recreated
             ended = [each for each in record.streams if not each.is_file and each.key not in found and record.saved]
             record.streams = tuple(_on(primary.name, each) for each in (*found.values(), *ended))
             record.digests = None
-            await site.carry_out(system, primary.network.cluster_name, 1)
+            await context.carry_out(system, primary.network.cluster_name, 1)
             record.digests = before
-            site.save()
+            context.save()
 
     async def _save_storage(self) -> None:
         """Copy the storage of the stopped primary."""
-        site, primary = self.site, self.site.primary
+        context, primary = self.context, self.context.primary
         store = f"{primary.before.store}/jetstream"
         # the primary may have run since an earlier copy
-        saved = await _unused(primary, site.kept_storage(primary.before))
+        saved = await _unused(primary, context.kept_storage(primary.before))
         if await primary.shell.exists(store):
-            site.tell(f"Copying the storage of {primary.name} to {saved}")
+            context.tell(f"Copying the storage of {primary.name} to {saved}")
             await primary.shell.copy(store, f"{saved}/jetstream")
             self.record.saved = saved
-        site.complete(Phase.SAVED)
+        context.complete(Phase.SAVED)
 
     async def _start_cluster(self) -> None:
         """Start all nodes, and verify that their meta group knows the streams."""
-        site = self.site
-        await site.start((site.primary,))
-        async with site.system() as system:
+        context = self.context
+        await context.start((context.primary,))
+        async with context.system() as system:
             # the others wait for the primary: without it they would be a cluster whose streams are all offline
-            await site.streams(system, (site.primary.name,))
-            await site.start(site.others)
-            await site.members(system)
-            await site.verify_versions(system, (each.name for each in site.nodes))
+            await context.streams(system, (context.primary.name,))
+            await context.start(context.others)
+            await context.members(system)
+            await context.verify_versions(system, (each.name for each in context.nodes))
             await self._verify_state(system)
-        site.complete(Phase.ADOPTED)
+        context.complete(Phase.ADOPTED)
 
     async def _verify_state(self, system: JetStream) -> None:
         """Raise ``JoinFailed`` unless a stream shows that the servers use the first state."""
-        site, stored = self.site, [each for each in self.record.streams if each.is_file]
+        context, stored = self.context, [each for each in self.record.streams if each.is_file]
         known: list[bool] = []
 
         async def work(client: JetStream, own: Iterable[StreamRecord]) -> None:
@@ -218,13 +218,13 @@ class Join:
                 known.append(info is not None and each.created in {"", info.created})
 
         for start in range(0, len(stored), _SAMPLE):
-            await site.in_accounts(
-                system, stored[start : start + _SAMPLE], work, len(site.nodes), skipped=lambda _: None
+            await context.in_accounts(
+                system, stored[start : start + _SAMPLE], work, len(context.nodes), skipped=lambda _: None
             )
             if any(known):
                 return
             if known:
-                raise JoinFailed(f"NATS {(await site.state(system)).version} ignored the first state of the cluster")
+                raise JoinFailed(f"NATS {(await context.state(system)).version} ignored the first state of the cluster")
         if stored:
             raise JoinFailed(
                 "cannot verify that the cluster knows the streams: no credentials for any of their accounts. "
@@ -233,84 +233,84 @@ class Join:
 
     async def _open(self) -> None:
         """Ensure that all nodes run, and restore the memory streams."""
-        site = self.site
-        async with site.all_running() as system:
-            for node in site.others if self.record.version == 1 and not self.record.inherits else ():
+        context = self.context
+        async with context.all_running() as system:
+            for node in context.others if self.record.version == 1 and not self.record.inherits else ():
                 # a join of version 1 started some nodes with a tag that keeps streams away
                 path = node.shell.path(NATS)
                 text = (await node.shell.read(path) or b"").decode()
                 if (cleaned := without_tag(text, path)) != text:
-                    await node.shell.write(path, cleaned.encode(), site.kept(path))
-                    await site.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
-                    await site.start((node,))
-                    await site.members(system)
-            await site.bring_back(system, len(site.nodes))
-        site.complete(Phase.STARTED)
+                    await node.shell.write(path, cleaned.encode(), context.kept(path))
+                    await context.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
+                    await context.start((node,))
+                    await context.members(system)
+            await context.bring_back(system, len(context.nodes))
+        context.complete(Phase.STARTED)
 
     # --- new nodes of a cluster --------------------------------------------------------------------------------------
 
     async def _grow(self) -> None:
         """Start the new nodes of a running cluster, one after the other."""
-        site = self.site
-        new = [each for each in site.others if not each.is_member]
+        context = self.context
+        new = [each for each in context.others if not each.is_member]
         await self._configure()
         self.record.is_unstarted = False
-        site.save()
+        context.save()
         await self._get_system_account()
-        async with site.system() as system:
+        async with context.system() as system:
             for node in new:
-                await site.start((node,))
-                await site.members(system, {node.name})
+                await context.start((node,))
+                await context.members(system, {node.name})
             for name in self.record.replaced:
-                if all(node.name != name for node in site.nodes):
-                    await site.remove(system, name)
-        site.complete(Phase.STARTED)
+                if all(node.name != name for node in context.nodes):
+                    await context.remove(system, name)
+        context.complete(Phase.STARTED)
 
     async def _get_system_account(self) -> None:
         """Get the system account and record the streams, if the plan was made without it."""
-        site, record = self.site, self.record
-        await site.get_system_account(key_node(site.nodes, inherits=record.inherits))
+        context, record = self.context, self.record
+        await context.get_system_account(key_node(context.nodes, inherits=record.inherits))
         is_early = record.phase is (Phase.CONFIGURED if record.grows else Phase.RECORDED)
         if record.replaced and not record.streams and is_early:
-            await site.start((site.primary,) if record.inherits else ())
-            async with site.system() as system:
-                record.streams = await site.streams(system, record.members)
-            site.save()
+            await context.start((context.primary,) if record.inherits else ())
+            async with context.system() as system:
+                record.streams = await context.streams(system, record.members)
+            context.save()
 
     async def _inherit(self) -> None:
         """Copy the storage of the primary, which knows all streams, to the nodes that replace lost ones.
 
         They get their configuration last: a node that can start without the data could outvote the primary.
         """
-        site = self.site
-        await site.stop(site.others)
+        context = self.context
+        await context.stop(context.others)
         await self._get_system_account()
-        await site.stop((site.primary,))
+        await context.stop((context.primary,))
         if self.record.phase is Phase.RECORDED:
             await self._save_storage()
         if self.record.phase is Phase.SAVED:
-            for at, node in enumerate(site.others, 1):
+            for at, node in enumerate(context.others, 1):
                 await self._take_over_accounts(at, node)
-            site.complete(Phase.CONFIGURED)
+            context.complete(Phase.CONFIGURED)
         await self._copy_storage()
-        for at, node in enumerate(site.nodes):
+        for at, node in enumerate(context.nodes):
             await self._write(at, node)
-        site.complete(Phase.ADOPTED)
+        context.complete(Phase.ADOPTED)
 
     async def _copy_storage(self) -> None:
         # omit streams with one replica: a server would delete its copy, possibly just when it is assigned one
         single = [each for each in self.record.streams if each.is_file and each.config.get("num_replicas") == 1]
         paths = "".join(f"{each.account}/streams/{each.name}\0" for each in single).encode()
-        source = f"{self.site.primary.before.store}/jetstream"
-        for node in self.site.others:
+        source = f"{self.context.primary.before.store}/jetstream"
+        for node in self.context.others:
             path = f"{node.after.store}/jetstream"
             if await node.shell.exists(path):
                 continue  # only a complete copy gets this name
-            self.site.tell(f"Copying the storage of {self.site.primary.name} to {node.name}")
+            self.context.tell(f"Copying the storage of {self.context.primary.name} to {node.name}")
             part = f"{path}.part"
             await node.shell.run('rm -rf -- "$1" && mkdir -p -- "$1"', part, what=f"write {part}")
             reading = ("tar", "-C", part, "-xpf", "-")
-            await self.site.primary.shell.send(("tar", "-C", source, "-cf", "-", "."), node.shell, reading)
+            await self.context.primary.shell.send(("tar", "-C", source, "-cf", "-", "."), node.shell, reading)
             script = (
                 'set -e; cd -- "$1"; xargs -0 rm -rf --; chown -R "$(stat -c %u:%g ../..)" .. || :; '
                 'sync -f . 2>/dev/null || :; mv -- "$1" "$2"'
@@ -321,39 +321,39 @@ class Join:
 
     async def _configure(self) -> None:
         if self.record.phase is not Phase.CONFIGURED:
-            await self.site.stop(each for each in self.site.others if not each.is_member)
+            await self.context.stop(each for each in self.context.others if not each.is_member)
             await self.write_files()
-            self.site.complete(Phase.CONFIGURED)
+            self.context.complete(Phase.CONFIGURED)
 
     async def write_files(self) -> None:
         """Write the configuration of all nodes, with backups of the replaced files."""
-        for at, node in enumerate(self.site.nodes):
+        for at, node in enumerate(self.context.nodes):
             if not node.is_member:
                 await self._take_over_accounts(at, node)
             await self._write(at, node)
 
     async def _write(self, at: int, node: PlannedNode) -> None:
         for path, content in node.changes():
-            kept = self.site.kept(path)
-            await self.site.note(at, path, kept)
+            kept = self.context.kept(path)
+            await self.context.note(at, path, kept)
             await node.shell.write(path, content, kept)
-            self.site.tell(f"{node.name}: wrote {path}")
+            self.context.tell(f"{node.name}: wrote {path}")
 
     async def _take_over_accounts(self, at: int, node: PlannedNode) -> None:
         """Move accounts and storage of another identity aside, and give the node the accounts of the primary."""
-        found = {path: self.site.kept(path) for path in (node.before.accounts, node.after.accounts)}
+        found = {path: self.context.kept(path) for path in (node.before.accounts, node.after.accounts)}
         # a store can be a separate disk
         found |= {
-            f"{it.store}/jetstream": f"{self.site.kept_storage(it)}/jetstream" for it in (node.before, node.after)
+            f"{it.store}/jetstream": f"{self.context.kept_storage(it)}/jetstream" for it in (node.before, node.after)
         }
         for path, kept in found.items():
-            await self.site.note(at, path, kept)
+            await self.context.note(at, path, kept)
             if await node.shell.move_aside(path, kept):
-                self.site.tell(f"{node.name}: {path} is kept as {kept}")
-        source = self.site.primary.before.accounts
-        if await self.site.primary.shell.exists(source):
+                self.context.tell(f"{node.name}: {path} is kept as {kept}")
+        source = self.context.primary.before.accounts
+        if await self.context.primary.shell.exists(source):
             script = 'cd -- "$1" && find . -name "*.jwt" -type f | tar -cf - -T -'
-            packed = await self.site.primary.shell.run(script, source, what=f"read {source}")
+            packed = await self.context.primary.shell.run(script, source, what=f"read {source}")
             script = 'set -e; umask 077; mkdir -p -- "$1"; cd -- "$1"; tar -xf -; chown -R "$(stat -c %u:%g ..)" . || :'
             await node.shell.run(script, node.after.accounts, what=f"write {node.after.accounts}", data=packed)
 

@@ -13,7 +13,7 @@ from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord, read_state, read_streams
-from symphony_doctor.join.context import JoinFailed, Site, with_own_data
+from symphony_doctor.join.context import JoinContext, JoinFailed, with_own_data
 from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
 from symphony_doctor.join.record import REVERSIBLE, Phase
 from symphony_doctor.join.replicas import compare_with_earlier, ledger_of, present, recorded, vanished, without_room
@@ -36,13 +36,13 @@ _MOVED: Final = 60.0
 _DISMISSAL: Final = consent_of_join(returns=False, keeps_quorum=True)
 
 
-async def losses_of_undo(site: Site) -> list[NamedLoss]:
+async def losses_of_undo(context: JoinContext) -> list[NamedLoss]:
     """Return the losses of moving the streams to the primary and restarting it standalone."""
-    if not await site.is_up():
+    if not await context.is_up():
         return []
-    async with site.system() as system:
-        state = await site.state(system)
-        streams = await _served(site, system) if state.is_clustered else ()
+    async with context.system() as system:
+        state = await context.state(system)
+        streams = await _served(context, system) if state.is_clustered else ()
     return [
         *restart_losses(streams, state, ""),
         *(
@@ -57,73 +57,73 @@ async def losses_of_undo(site: Site) -> list[NamedLoss]:
     ]
 
 
-async def _served(site: Site, system: JetStream) -> tuple[StreamRecord, ...]:
+async def _served(context: JoinContext, system: JetStream) -> tuple[StreamRecord, ...]:
     """Return the streams of the nodes that respond."""
-    names = [site.server_name, *(each.name for each in site.others)]
+    names = [context.server_name, *(each.name for each in context.others)]
     states = await asyncio.gather(*(read_state(system, name) for name in names))
-    return await site.streams(system, [each.name for each in states if each is not None])
+    return await context.streams(system, [each.name for each in states if each is not None])
 
 
-async def stop_unused_nodes(site: Site) -> bool:
+async def stop_unused_nodes(context: JoinContext) -> bool:
     """Stop the other nodes if the primary's disk and the backups have all data. Return true if they have."""
-    if site.record.phase not in REVERSIBLE:
+    if context.record.phase not in REVERSIBLE:
         return False
-    if site.record.phase is Phase.PREPARED:
-        if await site.is_up():
-            async with site.system() as system:
-                if (await site.state(system)).leader and any(
-                    each.last for each in volatile(await _served(site, system))
+    if context.record.phase is Phase.PREPARED:
+        if await context.is_up():
+            async with context.system() as system:
+                if (await context.state(system)).leader and any(
+                    each.last for each in volatile(await _served(context, system))
                 ):
                     return False
-        if await _on_other_disks(site):
+        if await _on_other_disks(context):
             return False
-    await site.stop(site.others)
-    return site.record.phase is not Phase.PREPARED or not await _on_other_disks(site)
+    await context.stop(context.others)
+    return context.record.phase is not Phase.PREPARED or not await _on_other_disks(context)
 
 
-async def _on_other_disks(site: Site) -> set[str]:
+async def _on_other_disks(context: JoinContext) -> set[str]:
     found: set[str] = set()
-    for node in site.others:
+    for node in context.others:
         found |= (await read_metafiles(node.shell, node.after.store, is_running=True)).keys()
     return found
 
 
-async def withdraw(site: Site) -> None:
+async def withdraw(context: JoinContext) -> None:
     """Move all streams to the primary, so that it can run standalone with the current data, and stop the others."""
     for _ in range(_ROUNDS):
-        async with site.all_running() as system:
-            await site.verify_versions(system, (site.server_name,))
-            await site.bring_back(system, len(site.nodes))
-            await _concentrate(site, system)
-            await site.carry_out(system, "", len(site.nodes))
-            await site.stop(site.others)
+        async with context.all_running() as system:
+            await context.verify_versions(system, (context.server_name,))
+            await context.bring_back(system, len(context.nodes))
+            await _concentrate(context, system)
+            await context.carry_out(system, "", len(context.nodes))
+            await context.stop(context.others)
             # without a quorum, no stream is created any more
-            own = await read_streams(system, site.primary.name)
-            on_disk = await read_metafiles(site.primary.shell, site.primary.before.store, is_running=True)
-        new = {path for path in await _on_other_disks(site) - on_disk.keys() if "/obs/" not in path}
+            own = await read_streams(system, context.primary.name)
+            on_disk = await read_metafiles(context.primary.shell, context.primary.before.store, is_running=True)
+        new = {path for path in await _on_other_disks(context) - on_disk.keys() if "/obs/" not in path}
         if not new and all(each.config["num_replicas"] == 1 for each in own if each.is_file):
-            site.complete(Phase.WITHDRAWN)
+            context.complete(Phase.WITHDRAWN)
             return
-    async with site.all_running() as system:
-        await site.bring_back(system, len(site.nodes))
+    async with context.all_running() as system:
+        await context.bring_back(system, len(context.nodes))
     raise JoinFailed("clients keep creating streams in the cluster. Stop these clients during the undo")
 
 
-async def _concentrate(site: Site, system: JetStream) -> None:
+async def _concentrate(context: JoinContext, system: JetStream) -> None:
     """Scale each stream with data to one replica on the primary, and record the streams."""
-    name, count = site.primary.name, len(site.nodes)
-    every = await site.streams(system)
-    for account, why in (await site.blocked_accounts(system, every)).items():
+    name, count = context.primary.name, len(context.nodes)
+    every = await context.streams(system)
+    for account, why in (await context.blocked_accounts(system, every)).items():
         raise JoinFailed(f"no credentials for account {account}: {why}. Use --temporary-keys or --repair-creds FILE")
     streams = with_own_data(every)
     away = [each for each in streams if name not in each.copies]
-    for (_, stream), reason in without_room(await site.room(), away, count).items():
+    for (_, stream), reason in without_room(await context.room(), away, count).items():
         raise JoinFailed(f"stream {stream} is not on {name}, and cannot get a replica there. {reason}")
-    site.tell(f"Moving {len(streams)} streams to {name} alone")
+    context.tell(f"Moving {len(streams)} streams to {name} alone")
     turns = asyncio.Semaphore(AT_ONCE)
 
     async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
-        ledger = ledger_of(client, system, count, site.tell)
+        ledger = ledger_of(client, system, count, context.tell)
         names = await present(client, own)
 
         async def spread(stream: StreamRecord) -> None:
@@ -148,15 +148,17 @@ async def _concentrate(site: Site, system: JetStream) -> None:
         await for_each(shrink, names)
         await _must_agree(ledger, record, names)
 
-    await site.in_accounts(system, streams, work, count)
-    site.record.streams, site.record.carried = await _moved(site, system, {each.key for each in streams}), ()
+    await context.in_accounts(system, streams, work, count)
+    context.record.streams, context.record.carried = await _moved(context, system, {each.key for each in streams}), ()
 
 
-async def _moved(site: Site, system: JetStream, keys: Collection[tuple[str, str]]) -> tuple[StreamRecord, ...]:
+async def _moved(
+    context: JoinContext, system: JetStream, keys: Collection[tuple[str, str]]
+) -> tuple[StreamRecord, ...]:
     """Wait until only the primary has these streams and their consumers, and return all streams."""
-    name, elsewhere = site.primary.name, list[str]()
+    name, elsewhere = context.primary.name, list[str]()
     async for _ in poll(_MOVED, _POLL):
-        every = await site.streams(system)
+        every = await context.streams(system)
         elsewhere = [each.name for each in every if each.key in keys and _holders(each) != {name}]
         if not elsewhere:
             return every
@@ -179,18 +181,20 @@ async def _must_agree(ledger: Ledger, record: Record, single: Iterable[str]) -> 
         raise RepairFailed(each.text)
 
 
-async def release(site: Site) -> None:
+async def release(context: JoinContext) -> None:
     """Stop the new nodes of a cluster and remove them from its meta group. Fails if they already hold streams."""
-    new = [each for each in site.others if not each.is_member]
-    async with site.system() as system:
-        if await site.leader(system) is None:
+    new = [each for each in context.others if not each.is_member]
+    async with context.system() as system:
+        if await context.leader(system) is None:
             raise JoinFailed("the meta group has no leader. Start all nodes that were in the cluster")
         # until they are configured, the new nodes are not peers, and their disks can have streams of another identity
-        await (site.stop(new, _DISMISSAL) if site.record.phase is Phase.RECORDED else _dismiss(site, system, new))
-        await site.remove_keys(system, len(site.nodes) - len(new))
+        await (
+            context.stop(new, _DISMISSAL) if context.record.phase is Phase.RECORDED else _dismiss(context, system, new)
+        )
+        await context.remove_keys(system, len(context.nodes) - len(new))
 
 
-async def _dismiss(site: Site, system: JetStream, nodes: Sequence[PlannedNode]) -> None:
+async def _dismiss(context: JoinContext, system: JetStream, nodes: Sequence[PlannedNode]) -> None:
     """Stop and remove nodes without streams. Each may be a peer, also if it is down or still starting."""
 
     async def verify() -> None:
@@ -198,59 +202,59 @@ async def _dismiss(site: Site, system: JetStream, nodes: Sequence[PlannedNode]) 
             if await read_state(system, node.name) and (served := await read_streams(system, node.name)):
                 raise JoinFailed(_has_streams(node, len(served)))
 
-    await site.stop(nodes, _DISMISSAL, verify)
+    await context.stop(nodes, _DISMISSAL, verify)
     # only the disk of a stopped node shows all streams that it got
     for node in nodes:
         on_disk = await read_metafiles(node.shell, node.after.store, is_running=False)
         if stored := [path for path in on_disk if "/obs/" not in path]:
-            await site.start(nodes)
+            await context.start(nodes)
             raise JoinFailed(_has_streams(node, len(stored)))
     for node in nodes:
-        await site.remove(system, node.name)
-    site.complete(Phase.RECORDED)
+        await context.remove(system, node.name)
+    context.complete(Phase.RECORDED)
 
 
 def _has_streams(node: PlannedNode, count: int) -> str:
     return f"{node.name} has {plural(count, 'stream')} of the cluster already. {with_doctor_commands(REMOVAL)}"
 
 
-async def stop_clustered_primary(site: Site) -> None:
+async def stop_clustered_primary(context: JoinContext) -> None:
     """Stop the primary if it may have run clustered, and restore the streams that a cluster deleted."""
-    record, primary = site.record, site.primary
-    if await site.is_up():
-        async with site.system() as system:
-            if record.phase is Phase.RECORDED or not (await site.state(system)).is_clustered:
+    record, primary = context.record, context.primary
+    if await context.is_up():
+        async with context.system() as system:
+            if record.phase is Phase.RECORDED or not (await context.state(system)).is_clustered:
                 return
-    await site.stop((primary,))
+    await context.stop((primary,))
     if record.saved and record.phase is not Phase.WITHDRAWN:
         restored = await restore_missing(primary.shell, record.saved, primary.before.store)
         if streams := [path for path in restored if "/obs/" not in path]:
-            site.tell(f"Restored {len(streams)} streams from {record.saved}")
+            context.tell(f"Restored {len(streams)} streams from {record.saved}")
 
 
-async def leave(site: Site) -> None:
+async def leave(context: JoinContext) -> None:
     """Complete an undo on the primary: restore the memory streams, compare them, and remove temporary keys."""
-    record = site.record
-    async with site.system() as system:
+    record = context.record
+    async with context.system() as system:
         # without a quorum, the JetStream API does not respond
-        is_alone = not (await site.state(system)).is_clustered
+        is_alone = not (await context.state(system)).is_clustered
         if is_alone:
-            await site.bring_back(system, 1)
+            await context.bring_back(system, 1)
 
         async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
             for each in own:
                 if each.key in served or not each.is_file:
                     await (create_consumers if each.is_file else create_again)(client, each)
             kept = [each for each in own if each.key in served]
-            ledger = ledger_of(client, system, 1, site.tell)
+            ledger = ledger_of(client, system, 1, context.tell)
             before = Record(own[0].account, recorded(record, kept), await read_full(ledger.account, None))
             found = await compare_with_earlier(ledger, before, {each.name: 1 for each in kept})
             record.lost += [f"account {own[0].account}: {each.text}" for each in found]
 
-        served = {each.key for each in await read_streams(system, site.server_name)}
+        served = {each.key for each in await read_streams(system, context.server_name)}
         if is_alone:
-            await site.in_accounts(system, record.streams, work, 1, skipped=lambda _: None)
+            await context.in_accounts(system, record.streams, work, 1, skipped=lambda _: None)
         record.lost += vanished(record, served)
-        await site.remove_keys(system, 1)
+        await context.remove_keys(system, 1)
     if not record.lost:
-        site.file.remove_backups(record)
+        context.file.remove_backups(record)

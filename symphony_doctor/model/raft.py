@@ -9,7 +9,7 @@ from functools import lru_cache
 
 _DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _NUMBER = re.compile(r"\d{1,3}")
-_MOST_NUMBERS = 100
+_MAX_NUMBERS = 100
 
 
 @lru_cache(maxsize=1024)
@@ -26,7 +26,7 @@ def name_of_peer(peer: str, names: Iterable[str]) -> str | None:
     """
     for name in dict.fromkeys(names):
         for match in _NUMBER.finditer(name):
-            for number in range(_MOST_NUMBERS):
+            for number in range(_MAX_NUMBERS):
                 found = f"{name[: match.start()]}{number:0{len(match[0])}}{name[match.end() :]}"
                 if peer_id(found) == peer:
                     return found

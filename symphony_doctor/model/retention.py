@@ -11,7 +11,7 @@ from symphony_doctor.model.timing import NANOSECONDS
 SIZE_LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
 LIMITS: Final = ("max_age", *SIZE_LIMITS)
 
-_MOST_DIGITS: Final = 19
+_MAX_DIGITS: Final = 19
 """The digits of the server's largest number. Python refuses to read one with thousands."""
 
 
@@ -28,7 +28,7 @@ def setting(config: StreamConfig, key: str) -> str:
 def number(config: StreamConfig, key: str) -> int:
     """Return a numeric setting; 0 if it is not set, negative or not a number. Durations are in nanoseconds."""
     text = setting(config, key)
-    return int(text) if text.isdecimal() and len(text) <= _MOST_DIGITS else 0
+    return int(text) if text.isdecimal() and len(text) <= _MAX_DIGITS else 0
 
 
 def limit(config: StreamConfig, key: str) -> float:

@@ -36,7 +36,7 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER
 
 _WRONG_NAME: Final = frozenset({62, 64})
-_MOST_ADVERTISED: Final = 64
+_MAX_ADVERTISED: Final = 64
 
 
 def public_addresses(cluster: Cluster, urls: Sequence[Endpoint]) -> list[Target]:
@@ -71,7 +71,7 @@ async def further_servers(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, 
         first = list(public.values())
     advertised = {url for each in first for url in each.connect_urls} - {node.client_url for node in cluster.nodes}
     places = [Address(*place) for each in sorted(advertised) if (place := route_address(each)) is not None]
-    others = await greetings(places[:_MOST_ADVERTISED], brief(seconds))
+    others = await greetings(places[:_MAX_ADVERTISED], brief(seconds))
     known = {server for node in cluster.nodes for server in _server_ids(node)}
     names = {each.cluster for each in first}
     by_server = {each.server_id: address for address, each in others.items() if each.cluster in names}

@@ -22,7 +22,7 @@ from symphony_doctor.model.probe import OidcProvider, ProbeStep
 from symphony_doctor.probe.client import StepError
 from symphony_doctor.sources.channel import describe_tls_error
 from symphony_doctor.sources.deadline import Deadline, connection_failure, run_in_thread
-from symphony_doctor.sources.http_client import MOST_REDIRECTS, REDIRECTS, NotHttpError, Response, get
+from symphony_doctor.sources.http_client import MAX_REDIRECTS, REDIRECTS, NotHttpError, Response, get
 from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER, client_context
 
 WELL_KNOWN: Final = "/.well-known/openid-configuration"
@@ -117,7 +117,7 @@ async def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Docum
     def returned(what: str, *, is_fault: bool = True) -> StepError:
         return StepError(Missing.of(Reason.UNEXPECTED_RESPONSE, first.netloc, what), is_fault=is_fault)
 
-    for _ in range(MOST_REDIRECTS + 1):
+    for _ in range(MAX_REDIRECTS + 1):
         response = await _get(urlsplit(url), authority, deadline)
         status, location = response.status, response.headers.get("location")
         if status not in REDIRECTS or not location:
@@ -127,7 +127,7 @@ async def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Docum
             place = f"{target.scheme}://{target.hostname}"[:100]
             raise returned(f"a redirect to {place}, which the doctor does not follow", is_fault=False)
     else:
-        raise returned(f"more than {MOST_REDIRECTS} redirects")
+        raise returned(f"more than {MAX_REDIRECTS} redirects")
     if status == HTTPStatus.NOT_FOUND:
         raise _NotFoundError(Missing.of(Reason.UNEXPECTED_RESPONSE, first.netloc, "HTTP 404"), is_fault=True)
     if status != HTTPStatus.OK:

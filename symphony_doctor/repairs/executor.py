@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import LIFETIME, RepairAccess
 from symphony_doctor.changes.journal import Entry, StepRecord
-from symphony_doctor.changes.session import Change, Frame
+from symphony_doctor.changes.session import Change, ChangeSession
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
 from symphony_doctor.jetstream.client import JetStream
@@ -47,10 +47,10 @@ from symphony_doctor.safety.prediction import Prediction
 SETTLE = 20.0
 """Seconds within which the cluster's reports must show the effect of a repair."""
 
-_MOST = 100
+_MAX_BATCH_STEPS = 100
 """Maximum steps in one batch, because a temporary user is valid for only some minutes."""
 
-_MOST_STREAMS = 1000
+_MAX_STREAMS = 1000
 """Maximum streams in one scaling batch. Its user lasts longer, and each diagnosis between batches reads all streams."""
 
 _SCALING_LASTS = 6 * 3600.0
@@ -63,7 +63,7 @@ _ATTEMPTS = 2
 """Failures of one kind of repair after which the others of that kind are skipped."""
 
 _FAILS = "the same repair failed for others"
-_MOST_SUBJECTS = 8
+_MAX_SUBJECTS = 8
 _SMALL_BYTES = 1_000_000
 
 
@@ -155,7 +155,7 @@ def batches(steps: Iterable[PlannedStep], scaling: Collection[str] = ()) -> list
         key = step.action, step.access.account if step.access else None, planned.cause
         can_wait = step.risk is Risk.SAFE and (step.access is not None or step.waits or step.action == "account.copy")
         batch = open_.get(key) if can_wait else None
-        if batch is None or len(batch) >= (_MOST_STREAMS if step.action in scaling else _MOST):
+        if batch is None or len(batch) >= (_MAX_STREAMS if step.action in scaling else _MAX_BATCH_STEPS):
             batch = []
             found.append(batch)
             if can_wait:
@@ -196,7 +196,7 @@ def _left_out(alike: Sequence[Verdict]) -> str:
 def together(every: Sequence[Access]) -> Access:
     """Merge the permissions of several steps of one account. For many streams, wildcards replace their names."""
     subjects = tuple(dict.fromkeys(subject for each in every for subject in each.publish))
-    if len(subjects) > _MOST_SUBJECTS:
+    if len(subjects) > _MAX_SUBJECTS:
         # a server accepts no login that is longer than a control line
         subjects = tuple(dict.fromkeys(map(_of_any_stream, subjects)))
     return Access(every[0].account, subjects)
@@ -221,13 +221,13 @@ class Executor(Struct, frozen=True):
     join: Join | None = None
 
     @property
-    def frame(self) -> Frame:
-        """Return the frame. Its diagnosis after one batch is the one before the next."""
-        return self.change.frame
+    def session(self) -> ChangeSession:
+        """Return the session. Its diagnosis after one batch is the one before the next."""
+        return self.change.session
 
     async def carry_out(self, plan: Plan) -> tuple[Outcome, ...]:
         """Apply the steps in order, and return the outcome of each step."""
-        self.frame.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
+        self.session.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
         outcomes: dict[str, Outcome] = {}
         for batch in batches(plan.steps, {name for name, action in self.actions.items() if action.scales}):
             # the steps of a batch have the same cause
@@ -250,14 +250,14 @@ class Executor(Struct, frozen=True):
             for planned in batch:
                 self.tell_outcome(outcomes[planned.id])
             if any(outcomes[planned.id].verdict in {Verdict.WORSE, Verdict.ROLLED_BACK} for planned in batch):
-                self.frame.dialogue.warn("the remaining steps were skipped")
+                self.session.dialogue.warn("the remaining steps were skipped")
                 break
         return tuple(outcomes[planned.id] for planned in plan.steps if planned.id in outcomes)
 
     async def _take(self, batch: Sequence[PlannedStep], *, is_proven: bool) -> dict[str, Outcome]:
         """Apply the steps that are still valid, and return their outcomes."""
         outcomes: dict[str, Outcome] = {}
-        report, cluster = self.frame.report, self.frame.cluster
+        report, cluster = self.session.report, self.session.cluster
         ready = []
         findings = {each.id: each for each in report.findings}
         refusals = {planned.id: self._changed(planned, findings.get(planned.finding), cluster) for planned in batch}
@@ -342,9 +342,11 @@ class Executor(Struct, frozen=True):
         servers, system = None, system_account(cluster)
         if system is not None and self.repair_access.has_key(system, cluster):
             user = await self._log_in(stack, Access(system, ledger.SYSTEM_SUBJECTS), cluster, _SCALING_LASTS)
-            seconds = max(self.frame.request.seconds, _ALL_STREAMS)
+            seconds = max(self.session.request.seconds, _ALL_STREAMS)
             servers = ledger.Servers(user, sum(node.is_up for node in cluster.nodes), seconds)
-        return ledger.Ledger(client, servers, allows_deletion=True, tell=self.frame.dialogue.warn, seconds=self.settle)
+        return ledger.Ledger(
+            client, servers, allows_deletion=True, tell=self.session.dialogue.warn, seconds=self.settle
+        )
 
     async def _audited(self, results: Sequence[_Made | Outcome], guard: ScalingGuard) -> list[_Made | Outcome]:
         """Compare the streams of all steps that changed something, and roll back where that removes a difference."""
@@ -363,7 +365,7 @@ class Executor(Struct, frozen=True):
         self, planned: PlannedStep, client: JetStream | None, guard: ScalingGuard | None
     ) -> _Made | Outcome:
         step, action_io = planned.step, self._action_io(client, self._record(planned))
-        self.frame.dialogue.warn(f"{planned.id}: {step.title} ...")
+        self.session.dialogue.warn(f"{planned.id}: {step.title} ...")
 
         try:
             if guard is not None:
@@ -382,7 +384,7 @@ class Executor(Struct, frozen=True):
             return _Made(planned, words, has_failed=True)
         except BaseException:
             if action_io.has_begun:
-                self.frame.dialogue.warn(f"{planned.id}: interrupted; {doctor_command('fix log')} shows the changes")
+                self.session.dialogue.warn(f"{planned.id}: interrupted; {doctor_command('fix log')} shows the changes")
             raise
         self._note(journals.DONE, (planned, words))
         return _Made(planned, words)
@@ -396,11 +398,11 @@ class Executor(Struct, frozen=True):
 
         ``found`` is the step's finding in that evidence.
         """
-        if found is None and _is_unread(planned, self.frame.report):
+        if found is None and _is_unread(planned, self.session.report):
             return Outcome(planned, Verdict.REFUSED, "the files of its node could not be read in time")
         if found is None:
             return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
-        steps = repair_of(found, cluster, self.actions, self.repair_access, self.frame.options.parameters)
+        steps = repair_of(found, cluster, self.actions, self.repair_access, self.session.options.parameters)
         if planned.cause is not None and not isinstance(steps, DeclinedStep) and planned.step not in steps:
             return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
         if isinstance(steps, DeclinedStep):
@@ -414,7 +416,7 @@ class Executor(Struct, frozen=True):
         return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {change}", is_outdated=True)
 
     async def _log_in(self, stack: AsyncExitStack, access: Access, cluster: Cluster, lifetime: float) -> JetStream:
-        keys = replace(self.frame.keys, repair_access=self.repair_access)
+        keys = replace(self.session.keys, repair_access=self.repair_access)
         clients = await stack.enter_async_context(keys.clients(cluster, lifetime))
         return await stack.enter_async_context(clients.client(access))
 
@@ -436,21 +438,21 @@ class Executor(Struct, frozen=True):
         def is_new(found: ReportedFinding) -> bool:
             if found.finding.nodes and pending.issuperset(found.finding.nodes):
                 return False
-            if is_uncovered(found, self.frame.cluster):
+            if is_uncovered(found, self.session.cluster):
                 return False
             # a finding that an earlier fault explains can appear late; the step did not cause it
             return found.severity >= Severity.ERROR and found.id not in known and found.cause not in known
 
         settles = any(not (each.planned.step.waits or each.has_failed) for each in awaited)
-        await self.frame.wait_for(
+        await self.session.wait_for(
             lambda report: not any(is_new(each) or each.id in repaired for each in report.findings),
             self.settle if settles else 0.0,
         )
-        there = {each.id: each for each in self.frame.report.findings}
+        there = {each.id: each for each in self.session.report.findings}
         new = "; ".join([f"{each.code} {each.finding.title}" for each in there.values() if is_new(each)][:3])
 
         def is_gone(planned: PlannedStep) -> bool:
-            return planned.finding not in there and not _is_unread(planned, self.frame.report)
+            return planned.finding not in there and not _is_unread(planned, self.session.report)
 
         return [
             _judged(each, self.actions[each.planned.step.action], is_gone=is_gone(each.planned), new=new)
@@ -462,7 +464,7 @@ class Executor(Struct, frozen=True):
 
         Raises ``RepairRefused`` if none can be undone.
         """
-        first, cluster, journal = step_of(steps[0][0]), self.frame.cluster, self.frame.journal
+        first, cluster, journal = step_of(steps[0][0]), self.session.cluster, self.session.journal
         action = self.actions.get(first.action)
         if action is None or (put_back := action.undo) is None:
             raise RepairRefused(action.why_no_undo if action else f"unknown action {first.action}")
@@ -501,14 +503,14 @@ class Executor(Struct, frozen=True):
         ]
 
     def _record(self, planned: PlannedStep) -> StepRecord:
-        return self.frame.journal.step_of_action(planned.id, planned.step, planned.finding)
+        return self.session.journal.step_of_action(planned.id, planned.step, planned.finding)
 
     def _note(self, phase: str, *results: tuple[PlannedStep, str]) -> None:
         try:
-            self.frame.journal.append(*(self._record(planned).entry(phase, words) for planned, words in results))
+            self.session.journal.append(*(self._record(planned).entry(phase, words) for planned, words in results))
         except JournalError as error:
             # not fatal: the journal already has the replaced state, which is enough to trace the step
-            self.frame.dialogue.warn(str(error))
+            self.session.dialogue.warn(str(error))
 
 
 def step_of(entry: Entry) -> Step:

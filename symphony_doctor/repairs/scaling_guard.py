@@ -17,7 +17,7 @@ from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 
 _CURED_BY_FEWER_REPLICAS = frozenset({Kind.FULL, Kind.MESSAGES, Kind.POSITION})
-_MOST_SHOWN = 3
+_MAX_SHOWN = 3
 _AGREE = 5.0
 """Seconds in which replicas that are in use must agree."""
 
@@ -91,7 +91,7 @@ class ScalingGuard:
     def _audit_of(self, differences: Sequence[Difference]) -> Audit:
         if differences:
             texts = tuple(dict.fromkeys(each.text for each in differences))
-            return Audit("; ".join(texts[:_MOST_SHOWN]), texts)
+            return Audit("; ".join(texts[:_MAX_SHOWN]), texts)
         if self.ledger.servers is None:
             return Audit("only its leader was compared: the others need system-account credentials")
         return Audit("messages and consumers were compared on each")

@@ -61,13 +61,13 @@ class StepIO(ActionRequests):
         join: Join | None = None,
         compose: Compose | None = None,
     ) -> None:
-        super().__init__(client, change.frame.request.seconds, self._must_have_begun)
+        super().__init__(client, change.session.request.seconds, self._must_have_begun)
         self.has_begun = False
         self._change, self._access, self._record, self._join, self._compose = change, access, record, join, compose
         own = (Path(each) for each in access.resolvers if not split_location(each)[0])
         folders = (*access.directories.values(), record.journal.directory, *own)
         self._folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
-        self._planned = Gate(change.frame.cluster, is_preview=True)
+        self._planned = Gate(change.session.cluster, is_preview=True)
         self._together, self._stopped = together, set[str]()
 
     @property
@@ -119,7 +119,7 @@ class StepIO(ActionRequests):
 
     async def until_healthy(self, codes: Sequence[str], seconds: float, node: str = "") -> None:
         """Wait until the checks with these codes find nothing, or nothing on one ``node``."""
-        frame, start = self._change.frame, polling.now()
+        session, start = self._change.session, polling.now()
 
         def problem(report: Report) -> str:
             # some checks are skipped during an election
@@ -128,8 +128,8 @@ class StepIO(ActionRequests):
             titles = (f"{found.code} {found.finding.title}" for found in relevant if found.code in codes)
             return next(titles, "some checks were skipped" if is_electing else "")
 
-        if not await frame.wait_for(lambda report: not problem(report), seconds):
-            raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {problem(frame.report)}")
+        if not await session.wait_for(lambda report: not problem(report), seconds):
+            raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {problem(session.report)}")
 
     async def read(self, path: str) -> bytes | None:
         """Read a file of a node, on this machine or another host."""

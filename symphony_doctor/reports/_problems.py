@@ -19,10 +19,10 @@ from symphony_doctor.reports._words import listing, paragraphs, plural, shorten
 _ALIKE: Final = 3
 """From so many root findings of one check on, they are shown as one problem with its cases."""
 
-_MOST_CASES: Final = 8
-_MOST_EVIDENCE: Final = 6
-_MOST_EVIDENCE_OF_MANY: Final = 3
-_MOST_COMMANDS: Final = 5
+_MAX_CASES: Final = 8
+_MAX_EVIDENCE: Final = 6
+_MAX_EVIDENCE_OF_MANY: Final = 3
+_MAX_COMMANDS: Final = 5
 """Commands and tasks of a remedy that the screen shows without -v."""
 
 
@@ -65,7 +65,7 @@ class Repair(Struct, frozen=True):
     @property
     def is_long(self) -> bool:
         """Return whether the way by hand is too long for the screen."""
-        return self.length > _MOST_COMMANDS
+        return self.length > _MAX_COMMANDS
 
     def begins_with(self, command: str) -> bool:
         """Return whether the first block of the way by hand is just this command."""
@@ -125,7 +125,7 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
             units.append([root])
         elif alike[0] is root:
             units.append(alike)
-    most = _MOST_EVIDENCE if len(units) == 1 else _MOST_EVIDENCE_OF_MANY
+    most = _MAX_EVIDENCE if len(units) == 1 else _MAX_EVIDENCE_OF_MANY
     everywhere = tuple(node.name for node in report.nodes)
     return tuple(
         _problem(
@@ -148,11 +148,11 @@ def related_words(explained: Iterable[ReportedFinding]) -> str:
         one_line(items[0].finding.title).partition(": ")[0] + (f" ({len(items) - 1} more like it)" if items[1:] else "")
         for items in by_code.values()
     ]
-    left = sum(map(len, islice(by_code.values(), _MOST_RELATED, None)))
-    return "; ".join([*parts[:_MOST_RELATED], *([f"{left} more"] if left else [])])
+    left = sum(map(len, islice(by_code.values(), _MAX_RELATED, None)))
+    return "; ".join([*parts[:_MAX_RELATED], *([f"{left} more"] if left else [])])
 
 
-_MOST_RELATED: Final = 3
+_MAX_RELATED: Final = 3
 
 
 def place_of(
@@ -208,8 +208,8 @@ def _problem(
         title=one_line(first.finding.title)
         if single
         else f"{one_line(first.name).replace('-', ' ').capitalize()}: {plural(len(roots), 'finding')}",
-        cases=() if single else tuple(one_line(root.finding.title) for root in roots[:_MOST_CASES]),
-        more_cases=max(0, len(roots) - _MOST_CASES),
+        cases=() if single else tuple(one_line(root.finding.title) for root in roots[:_MAX_CASES]),
+        more_cases=max(0, len(roots) - _MAX_CASES),
         place=place_of(nodes, (first.finding.subject,) if single else (), everywhere, full=most is None),
         # of cases with different details the first one's says what it means
         details=details if single or len(details) == 1 else details[:1],
@@ -294,7 +294,7 @@ def foremost(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
         offered.update(repair.fix_commands)
         for blocks in repair.by_hand:
             longer = replace(kept, by_hand=(*kept.by_hand, blocks))
-            if left or ((length or kept.by_hand) and length + longer.length > _MOST_COMMANDS):
+            if left or ((length or kept.by_hand) and length + longer.length > _MAX_COMMANDS):
                 left += 1
             else:
                 kept = longer

@@ -15,7 +15,7 @@ from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._words import ascii_only, plural
 
-_MOST_DECLINED = 3
+_MAX_DECLINED = 3
 _WIDTH = 80
 
 Render = Callable[[Iterable[AnyStep | Command | str]], Iterable[Command]]
@@ -156,9 +156,9 @@ def _declined(steps: Iterable[DeclinedStep]) -> Iterator[str]:
     """Yield the problems that stay, and once for all problems of a check that have the same reason why."""
     alike = by_key(((each.code, each.action, each.reason), one_line(each.problem)) for each in steps)
     for (code, action, reason), problems in alike.items():
-        yield from (f"  {code} {problem}" for problem in problems[:_MOST_DECLINED])
-        if len(problems) > _MOST_DECLINED:
-            yield f"  and {len(problems) - _MOST_DECLINED} more"
+        yield from (f"  {code} {problem}" for problem in problems[:_MAX_DECLINED])
+        if len(problems) > _MAX_DECLINED:
+            yield f"  and {len(problems) - _MAX_DECLINED} more"
         yield f"      {f'{action} was refused: ' if action else ''}{one_line(reason)}"
 
 

@@ -13,17 +13,17 @@ from symphony_doctor.reports._words import listing, plural
 FAILED, UNKNOWN, NOT_MADE = "✗", "?", "\N{EN DASH}"
 LEGEND: Final = 'Times are in ms. "to N" is a message to a subscriber on node N.'
 
-_MOST_COLUMNS: Final = 5
+_MAX_COLUMNS: Final = 5
 """Nodes that get a column each. With more, one column has the worst delivery."""
-_MOST_REASONS: Final = 3
+_MAX_REASONS: Final = 3
 _PRECISE_BELOW: Final = 99.95
 
 
 def matrix(results: ProbeResults) -> list[list[str]]:
     """Return the headers, then a row for each client. Times are in milliseconds."""
     nodes = [each for each in results.clients if not each.is_public]
-    columns = [[each] for each in nodes] if len(nodes) <= _MOST_COLUMNS else [nodes]
-    titles = [f"to {at}" for at in range(1, len(nodes) + 1)] if len(nodes) <= _MOST_COLUMNS else ["worst"]
+    columns = [[each] for each in nodes] if len(nodes) <= _MAX_COLUMNS else [nodes]
+    titles = [f"to {at}" for at in range(1, len(nodes) + 1)] if len(nodes) <= _MAX_COLUMNS else ["worst"]
     rows = [["  through", "login", *titles, "write", "read"]]
     for at, client in enumerate(results.clients, 1):
         steps = (client.login, *(_worst(client, each) for each in columns), client.write, client.read)
@@ -60,7 +60,7 @@ def probe_lines(results: ProbeResults | None) -> Iterator[tuple[str, str]]:
         for step in (client.login, *(step for _, step in client.messages), client.write, client.read):
             if step.failure is not None and not step.is_fault:
                 unknown.setdefault(step.failure.why, {})[client.name] = None
-    for why, names in list(unknown.items())[:_MOST_REASONS]:
+    for why, names in list(unknown.items())[:_MAX_REASONS]:
         is_obvious = len(names) == len(results.clients) or all(each in why for each in names)
         yield "Unknown", one_line(why if is_obvious else f"{listing(names, 3)}: {why}")
 

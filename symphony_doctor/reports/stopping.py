@@ -10,7 +10,7 @@ from symphony_doctor.reports._words import listing, plural
 from symphony_doctor.safety.gate import Ground, objections
 from symphony_doctor.safety.stopping import Stopping
 
-_MOST: Final = 5
+_MAX_LISTED: Final = 5
 
 
 def stopping_lines(found: Stopping, size: int) -> Iterator[str]:
@@ -36,9 +36,9 @@ def stopping_lines(found: Stopping, size: int) -> Iterator[str]:
             yield f"- {one_line(each.sentence)}{'' if each.ground is Ground.UNKNOWN else '.'}"
             continue
         yield f"- {each.text}:"
-        yield from (f"    {one_line(item)}" for item in each.items[:_MOST])
-        if len(each.items) > _MOST:
-            yield f"    and {len(each.items) - _MOST} more"
+        yield from (f"    {one_line(item)}" for item in each.items[:_MAX_LISTED])
+        if len(each.items) > _MAX_LISTED:
+            yield f"    and {len(each.items) - _MAX_LISTED} more"
         yield f"  {each.advice}."
 
 

@@ -10,7 +10,7 @@ from symphony_doctor.model.overview import Verified
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.reports._words import listing, plural
 
-_MOST_REASONS = 5
+_MAX_REASONS = 5
 
 
 def verified_lines(verified: Verified | None) -> Iterator[tuple[str, str]]:
@@ -26,7 +26,7 @@ def verified_lines(verified: Verified | None) -> Iterator[tuple[str, str]]:
     if verified.alone:
         yield "Not compared", f"only one replica of {plural(verified.alone, 'stream')} was read"
     by_reason = by_key((missing.why, f"{stream} of {account}") for account, stream, missing in verified.skipped)
-    for why, streams in list(by_reason.items())[:_MOST_REASONS]:
+    for why, streams in list(by_reason.items())[:_MAX_REASONS]:
         yield "Not verified", one_line(f"{listing(streams, 2)}: {why}")
-    if len(by_reason) > _MOST_REASONS:
-        yield "Not verified", f"further streams, for {plural(len(by_reason) - _MOST_REASONS, 'other reason')}"
+    if len(by_reason) > _MAX_REASONS:
+        yield "Not verified", f"further streams, for {plural(len(by_reason) - _MAX_REASONS, 'other reason')}"

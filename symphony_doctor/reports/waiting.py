@@ -11,7 +11,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._words import plural
 from symphony_doctor.reports.changes import finding_line
 
-_MOST = 8
+_MAX_LISTED = 8
 """Lines of one kind: who waits reads the first ones, the report at the end has all."""
 
 _PASSES = "normal while a cluster starts"
@@ -38,10 +38,10 @@ def waiting_lines(before: Report | None, now: Report, transient: AbstractSet[str
         parts.append("missing data")
     yield f"still waiting, at most {left:.0f} s: {', '.join(parts)}"
     for kind, words in ((staying, _STAYS), (passing, _PASSES)):
-        yield from (f"  {finding_line(each)}: {words}" for each in kind[:_MOST])
-        if len(kind) > _MOST:
-            yield f"  and {len(kind) - _MOST} more: {words}"
-    yield from (f"  missing: {each}" for each in lacking[:_MOST])
+        yield from (f"  {finding_line(each)}: {words}" for each in kind[:_MAX_LISTED])
+        if len(kind) > _MAX_LISTED:
+            yield f"  and {len(kind) - _MAX_LISTED} more: {words}"
+    yield from (f"  missing: {each}" for each in lacking[:_MAX_LISTED])
 
 
 def _state(report: Report) -> object:

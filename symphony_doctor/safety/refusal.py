@@ -12,7 +12,7 @@ from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
 
-_MOST_NAMED: Final = 3
+_MAX_NAMED: Final = 3
 """Streams whose numbers a title shows."""
 
 
@@ -82,7 +82,7 @@ def copy_condition(cost: Cost) -> str:
         sentences.append(f"First decide whether to give up messages of {nodes}. {_numbers(cost.conflicts)}.")
     if cost.unknown:
         names = [*dict.fromkeys(each.name for each in cost.unknown)]
-        shown = names if len(names) <= _MOST_NAMED else [*names[:_MOST_NAMED], f"{len(names) - _MOST_NAMED} more"]
+        shown = names if len(names) <= _MAX_NAMED else [*names[:_MAX_NAMED], f"{len(names) - _MAX_NAMED} more"]
         sentences.append(
             f"First make sure that the copies that stay have all messages of {join_names(shown)}. The doctor could "
             "not compare them."
@@ -98,7 +98,7 @@ def _numbers(conflicts: Iterable[Conflict]) -> str:
         copies[f"{each.discarded.numbers if each.discarded else 'an unknown number of messages'} on {each.node}"] = None
         if each.kept is not None:
             copies[f"{each.kept.numbers} on {each.kept.node}"] = None
-    sentences = [f"{name} has {join_names(copies)}" for (_, name), copies in [*by_stream.items()][:_MOST_NAMED]]
-    if len(by_stream) > _MOST_NAMED:
-        sentences.append(f"Other streams with such messages: {len(by_stream) - _MOST_NAMED}")
+    sentences = [f"{name} has {join_names(copies)}" for (_, name), copies in [*by_stream.items()][:_MAX_NAMED]]
+    if len(by_stream) > _MAX_NAMED:
+        sentences.append(f"Other streams with such messages: {len(by_stream) - _MAX_NAMED}")
     return ". ".join(sentences)

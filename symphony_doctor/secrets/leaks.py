@@ -93,7 +93,7 @@ _CONTEXT: Final = 96
 _IN_PART: Final = frozenset({"piece", "hex", "base64"})
 """Forms that leave out the ends of a secret: what stands around them is more of it."""
 _RUN: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/_-="
-_MOST_AROUND: Final = 8192
+_MAX_AROUND: Final = 8192
 _IN_WORD: Final = lazy_pattern(rb"\w")
 _CONSTANTS: Final = frozenset({b"true", b"false", b"null"})
 _MASKED: Final = lazy_pattern(secret_values.FINGERPRINT.pattern.encode())
@@ -191,8 +191,8 @@ def _extent(document: bytes, start: int, needle: Needle) -> tuple[int, int]:
     end = start + len(needle.pattern)
     if needle.form not in _IN_PART:
         return start, end
-    before = document[max(0, start - _MOST_AROUND) : start]
-    after = document[end : end + _MOST_AROUND]
+    before = document[max(0, start - _MAX_AROUND) : start]
+    after = document[end : end + _MAX_AROUND]
     return start - len(before) + len(before.rstrip(_RUN)), end + len(after) - len(after.lstrip(_RUN))
 
 

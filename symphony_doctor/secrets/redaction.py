@@ -33,7 +33,7 @@ __all__ = ["Leak", "Secrets"]
 _KEY_LENGTH: Final = 16
 _DIGEST_LENGTH: Final = 4
 _PASSES: Final = 4
-_MOST_NAMES: Final = 100
+_MAX_NAMES: Final = 100
 """Names that look like an assignment and are shown: nobody has more by chance, and the others are masked."""
 _APART: Final = 0xF0000
 """The first character for private use that stands for such a name while a text is searched."""
@@ -116,7 +116,7 @@ class Secrets:
         for name in names:
             if ("=" not in name and ":" not in name) or name in self._names or "://" in name:
                 continue
-            if len(self._names) >= _MOST_NAMES:
+            if len(self._names) >= _MAX_NAMES:
                 return
             if not _PLAIN_NAME.fullmatch(name):
                 continue

@@ -42,7 +42,7 @@ _TOTAL: Final = (16 * _MB, 40)
 """Limits of the unpacked size: a base in bytes, and the further bytes allowed per byte of the archive."""
 
 _MANIFEST_LIMIT: Final = 4 * 1024 * 1024
-_MOST_FILES: Final = 10_000
+_MAX_FILES: Final = 10_000
 _BLOCK: Final = 1024 * 1024
 _HEADERS: Final = 64 * 1024
 """Bytes allowed between two files, for tar headers and the read-ahead of ``tarfile``."""
@@ -152,8 +152,8 @@ def _files(unpacked: _Bounded, size: int) -> Iterator[tuple[str, IO[bytes]]]:
     # stream mode reads each byte once, in order, and within the limit
     archive = tarfile.open(fileobj=cast("IO[bytes]", unpacked), mode="r|")  # noqa: SIM115 - it holds nothing that must be closed
     for count, member in enumerate(archive):
-        if count >= _MOST_FILES:
-            raise BundleError(f"it contains more than {_MOST_FILES:,} files")
+        if count >= _MAX_FILES:
+            raise BundleError(f"it contains more than {_MAX_FILES:,} files")
         if count == 0 and member.name != MANIFEST:
             raise BundleError(f"its first file is not {MANIFEST}. {_UNPACK}")
         if not is_safe_name(member.name):

@@ -16,7 +16,7 @@ from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.reading import read_failure
 from symphony_doctor.sources.observation import BackupDirectory
 
-_MOST_BACKUPS: Final = 30
+_MAX_BACKUPS: Final = 30
 """Backups of each kind that are read. The older ones matter only for streams that were lost since."""
 
 
@@ -31,7 +31,7 @@ async def collect(directory: Path, deadline: Deadline) -> BackupDirectory:
 def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
     where = str(directory)
     try:
-        folders = all_folders(directory, _MOST_BACKUPS)
+        folders = all_folders(directory, _MAX_BACKUPS)
     except FileNotFoundError:
         return Seen(Backups(where, exists=False), where)
     except OSError as error:

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.collection import COLLECTION, MOST_BYTES, Collection, read_collection
+from symphony_doctor.bundles.collection import COLLECTION, MAX_BYTES, Collection, read_collection
 from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, Manifest, check_time, read_json
 from symphony_doctor.errors import InputError
 from symphony_doctor.model.cluster import BUNDLE_MARK
@@ -44,7 +44,7 @@ class Origin(Struct, frozen=True):
 def read_origin(path: Path) -> Origin:
     """Read where a bundle comes from, without its evidence. Raises ``InputError``."""
     try:
-        manifest, content = read_small_file(path, COLLECTION, MOST_BYTES)
+        manifest, content = read_small_file(path, COLLECTION, MAX_BYTES)
     except BundleError as error:
         raise InputError(f"cannot read the bundle {path}: {error}") from None
     return Origin(path, manifest.host, read_collection(content, manifest))
@@ -69,7 +69,7 @@ def read_bundle(path: Path, visit: Visit | None = None) -> Bundle:
     return Bundle(path, manifest, replace(snapshot, observations=marked))
 
 
-_MOST: Final[Mapping[str, tuple[int, int]]] = {
+_MAX_COUNTS: Final[Mapping[str, tuple[int, int]]] = {
     "NodeFiles": (30, 1_000_000),
     "ServerAnswers": (60, 1_000_000),
     "UiAnswers": (60, 1_000_000),
@@ -93,7 +93,7 @@ values with each other. Without limits, a file of a few kilobytes could make the
 
 def _snapshot(size: int, read: Callable[[int], bytes], schema: int) -> Snapshot:
     """Read the evidence. Raises ``BundleError``."""
-    limits = {kind: most + size // each for kind, (most, each) in _MOST.items()}
+    limits = {kind: most + size // each for kind, (most, each) in _MAX_COUNTS.items()}
     snapshot: Snapshot = read_json(Snapshot, read, SNAPSHOT, schema, limits)
     check_time(snapshot.observed_at)
     if snapshot.earlier is not None:

@@ -21,7 +21,7 @@ from symphony_doctor.sources.connecting import may_use_ssh, open_connection
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.http_client import Response
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
-from symphony_doctor.sources.nats.info import MOST, PATIENCE, Info
+from symphony_doctor.sources.nats.info import MAX_LINE_BYTES, PATIENCE, Info
 from symphony_doctor.sources.nats.tls import presented_chain
 
 _SWITCHING: Final = 101
@@ -30,7 +30,7 @@ _GATEWAY_ERRORS: Final = frozenset({502, 503, 504})
 _WANTS_CERTIFICATE: Final = frozenset(
     {"TLSV13_ALERT_CERTIFICATE_REQUIRED", "SSLV3_ALERT_BAD_CERTIFICATE", "TLSV1_ALERT_UNKNOWN_CA"}
 )
-_MOST_WORDS: Final = 200
+_MAX_WORDS: Final = 200
 
 
 class ClientInfo(Info, frozen=True):
@@ -108,7 +108,7 @@ class Channel:
             await self.write(b"CONNECT " + msgspec.json.encode(fields) + b"\r\nPING\r\n")
             while (line := await self.readline()) != b"PONG\r\n":
                 if line.startswith(b"-ERR"):
-                    raise _UnexpectedError(line[4:].strip(b" '\r\n")[:_MOST_WORDS].decode("utf-8", "replace"))
+                    raise _UnexpectedError(line[4:].strip(b" '\r\n")[:_MAX_WORDS].decode("utf-8", "replace"))
 
     async def read(self) -> bytes:
         """Return the next bytes of the NATS protocol; none at the end of the connection."""
@@ -120,7 +120,7 @@ class Channel:
     async def readline(self) -> bytes:
         """Return the next line, including its line break."""
         while (end := self._buffer.find(b"\n")) < 0:
-            if len(self._buffer) > MOST:
+            if len(self._buffer) > MAX_LINE_BYTES:
                 raise _UnexpectedError("a line that is too long")
             if not (data := await self._receive()):
                 raise _ClosedError
@@ -173,7 +173,9 @@ class Channel:
         if may_use_ssh(self._address):
             self.stage = Stage.TCP
             try:
-                self._reader, self._writer = await open_connection(self._address, self.endpoint.port, limit=MOST)
+                self._reader, self._writer = await open_connection(
+                    self._address, self.endpoint.port, limit=MAX_LINE_BYTES
+                )
             except socket.gaierror:
                 self.stage = Stage.NAME
                 raise
@@ -188,7 +190,7 @@ class Channel:
         self._reader, self._writer = await asyncio.open_connection(
             hosts[0] if len(hosts) == 1 else self._address,
             self.endpoint.port,
-            limit=MOST,
+            limit=MAX_LINE_BYTES,
             happy_eyeballs_delay=None if len(hosts) == 1 else 0.25,
         )
 
@@ -252,7 +254,7 @@ class Channel:
         if len(words) < 2 or not words[0].startswith(b"HTTP/") or not words[1].isdigit():  # noqa: PLR2004
             raise _UnexpectedError("a NATS greeting" if words[:1] == [b"INFO"] else "a response that is not HTTP")
         found, size = {}, 0
-        while (line := (await self.readline()).strip()) and (size := size + len(line)) < MOST:
+        while (line := (await self.readline()).strip()) and (size := size + len(line)) < MAX_LINE_BYTES:
             name, _, value = line.decode("latin-1").partition(":")
             found[name.lower()] = value.strip()
         self.response = Response(int(words[1]), found)
@@ -291,7 +293,7 @@ class Channel:
 
     async def _receive(self) -> bytes:
         if self._frames is None:
-            return await self._reader.read(MOST)
+            return await self._reader.read(MAX_LINE_BYTES)
         while True:
             try:
                 for frame in self._frames.received_frames():
@@ -304,7 +306,7 @@ class Channel:
                         return data
             except ParseFailed:
                 raise _UnexpectedError("a WebSocket frame that is too large or not valid") from None
-            if not (data := await self._reader.read(MOST)):
+            if not (data := await self._reader.read(MAX_LINE_BYTES)):
                 return b""
             self._frames.receive_bytes(data)
 

@@ -24,7 +24,7 @@ from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.channel import Channel, PathError, wants_certificate
 from symphony_doctor.sources.connecting import as_client, current_tunnels
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.http_client import MOST_REDIRECTS, REDIRECTS
+from symphony_doctor.sources.http_client import MAX_REDIRECTS, REDIRECTS
 from symphony_doctor.sources.nats import tls as presented
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, sign_in
 from symphony_doctor.sources.nats.finder import brief
@@ -103,7 +103,7 @@ class Walker:
                 return replace(path, is_redirect_loop=True)
             is_same = following is not None and (following.host, following.protocol) == (path.host, path.protocol)
             # a redirect to another path leads to a login page
-            if following is None or not is_same or following.path != target.endpoint.path or len(seen) > MOST_REDIRECTS:
+            if following is None or not is_same or following.path != target.endpoint.path or len(seen) > MAX_REDIRECTS:
                 return path
             seen.add(following)
             target = replace(target, endpoint=following)

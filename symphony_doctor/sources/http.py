@@ -22,7 +22,7 @@ from symphony_doctor.sources.observation import Address
 ENDPOINTS = ("/api/v1/ping", "/api/v1/health", "/api/v1/ready")
 INFO = "/api/v1/symphonyinfo"
 
-MOST = 64 * 1024
+MAX_BODY_BYTES = 64 * 1024
 """Bytes of a body that are read."""
 
 Fingerprint = Callable[[str], str]
@@ -79,7 +79,7 @@ async def ask_peer(
 
 async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> tuple[UiAnswer, bytes]:
     try:
-        response = await get(address.host, address.port, path, deadline, most=MOST)
+        response = await get(address.host, address.port, path, deadline, most=MAX_BODY_BYTES)
     except TimeoutError:
         return UiAnswer(path, None, ("accepts the connection but does not respond",)), b""
     except NotHttpError:

@@ -11,7 +11,7 @@ from symphony_doctor.sources.connecting import connect_socket
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 
 REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
-MOST_REDIRECTS: Final = 3
+MAX_REDIRECTS: Final = 3
 
 
 class Response(Struct, frozen=True):

@@ -25,7 +25,7 @@ FILE_LIMIT: Final = 512 * 1024
 TOTAL_LIMIT: Final = 1024 * 1024
 """Bytes of a configuration with all that it includes."""
 
-MOST_FILES: Final = 1000
+MAX_FILES: Final = 1000
 """Files that one ``include`` may name."""
 
 _WITHOUT_FORWARDING: Final = frozenset(
@@ -106,9 +106,9 @@ class _Includes:
                 yield str(path), self._content(path)
             return
         for each in candidates:
-            names = sorted(islice(glob.iglob(str(each)), MOST_FILES + 1))  # noqa: PTH207 - as nginx does
-            if len(names) > MOST_FILES:
-                raise OSError(f"{pattern} matches more than {MOST_FILES:,} files")
+            names = sorted(islice(glob.iglob(str(each)), MAX_FILES + 1))  # noqa: PTH207 - as nginx does
+            if len(names) > MAX_FILES:
+                raise OSError(f"{pattern} matches more than {MAX_FILES:,} files")
             if names:
                 for name in names:
                     yield name, self._content(Path(name))

@@ -22,7 +22,7 @@ _SHORTEST_PAUSE: Final = 0.75
 _LONGEST_PAUSE: Final = 10.0
 
 _ACCOUNTS_PER_SECOND: Final = 100
-_MOST_EXTENSION: Final = 55
+_MAX_EXTENSION: Final = 55
 
 
 class Pacer:
@@ -45,7 +45,7 @@ class Pacer:
     @property
     def extension(self) -> int:
         """Return the seconds that a large cluster gets in addition: 0 unless ``jwts`` counts the JWTs read so far."""
-        return min(_MOST_EXTENSION, max(self.accounts, self._jwts()) // _ACCOUNTS_PER_SECOND) if self._jwts else 0
+        return min(_MAX_EXTENSION, max(self.accounts, self._jwts()) // _ACCOUNTS_PER_SECOND) if self._jwts else 0
 
     @asynccontextmanager
     async def round(self, request: Hashable) -> AsyncIterator[None]:

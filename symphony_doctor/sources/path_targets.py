@@ -22,7 +22,7 @@ from symphony_doctor.sources.discovery.container import AddressMap
 
 READY: Final = "/api/v1/ready"
 
-_MOST: Final = 16
+_MAX_TARGETS: Final = 16
 """Addresses of each source that are tried."""
 
 _PROTOCOLS: Final = {Service.UI: Protocol.HTTP, Service.WEBSOCKET: Protocol.WEBSOCKET, Service.NATS: Protocol.NATS}
@@ -49,7 +49,7 @@ def find_targets(
     cluster: Cluster, urls: Sequence[Endpoint], outside: AddressMap, served_here: Container[str]
 ) -> list[Target]:
     """Return all addresses to try. ``served_here`` are the files of load balancers that run on this machine."""
-    listed = list(islice(_listeners(cluster, urls, served_here), _MOST))
+    listed = list(islice(_listeners(cluster, urls, served_here), _MAX_TARGETS))
     # a listener without TLS is often behind another load balancer, which has the address that users open
     pages = [each for each in urls if each.protocol is Protocol.HTTP] or [
         each.endpoint
@@ -217,7 +217,7 @@ def _advertised(cluster: Cluster, outside: AddressMap) -> Iterator[Target]:
     urls = (parse_endpoint(url, "nats") for each in greetings for url in each.connect_urls)
     # an address without an owner may be that of a server that hangs, or be valid only among containers
     tries_all = all(map(_responds, cluster.nodes)) and not any(each.own_network for each in outside.containers.values())
-    for endpoint in islice(dict.fromkeys(filter(None, urls)), _MOST):
+    for endpoint in islice(dict.fromkeys(filter(None, urls)), _MAX_TARGETS):
         owners = [node for node in cluster.nodes if _only_address(node) == endpoint]
         for node in owners:
             if _responds(node):

@@ -17,7 +17,7 @@ _SHELLS: Final = frozenset({"ash", "bash", "csh", "dash", "fish", "ksh", "sh", "
 _SESSION_PROGRAMS: Final = _SHELLS | {"login", "runuser", "screen", "su", "tmux"}
 """Programs that give a person a shell, unless they get a command."""
 
-_MOST_ANCESTORS: Final = 16
+_MAX_ANCESTORS: Final = 16
 
 
 class SudoCaller(Struct, frozen=True):
@@ -82,7 +82,7 @@ def give_to_sudo_caller(descriptor: int, directory: Path) -> None:
 def sudo_process() -> SudoProcess | None:
     """Return the nearest sudo among the ancestors of the doctor; ``None`` without one, or without Linux's /proc."""
     number = os.getppid()
-    for _ in range(_MOST_ANCESTORS):
+    for _ in range(_MAX_ANCESTORS):
         folder = Path("/proc", str(number))
         try:
             head, _, fields = (folder / "stat").read_bytes().rpartition(b") ")

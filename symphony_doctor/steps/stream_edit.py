@@ -11,7 +11,7 @@ from symphony_doctor.steps.nats_versions import keeping_settings
 
 _BUCKET = re.compile(r"[a-zA-Z0-9_-]+")
 _TWO_MINUTES = 120 * timing.NANOSECONDS
-_MOST_HISTORY = 64
+_MAX_HISTORY = 64
 
 _OF_EVERY_BUCKET = {
     "retention": '"limits"',
@@ -52,7 +52,7 @@ def _own_settings(config: StreamConfig) -> set[str] | None:
         for path, value in settings.items()
         if path not in {"name", "storage", "num_replicas"} and value != (written | _DEFAULTS).get(path)
     }
-    has_history = "max_msgs_per_subject" not in own or retention.limit(config, "max_msgs_per_subject") <= _MOST_HISTORY
+    has_history = "max_msgs_per_subject" not in own or retention.limit(config, "max_msgs_per_subject") <= _MAX_HISTORY
     return own if own <= _KEPT and has_history else None
 
 

@@ -25,7 +25,7 @@ SHORTEST: Final = timing.ELECTION_TIMEOUT_MIN
 _ROUND: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
 """Seconds within which an election ends, or the next round begins."""
 
-_MOST_ROUNDS: Final = 3
+_MAX_ROUNDS: Final = 3
 
 
 def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], witnesses: Witnesses) -> list[Outage]:
@@ -73,13 +73,13 @@ def has_witnesses(histories: Sequence[NodeHistory], absence: Absence) -> bool:
 
 def _first_election(after: float, witnesses: Witnesses) -> float:
     # the election that ends a node's absence is at its very end
-    return next((at for at, _, _ in witnesses.elections_in(after - 0.001, after + _MOST_ROUNDS * _ROUND)), after)
+    return next((at for at, _, _ in witnesses.elections_in(after - 0.001, after + _MAX_ROUNDS * _ROUND)), after)
 
 
 def _last_election(after: float, witnesses: Witnesses) -> float:
     """Return the end of the elections that follow a return of the quorum."""
     last = _first_election(after, witnesses)
-    for at, _, former in witnesses.elections_in(last, after + _MOST_ROUNDS * _ROUND):
+    for at, _, former in witnesses.elections_in(last, after + _MAX_ROUNDS * _ROUND):
         # a stream without a known leader can be a new one
         if at - (last if former else after) <= _ROUND:
             last = at

@@ -22,7 +22,17 @@ from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.probe.client import is_limit_of_user
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.why import account_storage
-from symphony_doctor.why.context import Note, Way, failed, gaps, nearest, possible, unchecked, unchecked_gaps, unseen
+from symphony_doctor.why.context import (
+    Note,
+    RequestContext,
+    failed,
+    gaps,
+    nearest,
+    possible,
+    unchecked,
+    unchecked_gaps,
+    unseen,
+)
 from symphony_doctor.why.inquiry import NO_USER
 from symphony_doctor.why.responses import Peer, answered, clients_in, subscriptions_in
 from symphony_doctor.why.settings import consumers_of
@@ -35,65 +45,69 @@ _REPLIES: Final = ("_INBOX", "_R_")
 _USUAL_ENDS: Final = {"Client Closed", "Read Error", "Write Error", "Server Shutdown"}
 
 
-def account(way: Way) -> Iterator[Note]:
+def account(context: RequestContext) -> Iterator[Note]:
     """Judge whether each node has a valid JWT of the account."""
-    key, cluster = way.complaint.account, way.cluster
+    key, cluster = context.complaint.account, context.cluster
     if not key:
-        owners = [way.name(each.account) for each in way.complaint.streams(cluster)]
+        owners = [context.name(each.account) for each in context.complaint.streams(cluster)]
         yield unseen("account was named; use --account" + f" with one of {first_few(owners, 3)}" * bool(owners))
         return
-    yield from way.found("AC001 AC003 AC008 AC009! AC012 AC002? AC010?")
+    yield from context.found("AC001 AC003 AC008 AC009! AC012 AC002? AC010?")
     lacking = gaps((node.name, node.accounts) for node in cluster.nodes if not node.is_down)
-    known, states = cluster.account(key), way.live.in_effect(key)
-    if known is None and not states and cluster.accounts and way.live.user is None:
+    known, states = cluster.account(key), context.live.in_effect(key)
+    if known is None and not states and cluster.accounts and context.live.user is None:
         names = (it for each in cluster.accounts for it in [each.key if is_account_key(key) else each.name])
         title = f"{'No node that was read' if lacking else 'No node'} has an account {key}"
         yield failed(title, "Check the name. If the account is new, push its JWT (`nsc push`)", nearest(key, names))
     if known and (known.token.expires_at or float("inf")) <= cluster.observed_at:
-        yield from way.found("ID006!")
+        yield from context.found("ID006!")
     for node in (each for each in cluster.nodes if not each.is_down):
         state = states.get(node.name)
         if state is not None and state.expired:
-            yield failed(f"Account {way.name()} has expired or was deleted", "Reissue and push its JWT", node=node.name)
-        elif state or key in items_of(node.accounts) or way.live.logins.get(node.name, NOT_TRIED).is_passed:
+            yield failed(
+                f"Account {context.name()} has expired or was deleted", "Reissue and push its JWT", node=node.name
+            )
+        elif state or key in items_of(node.accounts) or context.live.logins.get(node.name, NOT_TRIED).is_passed:
             yield Note(
-                f"{way.name()} is known" + ", with JetStream" * bool(state and state.jetstream_enabled), node.name
+                f"{context.name()} is known" + ", with JetStream" * bool(state and state.jetstream_enabled), node.name
             )
         else:
-            yield unseen(node.accounts if isinstance(node.accounts, Missing) else f"JWT of {way.name()}", node.name)
-    yield from _jetstream(way)
+            yield unseen(node.accounts if isinstance(node.accounts, Missing) else f"JWT of {context.name()}", node.name)
+    yield from _jetstream(context)
 
 
-def _jetstream(way: Way) -> Iterator[Note]:
+def _jetstream(context: RequestContext) -> Iterator[Note]:
     """Judge whether the account may use JetStream and has room, if the request needs that."""
-    key, cluster = way.complaint.account, way.cluster
+    key, cluster = context.complaint.account, context.cluster
     known = cluster.account(key)
-    uses_jetstream = way.complaint.stream or way.complaint.subject.startswith("$JS.") or "AC004" in way.error.checks
+    uses_jetstream = (
+        context.complaint.stream or context.complaint.subject.startswith("$JS.") or "AC004" in context.error.checks
+    )
     if uses_jetstream and key == system_account(cluster):
-        yield failed(f"{way.name()} is the system account, which has no JetStream", "Use a user of another account")
+        yield failed(f"{context.name()} is the system account, which has no JetStream", "Use a user of another account")
     elif uses_jetstream and known and known.token.grants_jetstream is False:
-        yield from way.found("AC004")
+        yield from context.found("AC004")
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it"
-        yield failed(f"The JWT of account {way.name()} does not allow JetStream", fix)
-    elif uses_jetstream and account_storage.lacks_jetstream(way):
+        yield failed(f"The JWT of account {context.name()} does not allow JetStream", fix)
+    elif uses_jetstream and account_storage.lacks_jetstream(context):
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it to all servers"
         detail = "The JWT that the server has grants no storage. Retries help only if a newer JWT is on its way."
-        yield failed(f"JetStream is not enabled for account {way.name()}", fix, detail)
-    elif uses_jetstream or way.error.links.startswith("stream"):
-        yield from account_storage.storage(way)
+        yield failed(f"JetStream is not enabled for account {context.name()}", fix, detail)
+    elif uses_jetstream or context.error.links.startswith("stream"):
+        yield from account_storage.storage(context)
 
 
-def login(way: Way) -> Iterator[Note]:
+def login(context: RequestContext) -> Iterator[Note]:
     """Judge the doctor's own logins, and the recent ones of the account's clients."""
-    live, known = way.live, way.cluster.account(way.complaint.account)
-    is_of_login = way.error.links.startswith("login")
-    used = sum(each.client_connections for each in live.in_effect(way.complaint.account).values())
+    live, known = context.live, context.cluster.account(context.complaint.account)
+    is_of_login = context.error.links.startswith("login")
+    used = sum(each.client_connections for each in live.in_effect(context.complaint.account).values())
     if known and 0 <= known.token.max_connections <= used:
         names = Counter(each.label for _, each in clients_in(live.clients)).most_common(3)
-        title = f"Account {way.name()} has {plural(used, 'connection')}; its limit is {known.token.max_connections}"
+        title = f"Account {context.name()} has {plural(used, 'connection')}; its limit is {known.token.max_connections}"
         detail = " ".join(f"{count} of {name}." for name, count in names)
         fix = "Close connections, or raise the limit in its JWT (`nsc edit account --conns`)"
-        yield failed(title, fix, detail, is_sure=is_of_login or not way.error.text)
+        yield failed(title, fix, detail, is_sure=is_of_login or not context.error.text)
     for node, step in live.logins.items():
         error = known_error(step.failure.detail) if step.failure and is_limit_of_user(step.failure.detail) else None
         # a lacking permission shows only after the login
@@ -102,57 +116,59 @@ def login(way: Way) -> Iterator[Note]:
         elif error:
             yield failed(error.cause, error.advice, f"Reported by the server: {step.failure.detail}", node)
         elif step.failure.reason is Reason.CREDENTIALS_REFUSED and live.user:
-            yield from way.found("ID001 ID004 ID007 CF004")
-            rights = rights_of(live.user, live.claims.get(way.complaint.account, {}))
+            yield from context.found("ID001 ID004 ID007 CF004")
+            rights = rights_of(live.user, live.claims.get(context.complaint.account, {}))
             is_sure = is_of_login or not any(map(rights.get, RESTRICTIONS))
             yield _refused(
-                way, live.user, node, "The doctor tried to log in over TCP, from this machine.", is_sure=is_sure
+                context, live.user, node, "The doctor tried to log in over TCP, from this machine.", is_sure=is_sure
             )
         elif step.is_fault and step.failure.reason is not Reason.TIMED_OUT:
-            yield from way.found("SV006! ID001 ID004 ID007 SV003! SV009")
+            yield from context.found("SV006! ID001 ID004 ID007 SV003! SV009")
             yield failed(f"A login fails: {step.failure.why}", "Check the log of this node", node=node)
         else:
             yield unseen(step.failure, node)
-    for node, peer, user in _closed(way):
+    for node, peer, user in _closed(context):
         if peer.reason == "Authentication Failure" and user:
-            yield _refused(way, user, node, f"The server refused {peer.label}.", is_sure=is_of_login and not live.user)
-    yield from _untried_logins(way) if live.logins else [unseen(NO_USER)]
+            yield _refused(
+                context, user, node, f"The server refused {peer.label}.", is_sure=is_of_login and not live.user
+            )
+    yield from _untried_logins(context) if live.logins else [unseen(NO_USER)]
 
 
-def _untried_logins(way: Way) -> Iterator[Note]:
-    yield from unchecked_gaps(way.live.closed.items())
-    for node in way.cluster.nodes:
-        if not node.is_down and node.name not in way.live.logins:
+def _untried_logins(context: RequestContext) -> Iterator[Note]:
+    yield from unchecked_gaps(context.live.closed.items())
+    for node in context.cluster.nodes:
+        if not node.is_down and node.name not in context.live.logins:
             yield unchecked("no login was tried, because the account may be near its connection limit", node.name)
 
 
-def _refused(way: Way, user: Jwt, node: str, detail: str, *, is_sure: bool) -> Note:
-    claims = way.live.claims.get(way.complaint.account, {})
-    title, fix = next(refusal_reasons(way.cluster, user, claims, way.cluster.observed_at))
+def _refused(context: RequestContext, user: Jwt, node: str, detail: str, *, is_sure: bool) -> Note:
+    claims = context.live.claims.get(context.complaint.account, {})
+    title, fix = next(refusal_reasons(context.cluster, user, claims, context.cluster.observed_at))
     return failed(title, fix, detail, node, is_sure=is_sure)
 
 
-def _closed(way: Way) -> Iterator[tuple[str, Peer, Jwt | None]]:
+def _closed(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt | None]]:
     """Yield the connections of the account that a server has ended recently."""
-    for node, peer in clients_in(way.live.closed):
+    for node, peer in clients_in(context.live.closed):
         # a health check has neither a name nor a JWT
         is_lost = peer.reason not in _USUAL_ENDS and (peer.name or peer.jwt)
-        if is_lost and peer.stop and way.cluster.observed_at - peer.stop.timestamp() < _RECENT:
+        if is_lost and peer.stop and context.cluster.observed_at - peer.stop.timestamp() < _RECENT:
             user = user_in(peer.jwt)
-            is_of_account = way.complaint.account in {"", user and (user.issuer_account or user.issuer)}
-            if is_of_account and way.live.user in (None, user):
+            is_of_account = context.complaint.account in {"", user and (user.issuer_account or user.issuer)}
+            if is_of_account and context.live.user in (None, user):
                 yield node, peer, user
 
 
-def permission(way: Way) -> Iterator[Note]:
+def permission(context: RequestContext) -> Iterator[Note]:
     """Judge the violations that the servers have logged, and the permissions of the user."""
-    rights, user = way.live.permissions, way.live.user
-    yield from _violations(way)
+    rights, user = context.live.permissions, context.live.user
+    yield from _violations(context)
     if rights is None or user is None:
         yield unseen("server reports the permissions of this user" if user else NO_USER)
         return
     allowed = []
-    for verb, subject, is_sure in _needed(way, rights):
+    for verb, subject, is_sure in _needed(context, rights):
         subjects, is_inbox = getattr(rights, verb), subject.startswith("_INBOX")
         if subjects.permits(subject):
             allowed.append(subject.removesuffix(".x.*"))
@@ -164,7 +180,7 @@ def permission(way: Way) -> Iterator[Note]:
     yield Note(f"{user.name} may use {first_few(allowed, 3)}") if allowed else unseen("subject was named")
     if rights != Permissions():
         # the client may use further subjects
-        yield from unchecked_gaps((node.name, node.log) for node in way.cluster.nodes)
+        yield from unchecked_gaps((node.name, node.log) for node in context.cluster.nodes)
 
 
 def _permit(verb: str, subject: str) -> str:
@@ -175,12 +191,12 @@ def _permit(verb: str, subject: str) -> str:
     return "Let the user subscribe to _INBOX.>, or set a permitted inbox prefix in the client"
 
 
-def _violations(way: Way) -> Iterator[Note]:
-    about, live, since = way.complaint, way.live, way.cluster.observed_at - _RECENT
-    logs = ((node.name, log) for node in way.cluster.nodes for log in items_of(node.log))
+def _violations(context: RequestContext) -> Iterator[Note]:
+    about, live, since = context.complaint, context.live, context.cluster.observed_at - _RECENT
+    logs = ((node.name, log) for node in context.cluster.nodes for log in items_of(node.log))
     denied = [(node, it) for node, log in logs for it in log.since(since).events if it.kind is LogKind.CLIENT_DENIED]
-    own, everyone = (way.client_names(of_user=each) if denied else set() for each in (True, False))
-    is_reported = way.error.links == "permission"
+    own, everyone = (context.client_names(of_user=each) if denied else set() for each in (True, False))
+    is_reported = context.error.links == "permission"
     is_unserved = not any(subscriptions_in(each.subscriptions) for each in live.hops[-1:])
     for node, event in denied:
         verb, _, subject = event.about.partition(" to ")
@@ -188,7 +204,7 @@ def _violations(way: Way) -> Iterator[Note]:
             # nats-py reports the subject in lower case
             is_ours = overlap(subject.lower(), about.subject.lower())
             is_ours |= (
-                way.error.is_transient and verb == "publish" and subject.startswith(_REPLIES) and not about.stream
+                context.error.is_transient and verb == "publish" and subject.startswith(_REPLIES) and not about.stream
             )
         else:
             is_ours = (
@@ -205,9 +221,13 @@ def _violations(way: Way) -> Iterator[Note]:
             )
 
 
-def _needed(way: Way, rights: Permissions) -> Iterator[tuple[str, str, bool]]:
+def _needed(context: RequestContext, rights: Permissions) -> Iterator[tuple[str, str, bool]]:
     """Yield the subjects that the request can need, each with whether it surely does."""
-    about, stream, subject = way.complaint, way.complaint.stream, way.complaint.traced_subject(way.cluster)
+    about, stream, subject = (
+        context.complaint,
+        context.complaint.stream,
+        context.complaint.traced_subject(context.cluster),
+    )
     allowed = rights.subscribe.allow or ()
     is_reader = not about.error and any(overlap(each, subject) for each in allowed)
     if subject and (is_reader or re.search(r"(?i)subscription (to|violation)", about.error)):
@@ -217,7 +237,7 @@ def _needed(way: Way, rights: Permissions) -> Iterator[tuple[str, str, bool]]:
     if stream or about.error or not subject:
         has_prefix = any(each.startswith("_") or "inbox" in each.lower() for each in allowed)
         yield "subscribe", "_INBOX.x.*", bool(about.error) and not has_prefix
-    for consumer in (each for each in items_of(consumers_of(way)) if stream and each.name == about.consumer):
+    for consumer in (each for each in items_of(consumers_of(context)) if stream and each.name == about.consumer):
         target, pull = consumer.config.get("deliver_subject"), f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer.name}"
         yield ("subscribe", str(target), False) if target else ("publish", pull, False)
         yield "publish", f"$JS.ACK.{stream}.{consumer.name}.1.1.1.1.1", False
@@ -227,15 +247,15 @@ def _needed(way: Way, rights: Permissions) -> Iterator[tuple[str, str, bool]]:
         yield "publish", f"$JS.API.STREAM.INFO.{stream}", False
 
 
-def client(way: Way) -> Iterator[Note]:
+def client(context: RequestContext) -> Iterator[Note]:
     """Name the account's clients, those that the servers have disconnected, and the requests that they refused."""
-    live = way.live
-    yield from way.found("SV005? SV013? SV010? SV015? SV017? SV011? SV018?")
-    for node, peer, _ in _closed(way):
+    live = context.live
+    yield from context.found("SV005? SV013? SV010? SV015? SV017? SV011? SV018?")
+    for node, peer, _ in _closed(context):
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
         error = known_error(peer.reason)
         yield possible(title, error.advice, f"{error.cause}.") if error and error.advice else Note(title)
-    yield from gaps(live.clients.items()) if live.clients else [unseen(live.lacking)] * bool(way.complaint.account)
+    yield from gaps(live.clients.items()) if live.clients else [unseen(live.lacking)] * bool(context.complaint.account)
     yield from unchecked_gaps(live.closed.items())
     if names := dict.fromkeys(peer.label for _, peer in clients_in(live.clients)):
         yield Note(f"connected: {first_few(names, 3)}")

@@ -16,7 +16,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding, Status
 from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
-from symphony_doctor.why.context import LinkState, Note, Way, failed, gaps, possible, unchecked, unseen
+from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, gaps, possible, unchecked, unseen
 from symphony_doctor.why.copies_link import copies_link
 from symphony_doctor.why.entry_link import key_link, object_link
 from symphony_doctor.why.full_stream import full_stream
@@ -31,48 +31,48 @@ _OF_SERVERS: Final = (
 )
 
 
-def _servers(way: Way) -> Iterator[Note]:
+def _servers(context: RequestContext) -> Iterator[Note]:
     """Yield the faults that can delay or fail any request."""
-    yield from way.found(_OF_SERVERS, is_sure=False)
-    if way.error.is_transient:
-        yield from past_events(way)
-    yield from gaps((node.name, node.server) for node in way.cluster.nodes)
-    results = Counter(result.status for result in checks_of_link(way, "servers"))
+    yield from context.found(_OF_SERVERS, is_sure=False)
+    if context.error.is_transient:
+        yield from past_events(context)
+    yield from gaps((node.name, node.server) for node in context.cluster.nodes)
+    results = Counter(result.status for result in checks_of_link(context, "servers"))
     # a failed check is a cause, or about another request
     words = ", ".join(f"{results[status]} {status}" for status in (Status.PASSED, Status.SKIPPED) if results[status])
     yield Note(f"checks of nodes and routes: {words}") if results[Status.PASSED] else unseen("check could run")
 
 
-def _logs(way: Way) -> Iterator[Note]:
+def _logs(context: RequestContext) -> Iterator[Note]:
     """Yield the lines that contain the error, and the findings that quote one of them."""
-    if way.live.log_lines is None:
+    if context.live.log_lines is None:
         return
-    for node in way.cluster.nodes:
-        if (lines := way.live.log_lines.get(node.name)) is None:
+    for node in context.cluster.nodes:
+        if (lines := context.live.log_lines.get(node.name)) is None:
             yield from gaps([(node.name, node.log)]) or [unseen("text of its log", node.name)]
         elif lines:
             quoting = (
                 it
-                for it in way.report.findings
-                if any(contains(each.actual, way.complaint.error) for each in it.finding.evidence)
+                for it in context.report.findings
+                if any(contains(each.actual, context.complaint.error) for each in it.finding.evidence)
             )
             yield from (Note(it.finding.title, "", LinkState.FAILED, it) for it in quoting)
-            yield _logged(way, node.name, lines)
+            yield _logged(context, node.name, lines)
         else:
-            phrases = join_names([f'"{phrase}"' for phrase in searched_phrases(way.complaint.error)])
+            phrases = join_names([f'"{phrase}"' for phrase in searched_phrases(context.complaint.error)])
             yield Note(f"the end of the log lacks {phrases}", node.name)
 
 
-def _logged(way: Way, node: str, lines: list[str]) -> Note:
+def _logged(context: RequestContext, node: str, lines: list[str]) -> Note:
     found = f"The log of {node} has this text in {plural(len(lines), 'line')}"
-    if way.error.is_exact and known_error(lines[-1]) == way.error:
-        return failed(way.error.cause, way.error.advice, f"{found}. The last: {lines[-1]}", node, is_sure=False)
+    if context.error.is_exact and known_error(lines[-1]) == context.error:
+        return failed(context.error.cause, context.error.advice, f"{found}. The last: {lines[-1]}", node, is_sure=False)
     return possible(
         found, f"See what happened at that time with {doctor_command('timeline')}", f"The last: {lines[-1]}"
     )
 
 
-LINKS: Final[dict[str, Callable[[Way], Iterator[Note]]]] = {
+LINKS: Final[dict[str, Callable[[RequestContext], Iterator[Note]]]] = {
     "account": access_links.account,
     "login": access_links.login,
     "permission": access_links.permission,
@@ -130,33 +130,33 @@ class Answer(Struct, frozen=True):
         return any(it.missing and it.missing.state is not State.NOT_ASKED for each in self.links for it in each.notes)
 
 
-def answer_to(way: Way) -> Answer:
+def answer_to(context: RequestContext) -> Answer:
     """Judge the links that can cause the error; all of them if it is unknown."""
-    notes_of = {name: list(judge(way)) for name, judge in LINKS.items() if way.error.concerns(name)}
-    for name in way.error.links.split()[:1]:
+    notes_of = {name: list(judge(context)) for name, judge in LINKS.items() if context.error.concerns(name)}
+    for name in context.error.links.split()[:1]:
         # a link is more specific than the checks, unless the error names a rule of the server
-        is_rule = way.error.needs and not way.error.is_transient
-        notes_of[name] = [*_of_error(way), *notes_of[name]] if is_rule else [*notes_of[name], *_of_error(way)]
+        is_rule = context.error.needs and not context.error.is_transient
+        notes_of[name] = [*_of_error(context), *notes_of[name]] if is_rule else [*notes_of[name], *_of_error(context)]
     if "stream" in notes_of:
-        notes_of["stream"] = [*full_stream(way), *notes_of["stream"]]
-    for name, note in findings_on_path(way):
+        notes_of["stream"] = [*full_stream(context), *notes_of["stream"]]
+    for name, note in findings_on_path(context):
         notes = notes_of.setdefault(name, [])
         if all(other.cause is not note.cause for other in notes):
             notes.append(note)
-    for name in _links_of_origin(way):
+    for name in _links_of_origin(context):
         if notes_of.get(name):
             notes_of[name].append(unchecked("it shows no fault now, but the error comes from this link"))
     for name, notes in notes_of.items():
-        notes.extend(skipped_checks(way, name) if notes else ())
+        notes.extend(skipped_checks(context, name) if notes else ())
     links = tuple(Link(name, tuple(sorted(notes_of[name], key=_rank))) for name in LINKS if notes_of.get(name))
     return Answer(links, _causes([note for link in links for note in link.notes]))
 
 
-def _links_of_origin(way: Way) -> list[str]:
+def _links_of_origin(context: RequestContext) -> list[str]:
     """Return the links that the error is about. Their present state cannot rule them out."""
-    if not way.error.cause or way.error.is_transient:
+    if not context.error.cause or context.error.is_transient:
         return []
-    first = way.error.links.split()[:1]
+    first = context.error.links.split()[:1]
     return [*first, "key", "object"] if first == ["stream"] else first
 
 
@@ -178,10 +178,13 @@ def _causes(notes: list[Note]) -> tuple[ReportedFinding, ...]:
     return tuple(alike[0] for alike in by_key((cause.finding.title, cause) for cause in (*first, *others)).values())
 
 
-def _of_error(way: Way) -> Iterator[Note]:
-    error = way.error
-    yield from way.found(error.checks)
-    if in_effect(way, error.needs):
+def _of_error(context: RequestContext) -> Iterator[Note]:
+    error = context.error
+    yield from context.found(error.checks)
+    if in_effect(context, error.needs):
         yield failed(
-            error.cause, error.advice, in_effect(way, f"{error.needs} {error.shows}"), is_sure=not error.is_transient
+            error.cause,
+            error.advice,
+            in_effect(context, f"{error.needs} {error.shows}"),
+            is_sure=not error.is_transient,
         )

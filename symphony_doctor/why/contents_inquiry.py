@@ -16,9 +16,9 @@ from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.why.stored import Contents, Revision, StreamInfo
 from symphony_doctor.why.stream_reader import StreamReader
 
-_MOST_SAMPLES: Final = 48
-_MOST_DESCRIPTIONS: Final = 1000
-_MOST_BYTES: Final = 4 * 1024**2
+_MAX_SAMPLES: Final = 48
+_MAX_DESCRIPTIONS: Final = 1000
+_MAX_BYTES: Final = 4 * 1024**2
 """The payloads that arrive with the samples, if they have the usual size."""
 
 _AT_ONCE: Final = 16
@@ -55,7 +55,7 @@ async def read_contents(reader: StreamReader, subject: str, *, is_full: bool) ->
         return Contents(count, subjects)
     if Bucket(reader.stream).has_objects and isinstance(subjects, Seen):
         described = [name for name in subjects.value if not is_chunk_subject(name.encode())]
-        descriptions = await _last_messages(reader, _spread(described, _MOST_DESCRIPTIONS))
+        descriptions = await _last_messages(reader, _spread(described, _MAX_DESCRIPTIONS))
         contents = Contents(count, subjects, descriptions, len(descriptions) == len(described), of_subject)
         return replace(contents, orphan_age=await _orphan_age(reader, info.value, contents))
     return Contents(count, subjects, await _samples(reader, info.value, subjects), of_subject=of_subject)
@@ -70,7 +70,7 @@ async def _orphan_age(reader: StreamReader, info: StreamInfo, contents: Contents
 async def _samples(reader: StreamReader, info: StreamInfo, subjects: Evidence[dict[str, int]]) -> tuple[Revision, ...]:
     """Return messages from all over the stream, where the counts of the subjects do not tell enough."""
     state = info.state
-    most = min(_MOST_SAMPLES, _MOST_BYTES * state.messages // max(1, state.bytes))
+    most = min(_MAX_SAMPLES, _MAX_BYTES * state.messages // max(1, state.bytes))
     if isinstance(subjects, Seen):
         is_bucket = reader.stream.startswith("KV_")
         return await _last_messages(reader, _spread(sorted(subjects.value), most)) if is_bucket else ()

@@ -84,7 +84,7 @@ def nearest(name: str, names: Iterable[str], least: float = 0.0) -> str:
     return f"The nearest: {', '.join(known[each] for each in found)}." if found else ""
 
 
-class Way(Struct, frozen=True):
+class RequestContext(Struct, frozen=True):
     """Everything that the links judge. ``error`` is empty if the complaint has no known one."""
 
     complaint: Complaint

@@ -11,7 +11,7 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import items_of, reported_streams
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.why.context import LinkState, Note, Way, failed, possible, unchecked, unseen
+from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, possible, unchecked, unseen
 from symphony_doctor.why.entry_inquiry import origins_of
 from symphony_doctor.why.entry_link import age_of, label_of, now_of
 from symphony_doctor.why.stored import DirectRead, Entry, Operation, OriginEntry, Revision, StreamInfo
@@ -20,30 +20,30 @@ _COPYING: Final = 5.0
 """Seconds in which a healthy replica or mirror gets a message."""
 
 
-def copies_link(way: Way) -> Iterator[Note]:
+def copies_link(context: RequestContext) -> Iterator[Note]:
     """Judge whether each copy has the same last revision."""
-    entry = way.live.entry
+    entry = context.live.entry
     if not isinstance(entry, Entry) or isinstance(entry.last, Missing):
         return
     if isinstance(entry.info, Missing):
         yield unseen(entry.info)
         return
     for origin in entry.origins:
-        yield _origin(way, entry, origin)
-    yield from _replicas(way, entry, entry.info.value)
+        yield _origin(context, entry, origin)
+    yield from _replicas(context, entry, entry.info.value)
     if entry.last.value is not None:
-        yield from _mirrors(way, entry.last.value)
+        yield from _mirrors(context, entry.last.value)
 
 
 def _result(sequence: int) -> str:
     return f"revision {sequence}" if sequence else "no message"
 
 
-def _replicas(way: Way, entry: Entry, info: StreamInfo) -> Iterator[Note]:
+def _replicas(context: RequestContext, entry: Entry, info: StreamInfo) -> Iterator[Note]:
     last, reads = entry.last.get(), items_of(entry.direct_reads)
     expected = last.sequence if last else 0
     if differing := [read for read in reads if read.sequence != expected]:
-        yield _difference(way, entry, differing, expected)
+        yield _difference(context, entry, differing, expected)
         return
     followers = sorted(replica.name for replica in info.cluster.replicas or ())
     agreeing = {read.server for read in reads if read.stream in {"", entry.stream}}
@@ -64,19 +64,19 @@ def _replicas(way: Way, entry: Entry, info: StreamInfo) -> Iterator[Note]:
     else:
         yield unchecked(f"{plural(len(reads), 'direct get')} agree, but they do not name their replica")
     if last is not None:
-        yield from _by_sequence(way, entry, last, unasked)
+        yield from _by_sequence(context, entry, last, unasked)
 
 
-def _difference(way: Way, entry: Entry, differing: list[DirectRead], expected: int) -> Note:
+def _difference(context: RequestContext, entry: Entry, differing: list[DirectRead], expected: int) -> Note:
     first = differing[0]
     servers = sorted({read.server for read in differing if read.sequence == first.sequence and read.server})
     place = f"Direct gets on {join_names(servers)}" if servers else "Some direct gets"
-    title = f"{place} find {_result(first.sequence)} for {label_of(way)}; the leader returns {_result(expected)}"
+    title = f"{place} find {_result(first.sequence)} for {label_of(context)}; the leader returns {_result(expected)}"
     detail = "Clients read from a random copy, so their results vary."
     mirrors = [
         stream.name
-        for stream in way.cluster.streams
-        if (stream.account, stream.config.mirror) == (way.complaint.account, entry.stream)
+        for stream in context.cluster.streams
+        if (stream.account, stream.config.mirror) == (context.complaint.account, entry.stream)
         and stream.name != entry.stream
         and retention.setting(stream.config, "mirror_direct")
     ]
@@ -87,35 +87,35 @@ def _difference(way: Way, entry: Entry, differing: list[DirectRead], expected: i
     return failed(title, fix, detail)
 
 
-def _by_sequence(way: Way, entry: Entry, last: Revision, servers: list[str]) -> Iterator[Note]:
+def _by_sequence(context: RequestContext, entry: Entry, last: Revision, servers: list[str]) -> Iterator[Note]:
     """Yield what the last sequence of each replica proves. One that has passed a revision can still have lost it."""
-    for node in way.cluster.nodes:
+    for node in context.cluster.nodes:
         states = reported_streams(node) if node.peer_name in servers else ()
         for state in states:
-            if (state.account, state.config.name) != (way.complaint.account, entry.stream):
+            if (state.account, state.config.name) != (context.complaint.account, entry.stream):
                 continue
             if state.last_sequence >= last.sequence:
                 yield Note(f"its replica has reached sequence {state.last_sequence}", node.name)
-            elif _is_settled(way, last):
-                title = f"The replica on {node.name} lacks revision {last.sequence} of {label_of(way)}"
+            elif _is_settled(context, last):
+                title = f"The replica on {node.name} lacks revision {last.sequence} of {label_of(context)}"
                 fix = f"Let it catch up. If it stays behind, {doctor_command('run')} shows why"
                 yield possible(title, fix, f"Its last sequence is {state.last_sequence}.")
 
 
-def _is_settled(way: Way, revision: Revision) -> bool:
+def _is_settled(context: RequestContext, revision: Revision) -> bool:
     """Tell whether a revision was stored well before the diagnosis read the sequences of the streams."""
-    times = [node.jetstream.read_at for node in way.cluster.nodes if isinstance(node.jetstream, Seen)]
-    return revision.stored_at + _COPYING < min(filter(None, times), default=way.cluster.observed_at)
+    times = [node.jetstream.read_at for node in context.cluster.nodes if isinstance(node.jetstream, Seen)]
+    return revision.stored_at + _COPYING < min(filter(None, times), default=context.cluster.observed_at)
 
 
-def _origin(way: Way, entry: Entry, origin: OriginEntry) -> Note:
+def _origin(context: RequestContext, entry: Entry, origin: OriginEntry) -> Note:
     name = f"its origin {origin.stream}"
-    if origin.account not in {"", way.complaint.account}:
-        name += f" of account {way.name(origin.account)}"
+    if origin.account not in {"", context.complaint.account}:
+        name += f" of account {context.name(origin.account)}"
     if isinstance(origin.last, Missing):
         reason = origin.last
         return Note(f"{name} was not read: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
-    original, copy, now = origin.last.value, entry.last.get(), now_of(way, entry)
+    original, copy, now = origin.last.value, entry.last.get(), now_of(context, entry)
     is_mirror = entry.info.get().config.mirror is not None
     copied = copy.sequence if copy else 0
     if copy is not None and not is_mirror:
@@ -129,17 +129,17 @@ def _origin(way: Way, entry: Entry, origin: OriginEntry) -> Note:
             return unchecked(f"{name} has just changed it, so the copy was not compared")
         if copy is None and original.operation is not Operation.WRITTEN:
             return Note(f"{original.operation} in {name} {age_of(original, now)}")
-        return _behind_origin(way, entry, name, original, copied)
+        return _behind_origin(context, entry, name, original, copied)
     if copy is None or copy.operation is not Operation.WRITTEN or not entry.is_from_leader:
         return Note(f"{name} has {_result(original.sequence if original else 0)}")
-    title = f"{entry.stream} has a value of {label_of(way)} that {name} does not have"
+    title = f"{entry.stream} has a value of {label_of(context)} that {name} does not have"
     detail = "A copy does not follow a purge of the stream, an expiry without a marker, or a restore of its origin."
     return possible(title, "Write or delete it in the origin: the copy follows that", detail)
 
 
-def _behind_origin(way: Way, entry: Entry, name: str, original: Revision, copied: int) -> Note:
-    info, age = entry.info.get(), age_of(original, now_of(way, entry))
-    title = f"{entry.stream} lacks revision {original.sequence} of {label_of(way)}, which {name} has"
+def _behind_origin(context: RequestContext, entry: Entry, name: str, original: Revision, copied: int) -> Note:
+    info, age = entry.info.get(), age_of(original, now_of(context, entry))
+    title = f"{entry.stream} lacks revision {original.sequence} of {label_of(context)}, which {name} has"
     detail = f"It was {original.operation} there {age}. The copy has {_result(copied)}."
     if info.config.mirror is not None and info.state.last_seq >= original.sequence:
         detail += " The mirror has passed this sequence: a limit, a purge or its start position has left it out."
@@ -149,21 +149,21 @@ def _behind_origin(way: Way, entry: Entry, name: str, original: Revision, copied
     return failed(title, fix, detail, is_sure=entry.is_from_leader)
 
 
-def _mirrors(way: Way, last: Revision) -> Iterator[Note]:
+def _mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
     """Yield what the sequences of the bucket's mirrors prove. Only a user of its account can ask one for the key."""
-    mirrors = [stream for stream in way.cluster.streams if _is_mirror_of(way, stream)]
+    mirrors = [stream for stream in context.cluster.streams if _is_mirror_of(context, stream)]
     behind, unknown = [], []
     for mirror in mirrors:
-        state, name = retention.led_state(mirror), f"{mirror.name} of account {way.name(mirror.account)}"
+        state, name = retention.led_state(mirror), f"{mirror.name} of account {context.name(mirror.account)}"
         is_filtered = any(path.startswith(("mirror.filter", "mirror.subject")) for path, _ in mirror.config.settings)
         if state is not None and state.last_sequence >= last.sequence:
             continue
-        if state is None or is_filtered or not _is_settled(way, last):
+        if state is None or is_filtered or not _is_settled(context, last):
             unknown.append(name)
         else:
             behind.append(name)
     if behind:
-        title = f"Revision {last.sequence} of {label_of(way)} has not reached the mirror {first_few(behind, 2)}"
+        title = f"Revision {last.sequence} of {label_of(context)} has not reached the mirror {first_few(behind, 2)}"
         yield possible(title, "Ask again with --account and --stream of the mirror, to examine its connection")
     elif unknown:
         yield unchecked(f"the mirror {first_few(unknown, 2)} is not known to have revision {last.sequence}")
@@ -172,10 +172,10 @@ def _mirrors(way: Way, last: Revision) -> Iterator[Note]:
         yield unchecked("its mirrors were not asked for it; use --as with a user of the mirror's account")
 
 
-def _is_mirror_of(way: Way, stream: Stream) -> bool:
-    if way.stream is None or stream.config.mirror != way.stream.name or stream is way.stream:
+def _is_mirror_of(context: RequestContext, stream: Stream) -> bool:
+    if context.stream is None or stream.config.mirror != context.stream.name or stream is context.stream:
         return False
-    if way.stream.config.mirror is not None and stream.account != way.stream.account:
+    if context.stream.config.mirror is not None and stream.account != context.stream.account:
         return False  # the views of other users have the same name
     api = retention.setting(stream.config, "mirror.external.api")
-    return origins_of(way.stream.name, api, stream.account, way.cluster) == [way.stream]
+    return origins_of(context.stream.name, api, stream.account, context.cluster) == [context.stream]

@@ -18,16 +18,16 @@ from symphony_doctor.why.stream_reader import StreamReader
 OpenReader = Callable[[str, str], Awaitable[StreamReader | Missing]]
 """Returns a reader for an account and a stream."""
 
-_MOST_REVISIONS: Final = 64
+_MAX_REVISIONS: Final = 64
 """The longest history that client libraries allow."""
 
-_MOST_BYTES: Final = 4 * 1024**2
+_MAX_BYTES: Final = 4 * 1024**2
 """The payloads that arrive for the earlier revisions, and again for the direct gets."""
 
 _READS_PER_REPLICA: Final = 8
 """With three replicas, one of them gets none of these reads in 1 of 5,600 cases."""
 
-_MOST_ORIGINS: Final = 4
+_MAX_ORIGINS: Final = 4
 _REPLICATION: Final = 1.0
 """Seconds in which a healthy replica follows its leader."""
 
@@ -136,7 +136,7 @@ async def _read_details(reader: StreamReader, entry: Entry, info: StreamInfo) ->
 
 async def _earlier_revisions(reader: StreamReader, last: Revision) -> list[Revision]:
     revisions: list[Revision] = []
-    while len(revisions) < _MOST_REVISIONS and sum(revision.size for revision in revisions) < _MOST_BYTES:
+    while len(revisions) < _MAX_REVISIONS and sum(revision.size for revision in revisions) < _MAX_BYTES:
         following = await reader.first_from(revisions[-1].sequence + 1 if revisions else 1, last.subject)
         if isinstance(following, Missing) or following.value is None or following.value.sequence >= last.sequence:
             break
@@ -200,7 +200,7 @@ async def _direct_reads(
     """Read until each replica has responded, within a limit."""
     followers = {replica.name for replica in info.cluster.replicas or () if not replica.offline}
     waiting = {info.cluster.leader, *followers}
-    most = min(_READS_PER_REPLICA * len(waiting), _MOST_BYTES // max(1, last.size if last else 0))
+    most = min(_READS_PER_REPLICA * len(waiting), _MAX_BYTES // max(1, last.size if last else 0))
     reads: list[DirectRead] = []
     while waiting and len(reads) < max(1, most):
         read = await reader.read_directly(subject)
@@ -216,7 +216,7 @@ async def _read_origins(
     entry: Entry, subject: str, info: StreamInfo, account: str, cluster: Cluster, open_reader: OpenReader
 ) -> None:
     upstreams = [info.config.mirror] if info.config.mirror else list(info.config.sources or ())
-    for upstream in upstreams[:_MOST_ORIGINS]:
+    for upstream in upstreams[:_MAX_ORIGINS]:
         candidates = origins_of(upstream.name, (upstream.external or {}).get("api", ""), account, cluster)
         origin_subject = _subject_in_origin(upstream, subject)
         owner = candidates[0].account if len(candidates) == 1 else ""
@@ -231,9 +231,9 @@ async def _read_origins(
             reader = await open_reader(owner, upstream.name)
             last = reader if isinstance(reader, Missing) else await _read_last(reader, origin_subject)
         entry.origins.append(OriginEntry(owner, upstream.name, last))
-    if len(upstreams) > _MOST_ORIGINS:
-        others = Missing.of(Reason.NOT_READ, f"only {_MOST_ORIGINS} sources", "are read")
-        entry.origins.append(OriginEntry("", upstreams[_MOST_ORIGINS].name, others))
+    if len(upstreams) > _MAX_ORIGINS:
+        others = Missing.of(Reason.NOT_READ, f"only {_MAX_ORIGINS} sources", "are read")
+        entry.origins.append(OriginEntry("", upstreams[_MAX_ORIGINS].name, others))
 
 
 def origins_of(name: str, api: str, account: str, cluster: Cluster) -> list[Stream]:

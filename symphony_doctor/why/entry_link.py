@@ -14,7 +14,7 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import cut_middle, plural
 from symphony_doctor.reports._words import clock, duration
-from symphony_doctor.why.context import Note, Way, failed, nearest, possible, unchecked, unseen
+from symphony_doctor.why.context import Note, RequestContext, failed, nearest, possible, unchecked, unseen
 from symphony_doctor.why.entry_names import is_valid_key
 from symphony_doctor.why.stored import Entry, InfoConfig, ObjectDescription, Operation, Revision
 
@@ -26,7 +26,7 @@ _WRONG_LAST_SEQUENCE: Final = 10071
 _EXPIRY_DELAY: Final = 10.0
 """Seconds by which a healthy server can be late with the removal of a message."""
 
-_MOST_SHOWN: Final = 3
+_MAX_SHOWN: Final = 3
 _LONGEST_NAME: Final = 100
 _REMOVALS: Final = {
     Operation.DELETED: "was deleted by a client",
@@ -36,31 +36,31 @@ _REMOVALS: Final = {
 }
 
 
-def key_link(way: Way) -> Iterator[Note]:
+def key_link(context: RequestContext) -> Iterator[Note]:
     """Tell the story of the key."""
-    if not way.complaint.key or _is_object(way):
+    if not context.complaint.key or _is_object(context):
         return
-    yield from _judge(way)
-    entry = way.live.entry
-    if _WRONG_LAST_SEQUENCE not in way.error.codes or not isinstance(entry, Entry):
+    yield from _judge(context)
+    entry = context.live.entry
+    if _WRONG_LAST_SEQUENCE not in context.error.codes or not isinstance(entry, Entry):
         return
     if entry.is_from_leader and isinstance(entry.last, Seen):
-        yield from _wrong_revision(way, entry, entry.last.value)
+        yield from _wrong_revision(context, entry, entry.last.value)
 
 
-def object_link(way: Way) -> Iterator[Note]:
+def object_link(context: RequestContext) -> Iterator[Note]:
     """Tell the story of the object."""
-    return _judge(way) if _is_object(way) else iter(())
+    return _judge(context) if _is_object(context) else iter(())
 
 
-def label_of(way: Way) -> str:
+def label_of(context: RequestContext) -> str:
     """Return ``key NAME`` or ``object NAME``."""
-    return f"{'object' if _is_object(way) else 'key'} {cut_middle(way.complaint.entry, _LONGEST_NAME)}"
+    return f"{'object' if _is_object(context) else 'key'} {cut_middle(context.complaint.entry, _LONGEST_NAME)}"
 
 
-def now_of(way: Way, entry: Entry) -> float:
+def now_of(context: RequestContext, entry: Entry) -> float:
     """Return the time of the reading in Unix seconds, on the server's clock if that is known."""
-    return entry.info.value.ts.timestamp() if isinstance(entry.info, Seen) else way.cluster.observed_at
+    return entry.info.value.ts.timestamp() if isinstance(entry.info, Seen) else context.cluster.observed_at
 
 
 def age_of(revision: Revision, now: float) -> str:
@@ -68,26 +68,26 @@ def age_of(revision: Revision, now: float) -> str:
     return f"{duration(max(0.0, now - revision.stored_at))} ago"
 
 
-def is_read(way: Way) -> bool:
+def is_read(context: RequestContext) -> bool:
     """Tell whether the complaint is about reading the key. A write does not need it to exist."""
-    if way.complaint.error:
-        return _NO_MESSAGE in way.error.codes
-    return not way.complaint.subject.startswith(("$KV.", "$O."))
+    if context.complaint.error:
+        return _NO_MESSAGE in context.error.codes
+    return not context.complaint.subject.startswith(("$KV.", "$O."))
 
 
-def _is_object(way: Way) -> bool:
-    entry = way.live.entry
-    return bool(way.complaint.object) or (isinstance(entry, Entry) and entry.stream.startswith("OBJ_"))
+def _is_object(context: RequestContext) -> bool:
+    entry = context.live.entry
+    return bool(context.complaint.object) or (isinstance(entry, Entry) and entry.stream.startswith("OBJ_"))
 
 
-def _judge(way: Way) -> Iterator[Note]:
-    complaint, entry = way.complaint, way.live.entry
-    if way.stream and way.stream.name.startswith("KV_") and not is_valid_key(complaint.entry):
+def _judge(context: RequestContext) -> Iterator[Note]:
+    complaint, entry = context.complaint, context.live.entry
+    if context.stream and context.stream.name.startswith("KV_") and not is_valid_key(complaint.entry):
         yield failed(f"{complaint.entry} is not a valid key", "Use a key without spaces and without empty parts")
     elif entry is None and not (complaint.account and complaint.stream.startswith(("KV_", "OBJ_"))):
         yield unseen("bucket of one account was found; use --bucket and --account")
     elif entry is None:
-        yield unseen(way.live.lacking)
+        yield unseen(context.live.lacking)
     elif isinstance(entry, Missing):
         yield unseen(entry)
     elif isinstance(entry.last, Missing):
@@ -95,50 +95,50 @@ def _judge(way: Way) -> Iterator[Note]:
         if entry.revisions:
             yield Note(f"{entry.stream} has {plural(entry.revisions, 'message')} for it, possibly a delete marker")
     elif entry.last.value is None and entry.revisions:
-        title = f"{entry.stream} lists {label_of(way)}, but a get finds no message"
+        title = f"{entry.stream} lists {label_of(context)}, but a get finds no message"
         fix = f"Check the stored copies with {doctor_command('verify')}, which offers the repair"
         yield failed(title, fix, "A server also returns 'not found' for a message that is damaged.")
     elif entry.last.value is None:
-        yield _absent(way, entry)
+        yield _absent(context, entry)
     elif entry.last.value.operation is Operation.WRITTEN:
-        yield from _present(way, entry, entry.last.value)
+        yield from _present(context, entry, entry.last.value)
     else:
-        yield _removed(way, entry, entry.last.value)
+        yield _removed(context, entry, entry.last.value)
 
 
-def _wrong_revision(way: Way, entry: Entry, last: Revision | None) -> Iterator[Note]:
+def _wrong_revision(context: RequestContext, entry: Entry, last: Revision | None) -> Iterator[Note]:
     """Compare the revision in a refusal of a write with the last one."""
-    label = label_of(way)
+    label = label_of(context)
     if last is None:
         title = f"{entry.stream} has no revision of {label}, so it refuses an update"
         yield failed(title, "Let the client create or put the key", _possible_removals(entry), is_sure=False)
         return
-    reported = re.search(r"(?i)wrong last sequence: (\d{1,19})", way.complaint.error)
+    reported = re.search(r"(?i)wrong last sequence: (\d{1,19})", context.complaint.error)
     is_same = reported is not None and int(reported[1]) == last.sequence
     title = f"The {label} has revision {last.sequence}, so a create or an update of another revision is refused"
-    detail = f"That revision was {last.operation} {age_of(last, now_of(way, entry))}."
+    detail = f"That revision was {last.operation} {age_of(last, now_of(context, entry))}."
     if reported is not None and int(reported[1]) < last.sequence:
         detail += f" The error names {reported[1]}, so a client has changed the key since."
     fix = "Let the client get the key and update it with its revision, or put it without one"
     yield failed(title, fix, detail, is_sure=is_same)
 
 
-def _fault_of_reading(way: Way, title: str, fix: str, detail: str, *, is_sure: bool = True) -> Note:
+def _fault_of_reading(context: RequestContext, title: str, fix: str, detail: str, *, is_sure: bool = True) -> Note:
     """Return the reason why a read finds nothing. It cannot explain another known error."""
-    if way.error.cause and not is_read(way):
+    if context.error.cause and not is_read(context):
         return Note(f"{title}. {detail}")
-    return failed(title, fix, detail, is_sure=is_sure and is_read(way))
+    return failed(title, fix, detail, is_sure=is_sure and is_read(context))
 
 
-def _absent(way: Way, entry: Entry) -> Note:
-    label = label_of(way)
+def _absent(context: RequestContext, entry: Entry) -> Note:
+    label = label_of(context)
     is_sure = entry.is_from_leader and isinstance(entry.info, Seen)
     title = f"{entry.stream} has no message for {label}" if is_sure else f"A get of {label} finds no message"
-    sentences = [_possible_removals(entry), nearest(way.complaint.entry, items_of(entry.other_names), 0.5)]
+    sentences = [_possible_removals(entry), nearest(context.complaint.entry, items_of(entry.other_names), 0.5)]
     if isinstance(entry.other_names, Missing):
         sentences.append(f"Similar names were not searched: {entry.other_names.why}.")
     fix = f"Check the name, or write it again. If it is lost, {doctor_command('backup list')} shows the backups"
-    return _fault_of_reading(way, title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
+    return _fault_of_reading(context, title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
 
 
 def _possible_removals(entry: Entry) -> str:
@@ -159,8 +159,8 @@ def _possible_removals(entry: Entry) -> str:
     return f"Either it was never stored here, or it was removed and has no marker: by {', '.join(causes)}."
 
 
-def _removed(way: Way, entry: Entry, marker: Revision) -> Note:
-    now, label = now_of(way, entry), label_of(way)
+def _removed(context: RequestContext, entry: Entry, marker: Revision) -> Note:
+    now, label = now_of(context, entry), label_of(context)
     title = f"{label[0].upper()}{label[1:]} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
     detail = f"The marker is revision {marker.sequence} of {clock(marker.stored_at)} UTC."
     values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
@@ -174,11 +174,13 @@ def _removed(way: Way, entry: Entry, marker: Revision) -> Note:
         fix = f"If this is not intended, write it again. {doctor_command('backup list')} shows the backups"
     if isinstance(entry.info, Seen) and entry.info.value.config.max_age and marker.operation is Operation.EXPIRED:
         detail += f" The bucket has a max_age of {duration(entry.info.value.config.max_age / NANOSECONDS)}."
-    return _fault_of_reading(way, title, fix, f"{detail} {_history(entry, now)}".strip(), is_sure=entry.is_from_leader)
+    return _fault_of_reading(
+        context, title, fix, f"{detail} {_history(entry, now)}".strip(), is_sure=entry.is_from_leader
+    )
 
 
 def _history(entry: Entry, now: float) -> str:
-    shown = entry.earlier[::-1][:_MOST_SHOWN]
+    shown = entry.earlier[::-1][:_MAX_SHOWN]
     parts = [f"revision {revision.sequence} {revision.operation} {age_of(revision, now)}" for revision in shown]
     others = entry.revisions - 1 - len(shown)
     if others > 0:
@@ -186,8 +188,8 @@ def _history(entry: Entry, now: float) -> str:
     return f"Earlier: {', '.join(parts)}." if parts else ""
 
 
-def _present(way: Way, entry: Entry, last: Revision) -> Iterator[Note]:
-    now, description = now_of(way, entry), last.description
+def _present(context: RequestContext, entry: Entry, last: Revision) -> Iterator[Note]:
+    now, description = now_of(context, entry), last.description
     facts = [f"revision {last.sequence} written {age_of(last, now)}"]
     if description is not None and description.link_bucket:
         facts.append(f"a link to {_target(description)}")
@@ -209,11 +211,13 @@ def _present(way: Way, entry: Entry, last: Revision) -> Iterator[Note]:
         overdue = duration(now - last.stored_at - lifetime)
         fix = f"Delete it with a client. If more are overdue, restart the leader with {doctor_command('restart')}"
         detail = f"Its lifetime is {duration(lifetime)}. {story}"
-        yield failed(f"The {label_of(way)} should have expired {overdue} ago", fix, detail, is_sure=not way.error.cause)
-    elif lifetime == math.inf and _NO_MESSAGE not in way.error.codes:
-        yield from _without_lifetime(way, entry, last, story)
-    if _is_object(way):
-        yield from _content(way, entry, description)
+        yield failed(
+            f"The {label_of(context)} should have expired {overdue} ago", fix, detail, is_sure=not context.error.cause
+        )
+    elif lifetime == math.inf and _NO_MESSAGE not in context.error.codes:
+        yield from _without_lifetime(context, entry, last, story)
+    if _is_object(context):
+        yield from _content(context, entry, description)
 
 
 def _lifetime(revision: Revision, config: InfoConfig) -> float:
@@ -228,8 +232,8 @@ def _lifetime(revision: Revision, config: InfoConfig) -> float:
     return min(max_age, max(revision.ttl, least))
 
 
-def _without_lifetime(way: Way, entry: Entry, last: Revision, story: str) -> Iterator[Note]:
-    allows_ttl, name = entry.info.get().config.allow_msg_ttl, f"{label_of(way)} in {entry.stream}"
+def _without_lifetime(context: RequestContext, entry: Entry, last: Revision, story: str) -> Iterator[Note]:
+    allows_ttl, name = entry.info.get().config.allow_msg_ttl, f"{label_of(context)} in {entry.stream}"
     if allows_ttl and not last.ttl:
         fix = "If it should expire, send Nats-TTL with every write: an update does not keep the TTL of the create"
         detail = f"The bucket allows a TTL for each key, and has no max_age. {story}"
@@ -244,8 +248,8 @@ def _target(link: ObjectDescription) -> str:
     return f"{link.link_name} in {link.link_bucket}" if link.link_name else f"the store {link.link_bucket}"
 
 
-def _content(way: Way, entry: Entry, description: ObjectDescription | None) -> Iterator[Note]:
-    name = f"Object {cut_middle(way.complaint.entry, _LONGEST_NAME)}"
+def _content(context: RequestContext, entry: Entry, description: ObjectDescription | None) -> Iterator[Note]:
+    name = f"Object {cut_middle(context.complaint.entry, _LONGEST_NAME)}"
     fix = f"Put the object again. If you have no copy, {doctor_command('backup list')} shows the backups"
     if description is None:
         yield possible(f"{name} has a description in an unknown form", fix)
@@ -266,4 +270,4 @@ def _content(way: Way, entry: Entry, description: ObjectDescription | None) -> I
     else:
         text = "its content was not read, so its digest was not checked"
         # only the content can explain an error in reading a complete object
-        yield unchecked(text) if way.complaint.error else Note(text)
+        yield unchecked(text) if context.complaint.error else Note(text)

@@ -5,16 +5,16 @@ from __future__ import annotations
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.lookup import items_of, meta_view
-from symphony_doctor.why.context import Note, Way, gaps, unseen
+from symphony_doctor.why.context import Note, RequestContext, gaps, unseen
 
 
-def _listing(way: Way) -> StreamListing | None:
-    return next((listing for listing in way.cluster.listings if listing.account == way.complaint.account), None)
+def _listing(context: RequestContext) -> StreamListing | None:
+    return next((listing for listing in context.cluster.listings if listing.account == context.complaint.account), None)
 
 
-def unanswered_streams(way: Way) -> tuple[str, ...]:
+def unanswered_streams(context: RequestContext) -> tuple[str, ...]:
     """Return the account's streams that the meta leader lists, and for which no leader has responded."""
-    listing = _listing(way)
+    listing = _listing(context)
     if listing is None:
         return ()
     # a replica, or the meta leader, responds in place of a missing leader
@@ -22,17 +22,17 @@ def unanswered_streams(way: Way) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*listing.unanswered, *leaderless)))
 
 
-def listed_streams(way: Way) -> set[str]:
+def listed_streams(context: RequestContext) -> set[str]:
     """Return the names of the account's streams, including those whose nodes are unknown."""
-    names = {stream.name for stream in way.cluster.streams if way.complaint.account in {"", stream.account}}
-    if (listing := _listing(way)) is not None:
+    names = {stream.name for stream in context.cluster.streams if context.complaint.account in {"", stream.account}}
+    if (listing := _listing(context)) is not None:
         names.update(listing.unanswered, (state.config.name for state in items_of(listing.streams)))
     return names
 
 
-def gaps_in_streams(way: Way) -> list[Note]:
+def gaps_in_streams(context: RequestContext) -> list[Note]:
     """Return the reasons why the account may have streams whose names are unknown."""
-    listing, nodes = _listing(way), way.cluster.nodes
+    listing, nodes = _listing(context), context.cluster.nodes
     if listing is not None and isinstance(listing.streams, Seen):
         return []
     if not nodes:

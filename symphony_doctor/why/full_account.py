@@ -8,19 +8,19 @@ from symphony_doctor.model import retention
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.why.context import Way
+from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.full_stream import Filling, filling_of
 
-_MOST_NAMED: Final = 3
+_MAX_NAMED: Final = 3
 
 
-def filling_of_account(way: Way, *, is_file: bool, replicas: int) -> Filling:
+def filling_of_account(context: RequestContext, *, is_file: bool, replicas: int) -> Filling:
     """Return the largest streams in one kind of storage, and the remedy. ``replicas`` names the tier, or is 0."""
-    states, are_all_seen = [], not gaps_in_streams(way) and not unanswered_streams(way)
-    for stream in way.cluster.streams:
+    states, are_all_seen = [], not gaps_in_streams(context) and not unanswered_streams(context)
+    for stream in context.cluster.streams:
         is_counted = stream.config.is_file is is_file and replicas in {0, stream.config.num_replicas}
-        if stream.account == way.complaint.account and is_counted:
+        if stream.account == context.complaint.account and is_counted:
             state = retention.led_state(stream)
             are_all_seen &= state is not None
             if state is not None and state.stored_bytes:
@@ -28,13 +28,13 @@ def filling_of_account(way: Way, *, is_file: bool, replicas: int) -> Filling:
     if not states:
         return Filling("", "Remove data that is not needed")
     states.sort(key=_size, reverse=True)
-    named = ", ".join(f"{state.config.name} ({size_words(_size(state))})" for state in states[:_MOST_NAMED])
+    named = ", ".join(f"{state.config.name} ({size_words(_size(state))})" for state in states[:_MAX_NAMED])
     detail = f"The largest streams{'' if are_all_seen else ' that were seen'}: {named}."
     largest = states[0]
-    if largest.config.name != way.complaint.stream:
+    if largest.config.name != context.complaint.stream:
         option = shell_line("--stream", largest.config.name)
         return Filling(detail, f"Ask again with {option} to see what fills it, and remove what is not needed")
-    filling = filling_of(way, largest, "max_bytes")
+    filling = filling_of(context, largest, "max_bytes")
     return Filling(f"{detail} In {largest.config.name}: {filling.detail}", filling.fix)
 
 

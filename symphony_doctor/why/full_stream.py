@@ -21,7 +21,7 @@ from symphony_doctor.model.subjects import covers
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why.contents_inquiry import limit_of_subjects, reached_limit
-from symphony_doctor.why.context import Note, Way, failed, unseen
+from symphony_doctor.why.context import Note, RequestContext, failed, unseen
 from symphony_doctor.why.entry_names import has_wildcard, name_in
 from symphony_doctor.why.responses import ConsumerState
 from symphony_doctor.why.settings import consumers_of
@@ -37,7 +37,7 @@ _ABANDONED: Final = 300.0
 """Seconds without a chunk after which an upload is not expected to end. A purge would destroy one that does."""
 
 _MARKER_HEADER: Final = 35
-_MOST_NAMED: Final = 3
+_MAX_NAMED: Final = 3
 _LONGEST_NAME: Final = 60
 
 
@@ -48,21 +48,21 @@ class Filling(Struct, frozen=True):
     fix: str
 
 
-def full_stream(way: Way) -> Iterator[Note]:
+def full_stream(context: RequestContext) -> Iterator[Note]:
     """Yield the limit at which the stream refuses messages, with what fills it."""
-    state = retention.led_state(way.stream)
-    is_refused = way.error.is_of_full_stream
-    is_read = bool(way.complaint.consumer) or way.complaint.subject.startswith("$JS.")
+    state = retention.led_state(context.stream)
+    is_refused = context.error.is_of_full_stream
+    is_read = bool(context.complaint.consumer) or context.complaint.subject.startswith("$JS.")
     # a full stream does not explain another rule of the server
-    if state is None or ((is_read or way.error.needs) and not is_refused):
+    if state is None or ((is_read or context.error.needs) and not is_refused):
         return
-    contents = way.live.contents or way.live.lacking
-    if limit := reached_limit(state, way.error):
-        yield from way.found("CO005") if _has_given_up(way) else ()
-        filling = filling_of(way, state, limit)
-        is_sure = is_refused or not way.complaint.is_read
+    contents = context.live.contents or context.live.lacking
+    if limit := reached_limit(state, context.error):
+        yield from context.found("CO005") if _has_given_up(context) else ()
+        filling = filling_of(context, state, limit)
+        is_sure = is_refused or not context.complaint.is_read
         fix = f"{filling.fix}. Otherwise raise {limit}"
-        yield ahead_of(way.found("JS009"), failed(_title(state, limit), fix, filling.detail, is_sure=is_sure))
+        yield ahead_of(context.found("JS009"), failed(_title(state, limit), fix, filling.detail, is_sure=is_sure))
     elif limit_of_subjects(state) and isinstance(contents, Missing):
         yield unseen(contents)
     elif limit_of_subjects(state) and isinstance(contents, Contents):
@@ -85,9 +85,9 @@ def _title(state: StreamState, limit: str) -> str:
     return f"Stream {state.config.name} {condition}: {size_words(state.stored_bytes)} of {size_words(most)} (max_bytes)"
 
 
-def _has_given_up(way: Way) -> bool:
+def _has_given_up(context: RequestContext) -> bool:
     """Tell whether a consumer can have given up messages, which then count as neither waiting nor unacknowledged."""
-    return any(consumer.num_redelivered > consumer.num_ack_pending for consumer in items_of(consumers_of(way)))
+    return any(consumer.num_redelivered > consumer.num_ack_pending for consumer in items_of(consumers_of(context)))
 
 
 def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) -> Iterator[Note]:
@@ -98,7 +98,7 @@ def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) 
     full = sorted(subject for subject, count in contents.subjects.value.items() if count >= most)
     if not full:
         return
-    names = first_few((cut_middle(subject, _LONGEST_NAME) for subject in full), _MOST_NAMED)
+    names = first_few((cut_middle(subject, _LONGEST_NAME) for subject in full), _MAX_NAMED)
     title = f"Stream {state.config.name} refuses messages on {names}"
     detail = f"It keeps {plural(most, 'message')} for each subject, and has discard_new_per_subject."
     if retention.removes_acknowledged(state.config):
@@ -109,19 +109,23 @@ def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) 
     yield failed(title, f"{fix}. Otherwise raise max_msgs_per_subject", detail, is_sure=is_sure)
 
 
-def filling_of(way: Way, state: StreamState, limit: str) -> Filling:
+def filling_of(context: RequestContext, state: StreamState, limit: str) -> Filling:
     """Return what fills the stream of the complaint. ``limit`` is ``max_bytes`` or ``max_msgs``."""
-    name, contents, found = state.config.name, way.live.contents or way.live.lacking, None
+    name, contents, found = state.config.name, context.live.contents or context.live.lacking, None
     if retention.removes_acknowledged(state.config):
-        found = _of_queue(way, state, contents)
+        found = _of_queue(context, state, contents)
     elif name.startswith("OBJ_") and isinstance(contents, Contents):
         found = _of_object_store(state, contents)
     elif name.startswith("KV_") and isinstance(contents, Contents):
         found = _of_bucket(state, contents, limit)
-    found = found or _of_plain_stream(way, state, contents)
+    found = found or _of_plain_stream(context, state, contents)
     if isinstance(contents, Contents):
         return found
-    reason = way.live.contents.why if isinstance(way.live.contents, Missing) else "that needs --as and running servers"
+    reason = (
+        context.live.contents.why
+        if isinstance(context.live.contents, Missing)
+        else "that needs --as and running servers"
+    )
     return Filling(f"{found.detail} Its subjects were not seen: {reason}.", found.fix)
 
 
@@ -139,7 +143,7 @@ def _most_frequent(counts: Mapping[str, int]) -> str:
             tokens = subject.split(".")
             groups[".".join([*tokens[:depth], ">"]) if len(tokens) > depth else subject] += count
         depth -= 1
-    named = groups.most_common(_MOST_NAMED)
+    named = groups.most_common(_MAX_NAMED)
     return ", ".join(f"{cut_middle(subject, _LONGEST_NAME)} ({count:,})" for subject, count in named)
 
 
@@ -153,16 +157,18 @@ def _subjects_sentence(contents: Contents | Missing) -> str:
     return f"It has {contents.subject_count:,} subjects.{sample}"
 
 
-def _oldest_sentence(way: Way, state: StreamState) -> str:
+def _oldest_sentence(context: RequestContext, state: StreamState) -> str:
     max_age = retention.max_age(state.config)
     expiry = f"max_age is {duration(max_age)}" if retention.number(state.config, "max_age") else "there is no max_age"
     if not state.first_at:
         return f"{expiry.capitalize()}."
-    return f"The oldest message is {duration(max(0.0, way.cluster.observed_at - state.first_at))} old, and {expiry}."
+    return (
+        f"The oldest message is {duration(max(0.0, context.cluster.observed_at - state.first_at))} old, and {expiry}."
+    )
 
 
-def _of_plain_stream(way: Way, state: StreamState, contents: Contents | Missing) -> Filling:
-    detail = f"{_subjects_sentence(contents)} {_oldest_sentence(way, state)}".strip()
+def _of_plain_stream(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling:
+    detail = f"{_subjects_sentence(contents)} {_oldest_sentence(context, state)}".strip()
     if state.config.name.startswith("KV_"):
         compact = shell_line("nats", "kv", "compact", own_name(state.config.name))
         return Filling(detail, f"Delete the keys that are not needed. 30 min later, `{compact}` removes their markers")
@@ -183,11 +189,11 @@ def _filters(consumer: ConsumerState) -> list[str]:
     return [single] if single else consumer.config.get("filter_subjects") or [">"]
 
 
-def _of_queue(way: Way, state: StreamState, contents: Contents | Missing) -> Filling | None:
-    evidence = consumers_of(way)
+def _of_queue(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling | None:
+    evidence = consumers_of(context)
     consumers = items_of(evidence)
     are_all_known = isinstance(evidence, Seen) and evidence.lacking is None and len(consumers) >= state.consumers
-    oldest = _oldest_sentence(way, state)
+    oldest = _oldest_sentence(context, state)
     if are_all_known and not consumers:
         detail = f"It has no consumer, so no message is removed. {_subjects_sentence(contents)}".strip()
         return Filling(detail, "Create a consumer and start its client: it then gets these messages")
@@ -267,7 +273,7 @@ def _of_object_store(state: StreamState, contents: Contents) -> Filling | None:
     largest = [f"{cut_middle(name_in(subject), _LONGEST_NAME)} ({size_words(info.size)})" for subject, info in objects]
     among = "" if contents.has_all_descriptions else f" of {len(contents.samples):,} that were read"
     fix = f"Delete the objects that are not needed. {doctor_command('backup save')} keeps a copy"
-    return Filling(f"The largest objects{among}: {', '.join(largest[:_MOST_NAMED])}.", fix)
+    return Filling(f"The largest objects{among}: {', '.join(largest[:_MAX_NAMED])}.", fix)
 
 
 def _of_orphans(state: StreamState, orphans: Counter[str], age: float | None) -> Filling:

@@ -15,7 +15,7 @@ from symphony_doctor.model.timeline import DOWN, Absence, Episode
 from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._words import duration
 from symphony_doctor.reports.episode_words import headline_of
-from symphony_doctor.why.context import Note, Way, failed, possible, unchecked
+from symphony_doctor.why.context import Note, RequestContext, failed, possible, unchecked
 
 _RECENT: Final = 900.0
 """Seconds for which a restart or an election can explain an error."""
@@ -27,27 +27,27 @@ _HASTY: Final = 2 * timing.ELECTION_TIMEOUT_MAX
 """Seconds for the restarts of all nodes that may leave no time for an election between them."""
 
 
-def past_events(way: Way) -> Iterator[Note]:
+def past_events(context: RequestContext) -> Iterator[Note]:
     """Yield the events that can explain an error which has passed."""
-    now = way.cluster.observed_at
-    incidents = [episode for episode in _episodes(way) if episode.is_incident and not episode.is_open]
+    now = context.cluster.observed_at
+    incidents = [episode for episode in _episodes(context) if episode.is_incident and not episode.is_open]
     if incidents and now - incidents[-1].until < _RECENT:
         yield _incident(incidents[-1], now)
-    if changes := _recent_changes(way):
+    if changes := _recent_changes(context):
         fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
         yield possible(
             join_names(changes), fix, "Requests fail until clients have reconnected and leaders are elected."
         )
     if incidents and now - incidents[-1].until >= _RECENT:
         yield _incident(incidents[-1], now)
-    for node in way.cluster.nodes:
+    for node in context.cluster.nodes:
         if _started_at(node) is None:
             yield unchecked("the time of its start is unknown", node.name)
 
 
-def _episodes(way: Way) -> tuple[Episode, ...]:
+def _episodes(context: RequestContext) -> tuple[Episode, ...]:
     """Return the episodes of the last 24 hours."""
-    timeline = way.report.overview.timeline
+    timeline = context.report.overview.timeline
     return timeline.episodes if timeline is not None else ()
 
 
@@ -56,18 +56,18 @@ def _incident(episode: Episode, now: float) -> Note:
     return possible(f"{duration(now - episode.at)} ago, {headline_of(episode)}", fix)
 
 
-def _recent_changes(way: Way) -> list[str]:
+def _recent_changes(context: RequestContext) -> list[str]:
     """Describe the restarts and the election of the last minutes."""
-    now = way.cluster.observed_at
-    creations = [stream.state.created_at for stream in way.cluster.streams if stream.state]
+    now = context.cluster.observed_at
+    creations = [stream.state.created_at for stream in context.cluster.streams if stream.state]
     # an earlier start was the first one of the cluster
     first_creation = min(filter(None, creations), default=now)
     changes = {}
-    for node in way.cluster.nodes:
+    for node in context.cluster.nodes:
         started_at = _started_at(node)
         if started_at is not None and started_at > first_creation:
             changes[f"{node.name} was restarted"] = started_at
-    state = way.stream.state if way.stream else None
+    state = context.stream.state if context.stream else None
     if state and state.led_since > state.created_at + _FIRST_ELECTION:
         changes[f"{state.leader} became the leader of {state.config.name}"] = state.led_since
     return [f"{words} {duration(now - time)} ago" for words, time in changes.items() if now - time < _RECENT]
@@ -80,13 +80,13 @@ def _started_at(node: Node) -> float | None:
     return max((log.started_at for log in items_of(node.log) if log.started_at), default=None)
 
 
-def memory_loss(way: Way, stream: Stream, state: StreamState) -> Iterator[Note]:
+def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> Iterator[Note]:
     """Yield a note if a stream in memory has lost its messages through restarts, or if that is unknown."""
     is_refilled = stream.config.mirror or stream.config.sources
     if stream.config.is_file or is_refilled:
         return
     peers = {state.leader, *(replica.name for replica in state.replicas)}
-    holders = [node for node in way.cluster.nodes if node.peer_name in peers or node.name in stream.listed_by]
+    holders = [node for node in context.cluster.nodes if node.peer_name in peers or node.name in stream.listed_by]
     starts = {node.name: started_at for node in holders if (started_at := _started_at(node)) is not None}
     if any(started_at < state.created_at for started_at in starts.values()):
         return
@@ -97,9 +97,9 @@ def memory_loss(way: Way, stream: Stream, state: StreamState) -> Iterator[Note]:
     oldest_trace = state.first_at if state.messages else state.last_at
     if state.last_sequence and 0 < oldest_trace < last_start:
         return  # a message, or at least its sequence, has survived
-    is_together = last_start - first_start < timing.HEARTBEAT or _were_all_down(way, set(starts))
-    is_certain = is_together or _has_consumer_ahead(way, stream, state)
-    names, age = join_names(sorted(starts)), duration(way.cluster.observed_at - last_start)
+    is_together = last_start - first_start < timing.HEARTBEAT or _were_all_down(context, set(starts))
+    is_certain = is_together or _has_consumer_ahead(context, stream, state)
+    names, age = join_names(sorted(starts)), duration(context.cluster.observed_at - last_start)
     title = f"Stream {stream.name} is in memory, and has no message from before {names} restarted"
     if is_certain:
         how = " together" if is_together and len(starts) > 1 else ""
@@ -119,21 +119,21 @@ def memory_loss(way: Way, stream: Stream, state: StreamState) -> Iterator[Note]:
         f"Restart nodes with {doctor_command('restart')}, which waits for the replicas"
     )
     # the loss does not explain a refused write, or the complaints of later days
-    is_about_reading = not way.complaint.error or bool(way.complaint.consumer) or way.error.is_routine
-    is_current = not state.last_sequence or way.cluster.observed_at - last_start < _RECENT
-    if is_current or _is_missed(way, state, last_start):
+    is_about_reading = not context.complaint.error or bool(context.complaint.consumer) or context.error.is_routine
+    is_current = not state.last_sequence or context.cluster.observed_at - last_start < _RECENT
+    if is_current or _is_missed(context, state, last_start):
         yield failed(title, fix, detail, is_sure=is_certain and is_about_reading and is_current)
 
 
-def _is_missed(way: Way, state: StreamState, lost_at: float) -> bool:
+def _is_missed(context: RequestContext, state: StreamState, lost_at: float) -> bool:
     """Tell whether the lost messages could still be in the stream without the loss."""
-    return way.cluster.observed_at - lost_at < retention.max_age(state.config)
+    return context.cluster.observed_at - lost_at < retention.max_age(state.config)
 
 
-def _were_all_down(way: Way, names: set[str]) -> bool:
+def _were_all_down(context: RequestContext, names: set[str]) -> bool:
     """Tell whether the logs show that the last restarts of some nodes overlap."""
     last: dict[str, Absence] = {}
-    for episode in _episodes(way):
+    for episode in _episodes(context):
         for absence in episode.absences:
             if absence.node in names and absence.cause.kind in DOWN:
                 last[absence.node] = absence
@@ -142,9 +142,9 @@ def _were_all_down(way: Way, names: set[str]) -> bool:
     return max(absence.at for absence in last.values()) < min(absence.until for absence in last.values())
 
 
-def _has_consumer_ahead(way: Way, stream: Stream, state: StreamState) -> bool:
+def _has_consumer_ahead(context: RequestContext, stream: Stream, state: StreamState) -> bool:
     """Tell whether a consumer has delivered a sequence that the stream does not have any more."""
-    for consumer in reported_consumers(*way.cluster.nodes):
+    for consumer in reported_consumers(*context.cluster.nodes):
         is_of_stream = (consumer.account, consumer.stream) == (stream.account, stream.name)
         delivery = consumer.delivery
         if is_of_stream and delivery and delivery.sequence > max(delivery.stream_end, state.last_sequence):

@@ -58,7 +58,7 @@ NO_USER: Final = Missing.of(Reason.NOT_GIVEN, detail="credentials of the user; u
 _ACCOUNT_INFO: Final = "$JS.API.INFO"
 _NOT_ENABLED_FOR_ACCOUNT: Final = 10039
 _LOADING: Final = 1.0
-_MOST_HOPS, _MOST_CLIENTS = 8, 200
+_MAX_HOPS, _MAX_CLIENTS = 8, 200
 
 
 class Inquiry:
@@ -88,7 +88,7 @@ class Inquiry:
         closed = self.ask_each_server("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
         live.closed, _ = await asyncio.gather(closed, self._account(account))
         if account:
-            live.clients = await self.ask_each_server("CONNZ", acc=account, sort="subs", limit=_MOST_CLIENTS, auth=True)
+            live.clients = await self.ask_each_server("CONNZ", acc=account, sort="subs", limit=_MAX_CLIENTS, auth=True)
         can_trace = given or self._access.has_key(account, self._cluster)
         subject = complaint.traced_subject(self._cluster) if can_trace else complaint.subject
         is_traceable = bool(subject) and await self._follow_subject(account, subject)
@@ -121,7 +121,7 @@ class Inquiry:
             for each in items_of(live.consumers):
                 if each.name == complaint.consumer and (target := each.config.get("deliver_subject")):
                     live.readers = await self.ask_each_server(
-                        "CONNZ", acc=account, filter_subject=target, limit=_MOST_CLIENTS
+                        "CONNZ", acc=account, filter_subject=target, limit=_MAX_CLIENTS
                     )
         elif clients and isinstance(found := await _call(next(iter(clients.values())), listing), Seen):
             every = found.value.consumers
@@ -196,15 +196,15 @@ class Inquiry:
         """Return the response of each server to a request of the system account, such as SUBSZ."""
 
         async def ask(node: Node) -> Evidence[Response]:
-            way = self._system.get(node.name) or next(iter(self._system.values()), None)
+            context = self._system.get(node.name) or next(iter(self._system.values()), None)
             if isinstance(node.server, Missing):
                 return node.server
-            if way is None or node.name in self._timed_out:
+            if context is None or node.name in self._timed_out:
                 return self._timed_out.get(node.name, self._live.lacking)
             if (key := str(options.get("acc", ""))) and node.name not in self._live.in_effect(key):
                 # it has no clients there, and CONNZ would make the server fetch and load it
                 return self._live.accounts[key][node.name]
-            found = await _call(way, f"$SYS.REQ.SERVER.{node.server.value.server_id}.{endpoint}", **options)
+            found = await _call(context, f"$SYS.REQ.SERVER.{node.server.value.server_id}.{endpoint}", **options)
             if isinstance(found, Missing) and found.reason is Reason.TIMED_OUT:
                 self._timed_out[node.name] = found
             if isinstance(found, Seen) and found.value.error and endpoint != "ACCOUNTZ":
@@ -236,23 +236,23 @@ class Inquiry:
         live, states = self._live, await self._account(account)
         mapped = ((source, it.subject) for each in states for source, some in each.mappings.items() for it in some)
         first = dict.fromkeys(_renamed(subject, *each) for each in mapped if covers(each[0], subject)) or [subject]
-        way, is_known = [(account, each) for each in first], True
-        for key, name in islice(way, _MOST_HOPS):
+        context, is_known = [(account, each) for each in first], True
+        for key, name in islice(context, _MAX_HOPS):
             states = await self._account(key)
             is_known &= bool(states)
             subscriptions = await self.ask_each_server("SUBSZ", subscriptions=True, account=key, test=_literal(name))
             options = {"acc": key, "filter_subject": name} if key else {}
-            clients = await self.ask_each_server("CONNZ", auth=True, limit=_MOST_CLIENTS, **options)
+            clients = await self.ask_each_server("CONNZ", auth=True, limit=_MAX_CLIENTS, **options)
             live.hops.append(Hop(key, name, subscriptions, clients))
-            way.extend(each for each in dict.fromkeys(_imported(states, name)) if each not in way)
+            context.extend(each for each in dict.fromkeys(_imported(states, name)) if each not in context)
         if not subscriptions_in(live.hops[-1].subscriptions):
             live.elsewhere = await self.ask_each_server("SUBSZ", subscriptions=True, test=_literal(subject))
-            live.nearby = await self.ask_each_server("SUBSZ", subscriptions=True, account=way[-1][0], limit=10_000)
-            for key in sorted({each.account for _, each in subscriptions_in(live.elsewhere)})[:_MOST_HOPS]:
+            live.nearby = await self.ask_each_server("SUBSZ", subscriptions=True, account=context[-1][0], limit=10_000)
+            for key in sorted({each.account for _, each in subscriptions_in(live.elsewhere)})[:_MAX_HOPS]:
                 await self._account(key)
-        names = (subject, *(name for _, name in way))
+        names = (subject, *(name for _, name in context))
         is_plain = all(each == _literal(each) and not re.match(r"\$(?!KV\.|O\.)|_R_\.", each) for each in names)
-        return is_known and is_plain and len(way) <= _MOST_HOPS
+        return is_known and is_plain and len(context) <= _MAX_HOPS
 
     async def _consumers(self, account: str, stream: str) -> Evidence[list[ConsumerState]]:
         responses = await self.ask_each_server(

@@ -12,7 +12,7 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.reason import Reason
 from symphony_doctor.model.report import CheckResult, ReportedFinding, Status
 from symphony_doctor.model.words import first_few
-from symphony_doctor.why.context import LinkState, Note, Way, unchecked
+from symphony_doctor.why.context import LinkState, Note, RequestContext, unchecked
 
 _BESIDE_REQUESTS: Final = (
     # backups, the web interface and the probe
@@ -50,9 +50,9 @@ def _is_beside_requests(code: str) -> bool:
     return any(is_of_family(code, family) for family in _BESIDE_REQUESTS)
 
 
-def checks_of_link(way: Way, link: str) -> list[CheckResult]:
+def checks_of_link(context: RequestContext, link: str) -> list[CheckResult]:
     """Return the results of the checks whose findings a link would show."""
-    relevant = (result for result in way.report.applicable if not _is_beside_requests(result.code))
+    relevant = (result for result in context.report.applicable if not _is_beside_requests(result.code))
     return [result for result in relevant if _link_of(result.code) == link and not _is_unrequested(result)]
 
 
@@ -68,31 +68,31 @@ def _reasons_of_skipping(result: CheckResult) -> list[str]:
     return sorted({missing.why for missing in lacking if missing.reason not in _ONLY_ON_REQUEST})
 
 
-def skipped_checks(way: Way, link: str) -> Iterator[Note]:
+def skipped_checks(context: RequestContext, link: str) -> Iterator[Note]:
     """Yield the checks of a link that lack evidence, by reason. Such a check rules nothing out."""
     codes_of_reason = defaultdict(list)
-    for result in checks_of_link(way, link):
+    for result in checks_of_link(context, link):
         for reason in _reasons_of_skipping(result):
             codes_of_reason[reason].append(result.code)
     for reason, codes in codes_of_reason.items():
         yield unchecked(f"{first_few(codes, 3)} skipped: {reason}")
 
 
-def findings_on_path(way: Way) -> Iterator[tuple[str, Note]]:
+def findings_on_path(context: RequestContext) -> Iterator[tuple[str, Note]]:
     """Yield each finding that can affect the request as a possible cause, with the name of its link."""
-    for found in way.report.findings:
-        if found.severity > Severity.INFO and _is_on_path(way, found):
+    for found in context.report.findings:
+        if found.severity > Severity.INFO and _is_on_path(context, found):
             yield _link_of(found.code), Note(found.finding.title, "", LinkState.PASSED, found)
 
 
-def _is_on_path(way: Way, found: ReportedFinding) -> bool:
-    if not way.is_about(found, way.complaint):
+def _is_on_path(context: RequestContext, found: ReportedFinding) -> bool:
+    if not context.is_about(found, context.complaint):
         return False
     if found.code in _OF_EXPIRY:
         return found.severity >= Severity.ERROR
-    if is_of_family(found.code, "LB") and not way.complaint.error:
+    if is_of_family(found.code, "LB") and not context.complaint.error:
         return False  # a load balancer does not change what a stream contains
     if found.finding.subject.kind in {"stream", "consumer"}:
         # without a stream name, infer from the error whether the request uses JetStream
-        return bool(way.complaint.stream) or way.error.concerns("stream") or way.error.concerns("consumer")
+        return bool(context.complaint.stream) or context.error.concerns("stream") or context.error.concerns("consumer")
     return not _is_beside_requests(found.code)

@@ -29,7 +29,7 @@ _ADVISORIES: Final = "$JS.EVENT.ADVISORY.>"
 """Advisories have no reply subject, so a further subscriber changes nothing for others."""
 _LOSSES: Final = ("max_deliver", "terminated", "quorum_lost")
 _CHANGES: Final = ("consumer_action", "stream_action", "leader_elected")
-_MOST_ADVISORIES: Final = 10_000
+_MAX_ADVISORIES: Final = 10_000
 _DENIED: Final = Missing.of(Reason.NOT_ALLOWED, "subscription to advisories")
 _NO_ROOM: Final = Missing.of(Reason.NOT_READ, "listening", "would take the last connection that the account may have")
 
@@ -68,9 +68,9 @@ class _Advisories:
         error = (parsed(event.response, Response) or Response()).error
         if not (error or event.type.endswith(_LOSSES) or event.action == "delete"):
             return
-        if len(self.events) == _MOST_ADVISORIES:
+        if len(self.events) == _MAX_ADVISORIES:
             self.lacking = Missing.of(
-                Reason.NOT_READ, f"advisories after the first {_MOST_ADVISORIES:,}", "were not kept"
+                Reason.NOT_READ, f"advisories after the first {_MAX_ADVISORIES:,}", "were not kept"
             )
             return
         words = f"{error.get('description')} ({error.get('err_code')})" if error else ""

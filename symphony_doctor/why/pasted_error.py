@@ -14,7 +14,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.why.complaint import LONGEST, Complaint
 from symphony_doctor.why.pasted_secrets import without_secrets
 
-_MOST_COMPARED: Final = 250_000
+_MAX_COMPARED: Final = 250_000
 """Characters of distinct exceptions, and then of messages, that are compared with the known errors."""
 
 _OVERLAP: Final = 500
@@ -118,9 +118,9 @@ def _is_below_source(line: str) -> bool:
 
 
 def _last(lines: Sequence[str]) -> Sequence[str]:
-    """Return the last lines, up to ``_MOST_COMPARED`` characters."""
+    """Return the last lines, up to ``_MAX_COMPARED`` characters."""
     totals = accumulate(map(len, reversed(lines)))
-    count = sum(total <= _MOST_COMPARED for total in totals)
+    count = sum(total <= _MAX_COMPARED for total in totals)
     return lines[len(lines) - count :]
 
 

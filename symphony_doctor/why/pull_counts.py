@@ -18,7 +18,7 @@ from symphony_doctor.why.responses import ByNode, subscriptions_in
 _API: Final = "$JS.API.>"
 """Each account imports these subjects on each server. The import counts every request, and passes on all but pulls
 and direct gets to the subscription of the system account on each server."""
-_MOST_SUBSCRIPTIONS: Final = 10_000
+_MAX_SUBSCRIPTIONS: Final = 10_000
 
 
 class _Subscription(NamedTuple):
@@ -41,7 +41,7 @@ async def read_counters(inquiry: Inquiry, account: str) -> Counters | None:
     if not account or not system or any(node.is_down for node in inquiry.cluster.nodes):
         return None
     responses = await asyncio.gather(
-        inquiry.ask_each_server("SUBSZ", subscriptions=True, account=account, limit=_MOST_SUBSCRIPTIONS),
+        inquiry.ask_each_server("SUBSZ", subscriptions=True, account=account, limit=_MAX_SUBSCRIPTIONS),
         inquiry.ask_each_server("SUBSZ", subscriptions=True, account=system, test="$JS.API.INFO"),
     )
     if not all(map(_is_complete, responses)):
@@ -94,7 +94,7 @@ def _increases(before: dict[_Subscription, int], after: dict[_Subscription, int]
 
 def _is_complete(responses: ByNode) -> bool:
     return bool(responses) and all(
-        isinstance(response, Seen) and len(response.value.subscriptions_list) < _MOST_SUBSCRIPTIONS
+        isinstance(response, Seen) and len(response.value.subscriptions_list) < _MAX_SUBSCRIPTIONS
         for response in responses.values()
     )
 

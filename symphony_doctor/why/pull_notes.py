@@ -7,7 +7,7 @@ from typing import Final
 
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.why.context import Note, Way, failed, possible
+from symphony_doctor.why.context import Note, RequestContext, failed, possible
 from symphony_doctor.why.pull_rules import limits_in
 from symphony_doctor.why.responses import ConsumerState, WatchedConsumer, clients_in
 
@@ -15,9 +15,9 @@ _HIDDEN: Final = "Some client libraries report that as a timeout."
 _KEEP_LIMIT: Final = "Let the client's fetch keep to these settings, or raise the limit"
 
 
-def refused_pulls(way: Way, *, is_sure: bool) -> Iterator[Note]:
+def refused_pulls(context: RequestContext, *, is_sure: bool) -> Iterator[Note]:
     """Yield the rules that the pulls of clients have broken during `--listen`."""
-    consumers = way.live.listened.consumers if way.live.listened else {}
+    consumers = context.live.listened.consumers if context.live.listened else {}
     for name, watched in consumers.items():
         for rule, refusal in watched.refusals.items():
             title = f"Consumer {name} refuses pulls: {refusal.reason}"
@@ -30,15 +30,15 @@ def refused_pulls(way: Way, *, is_sure: bool) -> Iterator[Note]:
             yield _full(name, watched.state)
 
 
-def unreceived_pulls(way: Way) -> Iterator[Note]:
+def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
     """Yield the pulls that had no responders during `--listen`, unless the request is known to be another one."""
-    about, listened = way.complaint, way.live.listened
+    about, listened = context.complaint, context.live.listened
     is_publish = about.subject and not about.subject.startswith("$")
     if listened is None or not listened.unreceived or is_publish:
         return
-    if about.consumer and count_of_pulls(way, about.consumer):
+    if about.consumer and count_of_pulls(context, about.consumer):
         return
-    title = f"Pulls or direct gets in account {way.name()} reach no consumer or stream"
+    title = f"Pulls or direct gets in account {context.name()} reach no consumer or stream"
     detail = (
         f"That happened to at least {listened.unreceived:,} in this cluster. Their consumer or stream is misspelt, "
         "deleted or without a leader, or the stream lacks allow_direct."
@@ -47,9 +47,9 @@ def unreceived_pulls(way: Way) -> Iterator[Note]:
     yield possible(title, fix, detail)
 
 
-def without_delivery(way: Way, consumer: ConsumerState) -> Iterator[Note]:
+def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
     """Yield what can explain why a pull consumer delivers nothing, if no pull was seen to break a rule."""
-    about, listened = way.complaint, way.live.listened
+    about, listened = context.complaint, context.live.listened
     is_publish = about.subject and not about.subject.startswith("$JS.") and not about.consumer
     watched = listened.consumers.get(consumer.name) if listened else None
     if is_publish or consumer.paused or consumer.config.get("deliver_subject") or (watched and watched.refusals):
@@ -57,7 +57,7 @@ def without_delivery(way: Way, consumer: ConsumerState) -> Iterator[Note]:
     # a single client fills a queue of one
     if 1 < consumer.config.get("max_waiting", 0) <= consumer.num_waiting:
         yield _full(consumer.name, consumer)
-    pulls = count_of_pulls(way, consumer.name)
+    pulls = count_of_pulls(context, consumer.name)
     if pulls == 0 or not consumer.num_pending or consumer.num_waiting:
         return
     is_compared = watched is not None and watched.pulls > 0
@@ -65,27 +65,27 @@ def without_delivery(way: Way, consumer: ConsumerState) -> Iterator[Note]:
     if pulls is None and limits:
         title = f"Consumer {consumer.name} has messages and no waiting pull, and limits pulls: {join_names(limits)}"
         detail = f"It refuses a pull that breaks such a limit. {_HIDDEN} Its client may also be stopped or busy."
-        yield possible(title, f"{_KEEP_LIMIT}. {_how_to_compare(way)}", detail)
-    elif pulls and _has_delivered_nothing(way, consumer.name):
+        yield possible(title, f"{_KEEP_LIMIT}. {_how_to_compare(context)}", detail)
+    elif pulls and _has_delivered_nothing(context, consumer.name):
         title = f"Consumer {consumer.name} has messages, and delivered none for {plural(pulls, 'pull')}"
         if limits:
             detail = f"It refuses a pull that breaks its limits: {join_names(limits)}. {_HIDDEN}"
-            yield possible(title, f"{_KEEP_LIMIT}. {_how_to_compare(way)}", detail)
+            yield possible(title, f"{_KEEP_LIMIT}. {_how_to_compare(context)}", detail)
         else:
             fix = "Check the options of the client's fetch, and that the client may subscribe to its inbox"
-            yield possible(title, fix if is_compared else f"{fix}. {_how_to_compare(way)}")
+            yield possible(title, fix if is_compared else f"{fix}. {_how_to_compare(context)}")
 
 
-def _how_to_compare(way: Way) -> str:
-    if way.live.listened is not None:
+def _how_to_compare(context: RequestContext) -> str:
+    if context.live.listened is not None:
         return "To see its pulls, add --as with a user that may subscribe to $JS.API.>"
-    return "To see its pulls, add --listen 30s" + ("" if way.live.logins else " and --as CREDS")
+    return "To see its pulls, add --listen 30s" + ("" if context.live.logins else " and --as CREDS")
 
 
-def _has_delivered_nothing(way: Way, name: str) -> bool:
+def _has_delivered_nothing(context: RequestContext, name: str) -> bool:
     """Tell whether the leader has reported the same time of the last delivery before and after `--listen`."""
-    wanted = (way.complaint.account, way.complaint.stream, name)
-    clusters = (way.live.listened.before, way.cluster) if way.live.listened else ()
+    wanted = (context.complaint.account, context.complaint.stream, name)
+    clusters = (context.live.listened.before, context.cluster) if context.live.listened else ()
     times = []
     for cluster in clusters:
         consumers = reported_consumers(*cluster.nodes)
@@ -93,9 +93,9 @@ def _has_delivered_nothing(way: Way, name: str) -> bool:
     return len(times) == len(clusters) and len(set(times)) == 1
 
 
-def count_of_pulls(way: Way, consumer: str) -> int | None:
+def count_of_pulls(context: RequestContext, consumer: str) -> int | None:
     """Return the number of pulls for a consumer during `--listen`; ``None`` if none was seen and some may be missed."""
-    if (listened := way.live.listened) is None:
+    if (listened := context.live.listened) is None:
         return None
     watched = listened.consumers.get(consumer)
     if watched is not None and (watched.pulls or not watched.lacking):

@@ -23,8 +23,8 @@ from symphony_doctor.why.responses import ConsumerState, Event, Listened, PullRe
 
 PULLS: Final = "$JS.API.CONSUMER.MSG.NEXT"
 
-_MOST_CONSUMERS: Final = 10
-_MOST_PULLS: Final = 1000
+_MAX_CONSUMERS: Final = 10
+_MAX_PULLS: Final = 1000
 """A server delays the publishers of a subscriber that is far behind. So many pulls fit into every buffer."""
 _CHECK_EVERY, _LEADER_TIMEOUT = 0.5, 1.0
 _NOT_FOUND: Final = frozenset({10014, 10059})
@@ -119,8 +119,8 @@ class StreamWatch:
         # any client of the account can publish an advisory
         if name in self._watches or not re.fullmatch(r"[^\s.*>]{1,255}", name) or not name.isprintable():
             return
-        if len(self._watches) == _MOST_CONSUMERS:
-            limit = f"are watched for only {_MOST_CONSUMERS} consumers; use --consumer"
+        if len(self._watches) == _MAX_CONSUMERS:
+            limit = f"are watched for only {_MAX_CONSUMERS} consumers; use --consumer"
             self._listened.pulls_lacking = Missing.of(Reason.NOT_READ, "pulls", limit)
             return
         self._listened.consumers[name] = WatchedConsumer(lacking=lacking)
@@ -177,8 +177,8 @@ class _ConsumerWatch:
             await self._unsubscribe(state)
             return exists
         self._keep(state)
-        if not (self._subscription or self._is_gone) and self._seen.pulls < _MOST_PULLS:
-            self._subscription = await self._client.listen(self._subject, self._receive, _MOST_PULLS - self._seen.pulls)
+        if not (self._subscription or self._is_gone) and self._seen.pulls < _MAX_PULLS:
+            self._subscription = await self._client.listen(self._subject, self._receive, _MAX_PULLS - self._seen.pulls)
         return True
 
     async def _read_state(self) -> tuple[ConsumerState | Missing, bool]:
@@ -222,7 +222,7 @@ class _ConsumerWatch:
     def _receive(self, body: bytes, reply: str) -> None:
         seen, pull = self._seen, pull_in(body)
         seen.pulls += 1
-        if seen.pulls == _MOST_PULLS:
+        if seen.pulls == _MAX_PULLS:
             seen.lacking = seen.lacking or Missing.of(Reason.NOT_READ, "further pulls", "were not compared")
         refusal = refusal_of(pull, seen.state.config if seen.state else {}) if reply else _NO_REPLY
         if refusal is not None:

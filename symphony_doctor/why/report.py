@@ -29,7 +29,7 @@ _MARKS = {
     LinkState.FAILED: ("✗", "bold red"),
     LinkState.NOT_SEEN: ("\N{EN DASH}", "dim"),
 }
-_MOST_ADVISORIES = 3
+_MAX_ADVISORIES = 3
 
 
 class Result(Struct, frozen=True):
@@ -133,7 +133,7 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) ->
     is_list = link.name == "advisories"
     notes = by_key(((it.state, bool(it.cause), it.text), it.node) for it in link.notes if not (is_list and it.cause))
     for at, ((state, is_cause, text), names) in enumerate(
-        [*notes.items()][: None if verbose else _MOST_ADVISORIES if is_list else 1]
+        [*notes.items()][: None if verbose else _MAX_ADVISORIES if is_list else 1]
     ):
         nodes = sorted({*names} - {""})
         line = one_line(

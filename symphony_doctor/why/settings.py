@@ -18,7 +18,7 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few
-from symphony_doctor.why.context import Way
+from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.responses import AccountLimits, AccountUsage, ConsumerState, clients_in, parsed
 from symphony_doctor.why.users import rights_of
 
@@ -28,17 +28,17 @@ _OF_JETSTREAM: Final = ("max_storage", "reserved_storage", "max_memory", "reserv
 _SIZES: Final = ("bytes", "storage", "memory", "payload", "_size")
 
 
-def requested_consumers(way: Way) -> Seen[list[ConsumerState]] | None:
+def requested_consumers(context: RequestContext) -> Seen[list[ConsumerState]] | None:
     """Return the consumers with their whole configuration, if a server has responded to the request for them."""
-    live = way.live.consumers
+    live = context.live.consumers
     return live if isinstance(live, Seen) and (live.value or not live.lacking) else None
 
 
-def consumers_of(way: Way) -> Evidence[list[ConsumerState]]:
+def consumers_of(context: RequestContext) -> Evidence[list[ConsumerState]]:
     """Return the consumers of the stream. A diagnosis, and so a bundle, has only a part of their configuration."""
-    about, nodes = way.complaint, way.cluster.nodes
+    about, nodes = context.complaint, context.cluster.nodes
     reasons = (it if isinstance(it := node.jetstream, Missing) else it.value.consumers_lacking for node in nodes)
-    if (live := requested_consumers(way)) is not None:
+    if (live := requested_consumers(context)) is not None:
         # a consumer with one replica can be on a node that is down
         down = Missing.of(Reason.SERVER_DOWN) if any(each.is_down for each in nodes) else None
         return Seen(live.value, live.where, live.lacking or down)
@@ -55,23 +55,23 @@ def consumers_of(way: Way) -> Evidence[list[ConsumerState]]:
         for it in reported_consumers(*nodes)
         if about.account in {"", it.account} and about.stream in {"", it.stream}
     ]
-    return Seen(found, "JSZ", next(filter(None, reasons), None if nodes else way.live.lacking))
+    return Seen(found, "JSZ", next(filter(None, reasons), None if nodes else context.live.lacking))
 
 
-def in_effect(way: Way, patterns: str) -> str:
+def in_effect(context: RequestContext, patterns: str) -> str:
     """Return a sentence with the settings that match some patterns; empty if none of them is set.
 
     ``named`` stands for the settings that the error names, and ``changed`` for those that a refused request changes.
     """
     flat: list[tuple[str, str]] = []
-    for path, part in _settings(way) if patterns else ():
+    for path, part in _settings(context) if patterns else ():
         flatten(part, path, flat)
     pairs = ((re.sub(r"\.\d+\b", "", path), value.strip('"')) for path, value in flat)
     # metadata and descriptions can have any text of a tenant
     every = by_key(each for each in pairs if each[1] != "-1" and not re.search(r"\.(metadata|description)", each[0]))
-    error = re.sub(r"[^a-z]|request", "", way.complaint.error.lower())
+    error = re.sub(r"[^a-z]|request", "", context.complaint.error.lower())
     own = [key for key in every if key.startswith(("stream.", "consumer."))]
-    kind = "consumer" if way.complaint.consumer else "stream"
+    kind = "consumer" if context.complaint.consumer else "stream"
     requested = {key.replace("request", kind, 1): key for key in every if key.startswith("request.")}
     changed = [(old, new) for old, new in requested.items() if every.get(old) != every[new] and f"{kind}.name" in every]
     special = {
@@ -91,9 +91,9 @@ def _shown(key: str, value: str) -> str:
     return size_words(int(value)) if key.endswith(_SIZES) else value
 
 
-def _settings(way: Way) -> Iterator[tuple[str, object]]:
-    about, live, claims = way.complaint, way.live, way.live.claims.get(way.complaint.account, {})
-    streams = [each for each in way.cluster.streams if each.account == about.account]
+def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
+    about, live, claims = context.complaint, context.live, context.live.claims.get(context.complaint.account, {})
+    streams = [each for each in context.cluster.streams if each.account == about.account]
     refused = next((each.request for each in items_of(live.advisories or live.lacking) if each.error), "")
     # in a cluster, headers precede the request
     request = parsed(refused.rpartition("\r\n\r\n")[2], dict[str, Any]) or {}
@@ -105,7 +105,7 @@ def _settings(way: Way) -> Iterator[tuple[str, object]]:
     yield "request", request.get("config", request)
     yield "subscriptions", [f"{each.subscriptions:,} of {each.label}" for each in clients[:2]]
     yield "consumer.client", [each.label for _, each in clients_in(live.readers)]
-    for consumer in items_of(consumers_of(way)) if way.stream else ():
+    for consumer in items_of(consumers_of(context)) if context.stream else ():
         filters = consumer.config.get("filter_subject") or consumer.config.get("filter_subjects") or "no filter"
         yield "consumers", f"{consumer.name} ({filters})"
         if about.consumer in {"", consumer.name}:
@@ -116,12 +116,12 @@ def _settings(way: Way) -> Iterator[tuple[str, object]]:
         yield "streams", [f"{stream.name} ({it})" for it in own_subjects(config) for x in subjects if overlap(it, x)]
         size = max(state.stored_bytes if state else 0, retention.number(config, "max_bytes"))
         used[f"used_or_reserved_{config.storage}_bytes"] += size * config.num_replicas
-        if stream is way.stream:
+        if stream is context.stream:
             yield "stream", {path: value.strip('"') for path, value in config.shown.items()}
             yield "state", state and {key: getattr(state, key) for key in _OF_STATE}
     yield "account", used
     yield "account", _largest_streams(streams)
-    yield from _of_nodes(way.cluster)
+    yield from _of_nodes(context.cluster)
 
 
 def _largest_streams(streams: list[Stream]) -> dict[str, list[str]]:

@@ -15,7 +15,7 @@ from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why import pull_notes
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import Note, Way, failed, gaps, nearest, possible, unchecked, unseen
+from symphony_doctor.why.context import Note, RequestContext, failed, gaps, nearest, possible, unchecked, unseen
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams, unanswered_streams
 from symphony_doctor.why.history import memory_loss
 from symphony_doctor.why.responses import ConsumerState, clients_in
@@ -30,59 +30,61 @@ _MIRROR = "JS008 JS029"
 _CONSUMER = "JS028 CO006 CO001 CO005 CO004 CO007 CO003?"
 
 
-def stream(way: Way) -> Iterator[Note]:
+def stream(context: RequestContext) -> Iterator[Note]:
     """Judge whether the stream exists, has a leader, and would store a message."""
-    about, found = way.complaint, way.stream
-    yield from way.found(_STREAM) if about.stream or not about.subject else ()
+    about, found = context.complaint, context.stream
+    yield from context.found(_STREAM) if about.stream or not about.subject else ()
     # wrong content causes no error, except those whose entries name these checks
-    yield from way.found("JS016 JS025 JS026", is_sure=not about.error)
+    yield from context.found("JS016 JS025 JS026", is_sure=not about.error)
     if not about.stream:
         yield from [unseen("stream was named; use --bucket or --stream")] * (not about.subject)
-        for name in unanswered_streams(way):
-            yield from _leaderless(way, name, is_sure=False)
-    elif about.stream in unanswered_streams(way) and retention.led_state(found) is None:
-        yield from _leaderless(way, about.stream, is_sure=True)
+        for name in unanswered_streams(context):
+            yield from _leaderless(context, name, is_sure=False)
+    elif about.stream in unanswered_streams(context) and retention.led_state(found) is None:
+        yield from _leaderless(context, about.stream, is_sure=True)
     elif found is None:
-        yield from _absent(way)
+        yield from _absent(context)
     elif (state := retention.led_state(found)) is None:
-        yield from way.found("QU001 JS006")
-        yield from gaps_in_streams(way) or [unseen(f"response from a leader of {found.name}")]
+        yield from context.found("QU001 JS006")
+        yield from gaps_in_streams(context) or [unseen(f"response from a leader of {found.name}")]
     else:
         yield Note(f"{found.name} has {plural(state.messages, 'message')}; {state.leader or 'its server'} leads it")
-        losses = list(memory_loss(way, found, state))
+        losses = list(memory_loss(context, found, state))
         yield from losses
-        yield from _stores(way, found, state)
+        yield from _stores(context, found, state)
         if not state.messages:
-            yield from _empty(way, f"Stream {found.name}", state, may_be_lost=bool(losses))
+            yield from _empty(context, f"Stream {found.name}", state, may_be_lost=bool(losses))
 
 
-def _leaderless(way: Way, name: str, *, is_sure: bool) -> Iterator[Note]:
+def _leaderless(context: RequestContext, name: str, *, is_sure: bool) -> Iterator[Note]:
     """Yield the notes on a stream that the meta leader lists without a response from its leader."""
-    down = [node.name for node in way.cluster.nodes if node.is_down]
+    down = [node.name for node in context.cluster.nodes if node.is_down]
     detail = "A stream needs a majority of its replicas for a leader: with one or two replicas, it needs all."
     fix = f"Start {join_names(down)}" if down else "Check that the nodes of its replicas run and have routes"
     yield failed(f"Stream {name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
 
 
-def _absent(way: Way) -> Iterator[Note]:
-    about, streams = way.complaint, way.cluster.streams
-    others = first_few((way.name(each.account) for each in streams if each.name == about.stream), 3)
+def _absent(context: RequestContext) -> Iterator[Note]:
+    about, streams = context.complaint, context.cluster.streams
+    others = first_few((context.name(each.account) for each in streams if each.name == about.stream), 3)
     if others and not about.account:
         yield unseen(f"account was named, and {others} have this stream")
         return
-    names = listed_streams(way)
+    names = listed_streams(context)
     if about.stream in names:
         yield unseen(f"response from the node that leads {about.stream}")
         return
-    yield from way.found("QU001 JS006 JS005 DL006? JS013? JS020? JS015?")
-    if lacking := gaps_in_streams(way):
+    yield from context.found("QU001 JS006 JS005 DL006? JS013? JS020? JS015?")
+    if lacking := gaps_in_streams(context):
         yield from lacking
         if similar := nearest(about.stream, names, _SIMILAR):
             yield unchecked(f"{about.stream} is not among the streams that were seen. {similar}")
         return
-    title = f"{f'Account {way.name()} has no' if about.account else 'No account has a'} stream {about.stream}"
+    title = f"{f'Account {context.name()} has no' if about.account else 'No account has a'} stream {about.stream}"
     detail = nearest(about.stream, names)
-    if (way.error.needs and not way.error.needs.startswith(("stream.", "consumer"))) or "LG003" in way.error.checks:
+    if (
+        context.error.needs and not context.error.needs.startswith(("stream.", "consumer"))
+    ) or "LG003" in context.error.checks:
         # the refused request may be the one that creates it
         yield Note(f"{title}. {detail}")
     else:
@@ -92,18 +94,18 @@ def _absent(way: Way) -> Iterator[Note]:
         yield failed(title, fix, f"It exists in account {others}. " * bool(others) + detail)
 
 
-def _stores(way: Way, found: Stream, state: StreamState) -> Iterator[Note]:
-    config, name, subject = found.config, f"Stream {found.name}", way.complaint.subject
-    is_read = bool(way.complaint.consumer) or subject.startswith("$JS.")
-    subjects = [each.subject for each in way.live.hops] or [subject]
+def _stores(context: RequestContext, found: Stream, state: StreamState) -> Iterator[Note]:
+    config, name, subject = found.config, f"Stream {found.name}", context.complaint.subject
+    is_read = bool(context.complaint.consumer) or subject.startswith("$JS.")
+    subjects = [each.subject for each in context.live.hops] or [subject]
     is_taken = any(overlap(it, each) for it in own_subjects(config) for each in subjects)
-    if config.mirror and not is_read and way.error.links.startswith("subscriber"):
+    if config.mirror and not is_read and context.error.links.startswith("subscriber"):
         yield possible(f"{name} is a mirror, which takes no writes", "Let the owner of its origin make the change")
     elif subject and not (is_read or is_taken or config.mirror or config.sources):
-        yield failed(f"{name} does not take {subject}", "Correct the subject", in_effect(way, "stream.subjects"))
+        yield failed(f"{name} does not take {subject}", "Correct the subject", in_effect(context, "stream.subjects"))
     if not is_read and retention.refuses_when_full(config) and retention.reached_limit(state):
-        yield from way.found("JS009", is_sure=not way.complaint.is_read)
-    yield from _traced(way, name)
+        yield from context.found("JS009", is_sure=not context.complaint.is_read)
+    yield from _traced(context, name)
     if retention.setting(config, "retention") == "interest" and not state.consumers:
         fix = "Create the consumers before clients publish, or use limits retention"
         yield possible(f"{name} has interest retention and no consumer, so it drops each message", fix)
@@ -114,23 +116,27 @@ def _stores(way: Way, found: Stream, state: StreamState) -> Iterator[Note]:
         yield failed(f"{name} lacks allow_direct, so a direct get has no responders", _CHANGE)
 
 
-def _empty(way: Way, name: str, state: StreamState, *, may_be_lost: bool) -> Iterator[Note]:
+def _empty(context: RequestContext, name: str, state: StreamState, *, may_be_lost: bool) -> Iterator[Note]:
     if state.last_sequence and not retention.removes_acknowledged(state.config):
-        if limit := in_effect(way, "stream.max_age") if not way.error.is_transient else "":
+        if limit := in_effect(context, "stream.max_age") if not context.error.is_transient else "":
             yield possible(f"{name} has removed all of its {plural(state.last_sequence, 'message')}", _CHANGE, limit)
-    elif not state.last_sequence and way.complaint.consumer and not may_be_lost:
-        age = duration(way.cluster.observed_at - state.created_at)
+    elif not state.last_sequence and context.complaint.consumer and not may_be_lost:
+        age = duration(context.cluster.observed_at - state.created_at)
         title = f"{name} has had no message since it was created {age} ago"
-        starts = [each.server.value.started_at for each in way.cluster.nodes if isinstance(each.server, Seen)]
-        is_complete = len(starts) == way.cluster.size and not gaps((it.name, it.jetstream) for it in way.cluster.nodes)
-        is_new = is_complete and all(each.state and each.state.created_at > min(starts) for each in way.cluster.streams)
+        starts = [each.server.value.started_at for each in context.cluster.nodes if isinstance(each.server, Seen)]
+        is_complete = len(starts) == context.cluster.size and not gaps(
+            (it.name, it.jetstream) for it in context.cluster.nodes
+        )
+        is_new = is_complete and all(
+            each.state and each.state.created_at > min(starts) for each in context.cluster.streams
+        )
         lost = "No stream is older than the start of the nodes: they started with empty stores. " * bool(is_new)
         fix = "Check the subject of the publishers. If the stream is older, see why it was lost, and restore a backup"
-        yield possible(title, fix, lost + in_effect(way, "stream.subjects"))
+        yield possible(title, fix, lost + in_effect(context, "stream.subjects"))
 
 
-def _traced(way: Way, name: str) -> Iterator[Note]:
-    for node, trace in way.live.traces.items():
+def _traced(context: RequestContext, name: str) -> Iterator[Note]:
+    for node, trace in context.live.traces.items():
         for event in (it for it in items_of(trace) if it.type == "js"):
             known = known_error(event.error)
             refusal = failed(
@@ -141,28 +147,28 @@ def _traced(way: Way, name: str) -> Iterator[Note]:
             text = f"not traced: {trace.why}"
             # the checks stand in for a trace that an old server or the user's permissions rule out
             yield Note(text, node) if trace.reason in {Reason.NOT_READ, Reason.NOT_ALLOWED} else unchecked(text, node)
-        elif not way.complaint.subject and not any(it.type in {"js", "sm"} for it in trace.value):
-            yield from way.found("RT006 RT010 RT011")
+        elif not context.complaint.subject and not any(it.type in {"js", "sm"} for it in trace.value):
+            yield from context.found("RT006 RT010 RT011")
             yield failed(f"{name} does not get a traced message", "Move its leader, and check the routes", node=node)
 
 
-def mirror(way: Way) -> Iterator[Note]:
+def mirror(context: RequestContext) -> Iterator[Note]:
     """Judge the connection of a mirror or a source to its origin."""
-    found = way.stream
+    found = context.stream
     if found is None:
-        yield from way.found(_MIRROR, is_sure=not way.complaint.error)
+        yield from context.found(_MIRROR, is_sure=not context.complaint.error)
         return
     origins = {"mirror": found.config.mirror} | {f"sources.{at}": it for at, it in enumerate(found.config.sources)}
     state = retention.led_state(found)
     for path, name in ((path, name) for path, name in origins.items() if name):
         api, deliver = (retention.setting(found.config, f"{path}.external.{key}") for key in ("api", "deliver"))
         upstream = next((each for each in state.upstreams if each.name == name), None) if state else None
-        findings = [*way.found(_MIRROR)]
+        findings = [*context.found(_MIRROR)]
         is_broken = bool(findings or (upstream and (upstream.error or upstream.active < 0)))
-        if is_broken and not api and name not in listed_streams(way) and not gaps_in_streams(way):
-            yield from way.found("JS005", Complaint(stream=name))
+        if is_broken and not api and name not in listed_streams(context) and not gaps_in_streams(context):
+            yield from context.found("JS005", Complaint(stream=name))
             fix = "Create the origin, or correct its name. An origin in another account needs `external`"
-            yield failed(f"Account {way.name()} has no stream {name}, the origin of {found.name}", fix)
+            yield failed(f"Account {context.name()} has no stream {name}, the origin of {found.name}", fix)
         if is_broken and api.startswith("$JS."):
             yield possible(f"{found.name} gets no response from the JetStream domain in {api}", DOMAIN)
         needed = {f"{api}.CONSUMER.CREATE.>": "service", f"{deliver or '$JS'}.>": "stream"}
@@ -173,13 +179,13 @@ def mirror(way: Way) -> Iterator[Note]:
         is_idle = is_broken or (upstream and upstream.lag) or (state and not state.last_sequence)
         for subject, kind in needed.items() if is_idle and api and not api.startswith("$JS.") else ():
             lacks = failed(
-                f"Account {way.name()} has no {kind} import of {subject}",
+                f"Account {context.name()} has no {kind} import of {subject}",
                 f"Export it as a {kind} from the account of {name}, and import it",
             )
-            yield from [*imports_of(way, found.account, subject, kind)] or [*way.found("AC011"), lacks]
+            yield from [*imports_of(context, found.account, subject, kind)] or [*context.found("AC011"), lacks]
         yield from (
             *findings,
-            *(it for it in way.found("JS028") if it.cause and it.cause.finding.subject.kind == "stream"),
+            *(it for it in context.found("JS028") if it.cause and it.cause.finding.subject.kind == "stream"),
         )
         if upstream is None:
             yield unseen(f"state of its connection to {name}")
@@ -190,24 +196,24 @@ def mirror(way: Way) -> Iterator[Note]:
             yield Note(f"{plural(upstream.lag, 'message')} behind {name}")
 
 
-def consumer(way: Way) -> Iterator[Note]:
+def consumer(context: RequestContext) -> Iterator[Note]:
     """Judge whether the consumer exists and delivers; without a name, each consumer of the stream."""
-    about, every = way.complaint, consumers_of(way)
+    about, every = context.complaint, consumers_of(context)
     # the fault of some consumer need not be that of this request
     is_sure = bool(about.consumer) or not (about.error or about.subject)
     found = [each for each in items_of(every) if about.consumer in {"", each.name}]
     # a consumer works without the replica on a node that is down
-    is_led = found and all(it.cluster.get("leader") for it in found) and any(it.is_down for it in way.cluster.nodes)
-    yield from pull_notes.refused_pulls(way, is_sure=is_sure)
-    yield from pull_notes.unreceived_pulls(way)
-    yield from way.found(f"CO002{'?' if is_led else ''} {_CONSUMER}", is_sure=is_sure)
-    if not about.consumer and (way.stream is None or not items_of(every)):
+    is_led = found and all(it.cluster.get("leader") for it in found) and any(it.is_down for it in context.cluster.nodes)
+    yield from pull_notes.refused_pulls(context, is_sure=is_sure)
+    yield from pull_notes.unreceived_pulls(context)
+    yield from context.found(f"CO002{'?' if is_led else ''} {_CONSUMER}", is_sure=is_sure)
+    if not about.consumer and (context.stream is None or not items_of(every)):
         return
     lacking = gaps([("", every)])
     if found:
-        yield from (note for each in found[:20] for note in _delivers(way, each))
+        yield from (note for each in found[:20] for note in _delivers(context, each))
         yield from () if about.consumer else lacking
-        if requested_consumers(way) is None:
+        if requested_consumers(context) is None:
             yield unchecked("the configuration and the waiting pulls were not read")
     elif lacking:
         yield from lacking
@@ -218,22 +224,22 @@ def consumer(way: Way) -> Iterator[Note]:
         detail = "Servers delete a consumer that has no client for its inactive_threshold: 5 s unless it is durable. "
         fix = "Check the name. Else create the consumer again, as a durable one or with a longer inactive_threshold"
         detail += nearest(about.consumer, (each.name for each in items_of(every)))
-        yield Note(title) if way.error.needs else failed(title, fix, detail)
+        yield Note(title) if context.error.needs else failed(title, fix, detail)
 
 
-def _delivers(way: Way, found: ConsumerState) -> Iterator[Note]:
-    name, config, is_named = f"Consumer {found.name}", found.config, bool(way.complaint.consumer)
+def _delivers(context: RequestContext, found: ConsumerState) -> Iterator[Note]:
+    name, config, is_named = f"Consumer {found.name}", found.config, bool(context.complaint.consumer)
     if found.is_of_follower:
         yield unseen(f"response from a leader of {found.name}")
         return
-    readers = "".join(f", read by {each.label}" for _, each in clients_in(way.live.readers)[:3])
+    readers = "".join(f", read by {each.label}" for _, each in clients_in(context.live.readers)[:3])
     yield Note(f"{found.name}: {found.num_pending:,} waiting, {found.num_ack_pending:,} unacknowledged{readers}")
     if found.paused:
         yield failed(f"{name} is paused", "Resume it (`nats consumer resume`)", is_sure=is_named)
-    yield from pull_notes.without_delivery(way, found)
+    yield from pull_notes.without_delivery(context, found)
     if not is_named:
         return
-    timing = in_effect(way, "consumer.ack_wait consumer.backoff consumer.max_deliver consumer.max_ack_pending")
+    timing = in_effect(context, "consumer.ack_wait consumer.backoff consumer.max_deliver consumer.max_ack_pending")
     if found.num_pending and found.num_ack_pending == config.get("max_ack_pending"):
         fix = "Let the client acknowledge each message, or raise max_ack_pending"
         yield possible(f"{name} delivers no more until its client acknowledges", fix, timing)
@@ -241,13 +247,17 @@ def _delivers(way: Way, found: ConsumerState) -> Iterator[Note]:
         fix = "Acknowledge in time, fetch fewer messages at once, or raise ack_wait. After max_deliver, delivery ends"
         yield possible(f"{name} has redelivered {plural(found.num_redelivered, 'message')}", fix, timing)
     has_client = found.num_waiting or found.push_bound or found.num_ack_pending
-    if found.num_pending and not (has_client or pull_notes.count_of_pulls(way, found.name)):
-        detail = in_effect(way, "consumer.deliver_subject consumer.deliver_group consumer.max_batch consumer.priority*")
+    if found.num_pending and not (has_client or pull_notes.count_of_pulls(context, found.name)):
+        detail = in_effect(
+            context, "consumer.deliver_subject consumer.deliver_group consumer.max_batch consumer.priority*"
+        )
         fix = "Start or reconnect its client" + ". Its queue must be the deliver_group" * ("deliver_group" in config)
         yield possible(f"{name} has messages, but no client waits for them", fix, detail)
     if not (found.num_pending or found.num_ack_pending) and (
-        way.complaint.error or not found.delivered.get("consumer_seq", 1)
+        context.complaint.error or not found.delivered.get("consumer_seq", 1)
     ):
-        detail = in_effect(way, "consumer.deliver_policy consumer.opt_start* consumer.filter_subject* stream.subjects")
+        detail = in_effect(
+            context, "consumer.deliver_policy consumer.opt_start* consumer.filter_subject* stream.subjects"
+        )
         fix = "If messages are expected, check its filter and its deliver policy. A fetch without messages times out"
         yield possible(f"{name} has no message to deliver", fix, detail)

@@ -25,7 +25,7 @@ from symphony_doctor.why.stored import DirectRead, ObjectDescription, Operation,
 READ_REQUESTS: Final = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*", "$JS.API.DIRECT.GET.>")
 """The permissions that a reader needs."""
 
-MOST_SUBJECTS: Final = 20_000
+MAX_SUBJECTS: Final = 20_000
 """The most subjects that are listed. A server collects and sorts all subjects for each page, and blocks writes."""
 
 _NO_MESSAGE, _NO_STREAM, _NOT_FOUND = 10037, 10059, 404
@@ -112,7 +112,7 @@ class StreamReader:
 
     async def subjects(self, info: StreamInfo) -> Evidence[dict[str, int]]:
         """Return the number of messages of each subject, unless the stream has too many subjects."""
-        if info.state.num_subjects > MOST_SUBJECTS:
+        if info.state.num_subjects > MAX_SUBJECTS:
             return Missing.of(Reason.NOT_READ, f"{info.state.num_subjects:,} subjects", "are too many to list")
         listed = await self.info(">")
         return listed if isinstance(listed, Missing) else Seen(listed.value.state.subjects, listed.where)

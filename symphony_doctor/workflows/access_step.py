@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.session import Declined, Frame
+from symphony_doctor.changes.session import ChangeSession, Declined
 from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, lacks_system_account, plan_key, unread_takers
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
@@ -21,58 +21,66 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.workflows.next_command import has_other_hosts
 
 
-def offer(frame: Frame, options: Iterable[str], without: str = "", purpose: str = "continue") -> str:
+def offer(session: ChangeSession, options: Iterable[str], without: str = "", purpose: str = "continue") -> str:
     """Return two lines that offer the typed command with more options. A terminal needs none that only consent."""
-    typed = [each for each in frame.options.typed if each != without]
-    wanted = [each for each in options if each in {"--ssh", "--sudo", "--lasting-keys"} or not frame.dialogue.can_ask]
-    wanted += [] if frame.dialogue.can_ask or "--dry-run" in typed else ["--yes"]
+    typed = [each for each in session.options.typed if each != without]
+    wanted = [each for each in options if each in {"--ssh", "--sudo", "--lasting-keys"} or not session.dialogue.can_ask]
+    wanted += [] if session.dialogue.can_ask or "--dry-run" in typed else ["--yes"]
     at = typed.index("--") if "--" in typed else len(typed)
-    typed[at:at] = (each for each in dict.fromkeys(wanted) if each not in frame.options.typed)
+    typed[at:at] = (each for each in dict.fromkeys(wanted) if each not in session.options.typed)
     return f"To {purpose}, run:\n  {shell_line('symphony-doctor', *typed)}"
 
 
-def ssh_option(frame: Frame) -> list[str]:
+def ssh_option(session: ChangeSession) -> list[str]:
     """Return ``--ssh``, and ``--sudo`` for an ordinary user, if that would reach more nodes."""
-    is_partial = "--ssh" not in frame.request.options and any(each.directory is None for each in frame.cluster.nodes)
-    helps = is_partial and has_other_hosts(frame.cluster, frame.request)
-    return [*ssh_options(frame.request.options)] if helps else []
+    is_partial = "--ssh" not in session.request.options and any(
+        each.directory is None for each in session.cluster.nodes
+    )
+    helps = is_partial and has_other_hosts(session.cluster, session.request)
+    return [*ssh_options(session.request.options)] if helps else []
 
 
-def diagnosis(frame: Frame) -> str:
+def diagnosis(session: ChangeSession) -> str:
     """Return the command that diagnoses all nodes."""
-    return shell_line("symphony-doctor", "run", *frame.request.options, *ssh_option(frame))
+    return shell_line("symphony-doctor", "run", *session.request.options, *ssh_option(session))
 
 
-def with_ssh(frame: Frame, refusal: Refusal, options: Iterable[str] = ()) -> str:
+def with_ssh(session: ChangeSession, refusal: Refusal, options: Iterable[str] = ()) -> str:
     """Return why no node can take the key, and the command that reaches another one or shows the fault."""
-    is_faulty = any(each.is_down or is_cut_off(frame.cluster, each) for each in frame.cluster.nodes)
-    more = f". To find the cause, run:\n  {diagnosis(frame)}" if is_faulty else ""
-    helps = ssh_option(frame) and unread_takers(frame.cluster, frame.access)
-    return f"{refusal.reason}. {offer(frame, (*ssh_option(frame), *options))}" if helps else f"{refusal.reason}{more}"
+    is_faulty = any(each.is_down or is_cut_off(session.cluster, each) for each in session.cluster.nodes)
+    more = f". To find the cause, run:\n  {diagnosis(session)}" if is_faulty else ""
+    helps = ssh_option(session) and unread_takers(session.cluster, session.access)
+    return (
+        f"{refusal.reason}. {offer(session, (*ssh_option(session), *options))}" if helps else f"{refusal.reason}{more}"
+    )
 
 
-def needing_keys(frame: Frame, accounts: Iterable[str]) -> set[str]:
+def needing_keys(session: ChangeSession, accounts: Iterable[str]) -> set[str]:
     """Return the accounts that allow a login only with a temporary signing key, if the seeds can make one."""
-    access, cluster = frame.access, frame.cluster
+    access, cluster = session.access, session.cluster
     can_sign = access.holders(trusted_signers(cluster), cluster)
     return {each for each in {*accounts} if can_sign and not access.has_key(each, cluster)}
 
 
-def keys_lines(frame: Frame, accounts: Iterable[str], pushed: Iterable[str] = ()) -> list[str]:
+def keys_lines(session: ChangeSession, accounts: Iterable[str], pushed: Iterable[str] = ()) -> list[str]:
     """Return the lines of a plan on the signing keys that it adds, with their cost and that of ``pushed`` JWTs."""
-    keyless = needing_keys(frame, accounts) if frame.options.temporary_keys else set()
-    kind, end = ("lasting", "stays until `fix undo`") if frame.options.lasting_keys else ("temporary", "removed again")
+    keyless = needing_keys(session, accounts) if session.options.temporary_keys else set()
+    kind, end = (
+        ("lasting", "stays until `fix undo`") if session.options.lasting_keys else ("temporary", "removed again")
+    )
     lines = [f"A {kind} signing key is added to {plural(len(keyless), 'account')}, and {end}."] if keyless else []
-    return lines + [one_line(each) for each in push_cost((*keyless, *pushed), frame.cluster)]
+    return lines + [one_line(each) for each in push_cost((*keyless, *pushed), session.cluster)]
 
 
-def propose_keys(frame: Frame) -> None:
+def propose_keys(session: ChangeSession) -> None:
     """Plan with temporary signing keys if a person confirms the plan, which must name them."""
-    frame.options = replace(frame.options, temporary_keys=frame.options.temporary_keys or frame.dialogue.can_ask)
+    session.options = replace(
+        session.options, temporary_keys=session.options.temporary_keys or session.dialogue.can_ask
+    )
 
 
 async def get_system_account(
-    frame: Frame,
+    session: ChangeSession,
     then: str,
     accounts: Sequence[str],
     *,
@@ -86,18 +94,18 @@ async def get_system_account(
     ``wanted`` options. ``is_alone`` is for the primary of a join. The ``lost`` nodes never return.
     Raises ``RepairRefused`` or ``DoctorError``.
     """
-    cluster, options, dialogue = frame.cluster, frame.options, frame.dialogue
-    if not lacks_system_account(cluster, frame.access):
+    cluster, options, dialogue = session.cluster, session.options, session.dialogue
+    if not lacks_system_account(cluster, session.access):
         return
     needed = [] if options.system_key or dialogue.can_ask else ["--system-key"]
-    needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(frame, accounts) else []
-    shells = {name: each for name, each in frame.shells.items() if name not in lost}
-    plan = plan_key(cluster, frame.access, shells, lost=lost or None)
+    needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(session, accounts) else []
+    shells = {name: each for name, each in session.shells.items() if name not in lost}
+    plan = plan_key(cluster, session.access, shells, lost=lost or None)
     # the login works, so a timer continues with it
     if plan is PUSH_ONLY and (needed or options.dry_run):
         return
     if isinstance(plan, Refusal):
-        raise RepairRefused(plan.reason if is_alone else with_ssh(frame, plan, needed))
+        raise RepairRefused(plan.reason if is_alone else with_ssh(session, plan, needed))
     needed += ["--allow-pause"] if plan.pauses and not (options.allow_pause or dialogue.can_ask) else []
     # the memory streams of other accounts can be unknown
     stop = Gate(cluster).stopping((plan.node,)) if cluster.size == 1 and plan.node and not is_alone else None
@@ -106,13 +114,13 @@ async def get_system_account(
     # only a working meta group shows that the other nodes have the same identity
     if is_alone and not any(isinstance(each.streams, Seen) for each in cluster.listings):
         plan = replace(plan, spreads=False)
-    steps = (*plan.lines, then, *keys_lines(frame, accounts))
+    steps = (*plan.lines, then, *keys_lines(session, accounts))
     dialogue.show(("This needs the system account. Plan:", *(line for each in steps for line in wrapped(each, "  "))))
     if needed or options.dry_run:
-        command = offer(frame, (*wanted, *needed), without="--dry-run")
+        command = offer(session, (*wanted, *needed), without="--dry-run")
         raise RepairRefused(f"no access to the system account. Nothing was changed. {command}")
     if loses and not dialogue.agrees_to_loss("Streams in memory lose their messages", plan.node):
         raise Declined("Nothing was changed")
-    async with frame.change() as change, adding_key(change, plan):
+    async with session.change() as change, adding_key(change, plan):
         dialogue.tell("The key stays, however the rest of the plan ends.\n")
-    frame.is_confirmed = True
+    session.is_confirmed = True

@@ -76,7 +76,7 @@ if TYPE_CHECKING:
 
 
 def render_reports(
-    cluster: Cluster, origin: Origin, judging: Judging, known: Secrets
+    cluster: Cluster, origin: Origin, judging: Judging, secrets: Secrets
 ) -> tuple[Report, BundleFile, BundleFile]:
     """Return the report on a cluster by all checks, and that report as `run` writes it: as JSON and as text."""
     loaded = load_checks(None, judging)
@@ -89,7 +89,7 @@ def render_reports(
             loaded.checks, cluster, problems=not_loaded(loaded), judging=published, surroundings=surroundings
         )
         report = with_commands_at_origin(report, cluster, [origin], published)
-    report, _ = known.clean_value(report)
+    report, _ = secrets.clean_value(report)
     return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=2)
 
 
@@ -104,7 +104,7 @@ def readable_texts(
     answers: Answers,
     logs: Mapping[Log, LogFiles],
     since: float | None,
-    known: Secrets,
+    secrets: Secrets,
     shown: Cluster,
     names: Pseudonyms | None = None,
 ) -> Iterator[BundleFile]:
@@ -115,14 +115,14 @@ def readable_texts(
     """
     folders = node_folders(shown)
     for each in readable_files(shown, folders):
-        yield _file(each, known.redact(each.text), known.redact(each.origin))
+        yield _file(each, secrets.redact(each.text), secrets.redact(each.origin))
     by_name = {name: folders.get(names.name(name) if names else name, "other") for name in node_folders(cluster)}
     for each in _log_tails(cluster, by_name, logs, since):
-        text, origin = known.redact(each.text), known.redact(each.origin)
+        text, origin = secrets.redact(each.text), secrets.redact(each.origin)
         yield _file(each, names.text(text) if names else text, names.name(origin) if names else origin)
     for each in answers.files(server_folders(shown, folders)):
-        text = known.redact_json(each.text)
-        yield _file(each, names.document(text) if names else text, known.redact(each.origin))
+        text = secrets.redact_json(each.text)
+        yield _file(each, names.document(text) if names else text, secrets.redact(each.origin))
 
 
 def _file(text: BundleText, content: str, origin: str) -> BundleFile:
@@ -161,15 +161,15 @@ async def _configuration(node: NodeDirectory, files: FileSystem, deadline: Deadl
     return found.value.decode("utf-8", "replace") if isinstance(found, Seen) else None
 
 
-def register(request: Request, known: Secrets) -> None:
+def register(request: Request, secrets: Secrets) -> None:
     """Make the secrets of the credentials that were given known to the search before the bundle is written."""
     for each in filter(None, (request.credentials, *request.further_credentials)):
         for secret in (each.password, each.token):
-            known.fingerprint(secret or "")
+            secrets.fingerprint(secret or "")
         for path in filter(None, (each.creds_file, each.nkey_file)):
             text = text_of(read_text(path, CONFIG_LIMIT))
             for span in secret_values.find(text):
-                known.fingerprint(text[span.start : span.end])
+                secrets.fingerprint(text[span.start : span.end])
 
 
 def collection_of(request: Request, cluster: Cluster) -> Collection:
@@ -207,9 +207,9 @@ def file_name(host: str, made_at: float) -> str:
     return f"symphony-bundle-{name}-{datetime.fromtimestamp(made_at, UTC):%Y%m%dT%H%M%SZ}.tar.gz"
 
 
-def write_bundle(path: Path, manifest: Manifest, files: Iterable[BundleFile], known: Secrets) -> Manifest:
+def write_bundle(path: Path, manifest: Manifest, files: Iterable[BundleFile], secrets: Secrets) -> Manifest:
     """Write files that ``clean`` gave, for their owner alone; return the manifest as written. Raises ``InputError``."""
-    manifest, every = complete(manifest, files, known)
+    manifest, every = complete(manifest, files, secrets)
     try:
         with replace_file(path) as file:
             pack(file, every, manifest.made_at)
@@ -272,9 +272,9 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     profiles = None if options.anonymize else Profiles(options.profiles)
     async with node_hosts(request.directories, request.environment) as hosts:
         key = bundle_key(await configurations(request, hosts))
-        known = remember(Secrets(key))
-        answers = Answers(known.fingerprint)
-        register(request, known)
+        secrets = remember(Secrets(key))
+        answers = Answers(secrets.fingerprint)
+        register(request, secrets)
         asking = replace(
             request,
             keep_log=logs.__setitem__,
@@ -284,7 +284,7 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
             profiles=profiles,
         )
         with for_another_machine():
-            snapshot = await gather(asking, known, hosts, before_retry=answers.clear)
+            snapshot = await gather(asking, secrets, hosts, before_retry=answers.clear)
     host = socket.gethostname()
     names: Pseudonyms | None = None
     if options.anonymize:
@@ -297,21 +297,23 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     shown = cluster_of(published) if names is not None else cluster
     collection = collection_of(request, cluster)
     collection = collection.renamed(show) if names is not None else collection
-    report, as_json, as_text = render_reports(shown, Origin(Path(), show(host), collection), request.judging, known)
+    report, as_json, as_text = render_reports(shown, Origin(Path(), show(host), collection), request.judging, secrets)
     # before the reports are searched: logs can contain secrets that were unknown so far
-    texts = [*readable_texts(cluster, answers, logs, options.since, known, shown, names)]
+    texts = [*readable_texts(cluster, answers, logs, options.since, secrets, shown, names)]
     texts += _profile_files(profiles, cluster)
     # the collection comes first, so that it can be read without unpacking the evidence
     evidence = [
         BundleFile(COLLECTION, to_json(Collection, collection)),
         BundleFile(SNAPSHOT, to_json(Snapshot, published)),
     ]
-    needed, omitted_snapshot = clean(evidence, known)
-    texts, omitted_texts = clean(texts, known)
-    findings, omitted_findings = clean([as_json], known)
-    pages, omitted_pages = clean([as_text, _report_file(REPORT_HTML, "html", report)], known)
+    needed, omitted_snapshot = clean(evidence, secrets)
+    texts, omitted_texts = clean(texts, secrets)
+    findings, omitted_findings = clean([as_json], secrets)
+    pages, omitted_pages = clean([as_text, _report_file(REPORT_HTML, "html", report)], secrets)
     needed, wanted = [*needed, *findings], [*pages, *texts]
-    needed.append(mask_report((*needed, *wanted), lambda mark: str(known.kind_of(mark) or "secret of a different run")))
+    needed.append(
+        mask_report((*needed, *wanted), lambda mark: str(secrets.kind_of(mark) or "secret of a different run"))
+    )
     unmaskable = (*omitted_snapshot, *omitted_findings, *omitted_pages, *omitted_texts)
     files, too_large = fit(needed, wanted, options.limit)
     manifest = Manifest(
@@ -327,14 +329,14 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
         directories=tuple(show(each.identity) for each in request.directories),
     )
     path = output if output is not None else Path(file_name(show(host), snapshot.observed_at))
-    written = write_bundle(path, manifest, files, known)
+    written = write_bundle(path, manifest, files, secrets)
     mapped = write_names(path, names.mapping, os.environ) if names is not None else None
     lacking = (
         *lacking_lines(coverage(cluster), cluster.unseen),
         *_not_collected(cluster, request),
         *_missing_profiles(profiles, cluster),
     )
-    return WrittenBundle(path, written, mapped, tuple(map(known.redact, lacking)))
+    return WrittenBundle(path, written, mapped, tuple(map(secrets.redact, lacking)))
 
 
 def _profile_files(profiles: Profiles | None, cluster: Cluster) -> Iterator[BundleFile]:

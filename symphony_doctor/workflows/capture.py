@@ -28,7 +28,7 @@ TRIGGER: Final = "report.json"
 
 _LARGEST: Final = 64 * 1024 * 1024
 _RESERVE: Final = 0.05
-_MOST_RESERVE: Final = 5 * 1024**3
+_MAX_RESERVE: Final = 5 * 1024**3
 """Bytes that stay free on a large disk, in place of its share ``_RESERVE``."""
 
 _QUIET: Final = 300.0
@@ -40,13 +40,13 @@ _NAME: Final = lazy_pattern(r"capture-\d{8}T\d{6}Z-\w+")
 class Capturer:
     """Writes captures to a directory, and keeps the newest ``keep`` of them."""
 
-    def __init__(self, directory: Path, keep: int, request: Request, known: Secrets) -> None:
+    def __init__(self, directory: Path, keep: int, request: Request, secrets: Secrets) -> None:
         """Create the directory. Raises ``InputError``."""
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise InputError(f"--capture: {directory}: {os_error_message(error)}") from None
-        self._directory, self._keep, self._request, self._known = directory, keep, request, known
+        self._directory, self._keep, self._request, self._secrets = directory, keep, request, secrets
         self._healthy: Report | None = None
         self._seen_at: dict[str, float] = {}
 
@@ -76,14 +76,14 @@ class Capturer:
             await make_bundle(replace(self._request, samples=1), folder / BUNDLE, options)
             for name, each in ((TRIGGER, report), (HEALTHY, self._healthy)):
                 if each is not None:
-                    write(each, self._known, format_="json", output=folder / name)
+                    write(each, self._secrets, format_="json", output=folder / name)
             self._require_room()
         self._remove_old(folder)
 
     def _require_room(self) -> int:
         """Return the bytes that may be written. Raises ``InputError`` if there are none."""
         disk = shutil.disk_usage(self._directory)
-        room = disk.free - int(min(_RESERVE * disk.total, _MOST_RESERVE))
+        room = disk.free - int(min(_RESERVE * disk.total, _MAX_RESERVE))
         if room <= 0:
             raise InputError(f"only {size_words(disk.free)} are free in {self._directory}")
         return room

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 import shutil
 import sys
 import time
 from collections.abc import Collection, Iterable
 from pathlib import Path
+from secrets import token_bytes
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -50,13 +50,13 @@ _PAUSE = 1.0
 
 def new_secrets() -> Secrets:
     """Return the registry of one run, under a key of its own."""
-    return remember(Secrets(secrets.token_bytes(32)))
+    return remember(Secrets(token_bytes(32)))
 
 
 async def diagnose_cluster(
     request: Request,
     checks: Iterable[Check],
-    known: Secrets,
+    secrets: Secrets,
     journal: Path | None = None,
     **options: Any,  # noqa: ANN401 - passed on
 ) -> Report:
@@ -64,7 +64,7 @@ async def diagnose_cluster(
 
     With the directory of a ``journal``, the report names the commands that were interrupted.
     """
-    report, cluster = await diagnose_with_snapshot(request, checks, known, confirms=True, **options)
+    report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
     if journal is not None and request.network and not request.bundles:
         report = with_unfinished(report, cluster, journal)
     return for_people(report, cluster, request)
@@ -104,7 +104,7 @@ def _origins(request: Request) -> list[Origin]:
 async def diagnose_with_snapshot(
     request: Request,
     checks: Iterable[Check],
-    known: Secrets,
+    secrets: Secrets,
     *,
     problems: Iterable[str] = (),
     wait: float = 0.0,
@@ -119,7 +119,7 @@ async def diagnose_with_snapshot(
     caller that waits for findings to end leaves it off: its next round is the second sample. If it is ``stoppable``,
     Ctrl-C returns what is there, marked as interrupted. ``hosts`` are connections to use again.
     """
-    sampler, reasons = Sampler(request, tuple(checks), known, hosts, stoppable), tuple(problems)
+    sampler, reasons = Sampler(request, tuple(checks), secrets, hosts, stoppable), tuple(problems)
     codes = {each.code for each in sampler.checks if confirms and not wait}
     codes -= {each.code for each in before.findings} if before is not None else set()
     # the pauses are not those of `poll`, because Ctrl-C must end them
@@ -131,7 +131,7 @@ async def diagnose_with_snapshot(
             tell_interrupted()
         if report.is_interrupted or report.is_healthy or now() >= until:
             return report, cluster
-        tell_waiting(before, report, sampler.checks, until - now(), known)
+        tell_waiting(before, report, sampler.checks, until - now(), secrets)
         before = report
         pause = min(pause_after(time.process_time() - began, _PAUSE), max(0.0, until - now()))
         if await (pause_or_stop(pause) if stoppable else asyncio.sleep(pause, result=False)):
@@ -219,7 +219,7 @@ def access_of(request: Request, cluster: Cluster) -> Access:
 
 def write(
     report: Report,
-    known: Secrets,
+    secrets: Secrets,
     *,
     format_: str = "terminal",
     output: Path | None = None,
@@ -228,11 +228,11 @@ def write(
 ) -> None:
     """Write the report to standard output or to a file; a secret that this run has read is masked in it."""
     # before it is a document: there, lines are broken, and a secret with them
-    report, masked = known.clean_value(summarise(report, format_))
+    report, masked = secrets.clean_value(summarise(report, format_))
     if format_ == "json":
         from symphony_doctor.reports.json_v1 import to_json_parts
 
-        write_clean(to_json_parts(report), known, output, form=FORMS[format_], masked=masked)
+        write_clean(to_json_parts(report), secrets, output, form=FORMS[format_], masked=masked)
         return
     terminal = output is None and sys.stdout.isatty()
     document = FORMATS[format_](
@@ -243,4 +243,4 @@ def write(
     )
     if format_ == "terminal" and output is None and is_ascii():
         document = to_ascii(document)
-    write_clean(document, known, output, form=FORMS.get(format_, Form.PLAIN), masked=masked)
+    write_clean(document, secrets, output, form=FORMS.get(format_, Form.PLAIN), masked=masked)

@@ -45,7 +45,11 @@ T = TypeVar("T")
 
 
 async def gather(
-    request: Request, known: Secrets, hosts: NodeHosts | None = None, *, before_retry: Callable[[], None] | None = None
+    request: Request,
+    secrets: Secrets,
+    hosts: NodeHosts | None = None,
+    *,
+    before_retry: Callable[[], None] | None = None,
 ) -> Snapshot:
     """Return all that was seen and what was asked for, of bundles, of the cluster itself, or of both.
 
@@ -55,10 +59,10 @@ async def gather(
     """
     if hosts is None:
         async with node_hosts(request.directories, request.environment) as own:
-            return await gather(request, known, own, before_retry=before_retry)
+            return await gather(request, secrets, own, before_retry=before_retry)
     while True:
-        async with with_progress_display(request, known.redact) as attended:
-            snapshot = await _gather(replace(attended, outline=_outline), known, hosts, before_retry)
+        async with with_progress_display(request, secrets.redact) as attended:
+            snapshot = await _gather(replace(attended, outline=_outline), secrets, hosts, before_retry)
         slow = _given_more_time(request, snapshot, hosts)
         if not slow:
             if request.is_for_change:
@@ -99,7 +103,7 @@ def _given_more_time(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> 
 
 
 async def _gather(
-    request: Request, known: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
+    request: Request, secrets: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
 ) -> Snapshot:
     before = None
     if request.bundles:
@@ -108,11 +112,13 @@ async def _gather(
         before = merged(map(read_bundle, request.bundles))
         if not request.is_live:
             return before
-    earlier, observations = await _earlier(request, known, hosts)
+    earlier, observations = await _earlier(request, secrets, hosts)
     began = time.time()
     if observations is None:
-        observations = await _settled(replace(request, earlier=earlier or request.earlier), known, hosts, before_retry)
-    _learn(known, observations)
+        observations = await _settled(
+            replace(request, earlier=earlier or request.earlier), secrets, hosts, before_retry
+        )
+    _learn(secrets, observations)
     now = without_secrets(
         Snapshot(
             # pauses must not make a new stream look old, or a consumer look idle
@@ -123,7 +129,7 @@ async def _gather(
             observations=tuple(observations),
             earlier=earlier,
         ),
-        known.redact,
+        secrets.redact,
     )
     if before is None:
         return now
@@ -155,18 +161,18 @@ def _has_system_user(request: Request, observations: Iterable[Observation]) -> b
     return is_given or any(each.is_system for each in used)
 
 
-def _learn(known: Secrets, observations: Iterable[Observation]) -> None:
+def _learn(secrets: Secrets, observations: Iterable[Observation]) -> None:
     """Tell the names that stand in every document anyway, so that none is taken for a secret there."""
     every = tuple(observations)
-    known.note_places(places_in(every))
-    known.note_names(names_in(every))
+    secrets.note_places(places_in(every))
+    secrets.note_names(names_in(every))
 
 
 async def _settled(
-    request: Request, known: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
+    request: Request, secrets: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
 ) -> list[Observation]:
     """Look; where what was seen contradicts itself, look once more: see ``contradictions``."""
-    seen = await collect(request, known.fingerprint, hosts, known.redact, partial(_learn, known))
+    seen = await collect(request, secrets.fingerprint, hosts, secrets.redact, partial(_learn, secrets))
     found = contradictions(seen)
     if not found or not request.network:
         return seen
@@ -178,12 +184,12 @@ async def _settled(
         return seen
     if before_retry is not None:
         before_retry()
-    again = await collect(request, known.fingerprint, hosts, known.redact, partial(_learn, known))
+    again = await collect(request, secrets.fingerprint, hosts, secrets.redact, partial(_learn, secrets))
     return seen if request.control.is_over else list(drop_contradictions(found, again))
 
 
 async def _earlier(
-    request: Request, known: Secrets, hosts: NodeHosts
+    request: Request, secrets: Secrets, hosts: NodeHosts
 ) -> tuple[Sample | None, list[Observation] | None]:
     """Ask the servers before the look that counts, as often as was asked for; return what they said first.
 
@@ -195,7 +201,7 @@ async def _earlier(
     for _ in range(request.samples - 1 if request.network else 0):
         at = time.time()
         seen = await collect(
-            replace(again, earlier=first), known.fingerprint, hosts, known.redact, partial(_learn, known)
+            replace(again, earlier=first), secrets.fingerprint, hosts, secrets.redact, partial(_learn, secrets)
         )
         if request.control.is_over:
             return first, seen
@@ -207,9 +213,9 @@ async def _earlier(
     return first, None
 
 
-async def observe(request: Request, known: Secrets, hosts: NodeHosts | None = None) -> Cluster:
+async def observe(request: Request, secrets: Secrets, hosts: NodeHosts | None = None) -> Cluster:
     """Gather the state of the cluster once, without connecting as its clients do, and without its backups."""
-    return cluster_of(await gather(replace(request, walks_paths=False, backups=None), known, hosts))
+    return cluster_of(await gather(replace(request, walks_paths=False, backups=None), secrets, hosts))
 
 
 async def until_stopped(

@@ -49,31 +49,31 @@ _PAUSE: Final = 1.0
 
 
 async def probe_cluster(
-    request: Request, checks: Sequence[Check], known: Secrets, *, problems: Iterable[str] = (), wait: float = 0.0
+    request: Request, checks: Sequence[Check], secrets: Secrets, *, problems: Iterable[str] = (), wait: float = 0.0
 ) -> Report:
     """Probe the cluster; with ``wait`` again until it passes. Only the steps that ``checks`` judge are made."""
     request, reasons, until = replace(request, read_logs=False), tuple(problems), time.monotonic() + wait
     before: Report | None = None
     while True:
-        work = partial(_observe_and_probe, known=known, codes=frozenset(each.code for each in checks))
+        work = partial(_observe_and_probe, secrets=secrets, codes=frozenset(each.code for each in checks))
         cluster, is_stopped = await until_stopped(work, request, stoppable=True)
         report = replace(judge(request, checks, cluster, problems=reasons), is_interrupted=is_stopped)
         if is_stopped:
             tell_interrupted()
         if is_stopped or report.is_healthy or time.monotonic() >= until:
             return report
-        tell_waiting(before, report, checks, until - time.monotonic(), known)
+        tell_waiting(before, report, checks, until - time.monotonic(), secrets)
         before = report
         if await pause_or_stop(_PAUSE):
             return replace(report, is_interrupted=True)
 
 
-async def _observe_and_probe(request: Request, known: Secrets, codes: frozenset[str]) -> Cluster:
-    cluster = await observe(request, known)
+async def _observe_and_probe(request: Request, secrets: Secrets, codes: frozenset[str]) -> Cluster:
+    cluster = await observe(request, secrets)
     search = partial(further_servers, cluster, request.urls, request.tls, request.seconds)
     if further := await request.control.do("servers", "connecting", request.seconds, search, lambda _: []):
-        cluster = await observe(replace(request, servers=(*request.servers, *further)), known)
-    async with with_progress_display(request, known.redact) as shown:
+        cluster = await observe(replace(request, servers=(*request.servers, *further)), secrets)
+    async with with_progress_display(request, secrets.redact) as shown:
         with _stop_before_termination(request.control.stop), as_client():
             results, providers = await asyncio.gather(
                 _as_client(shown, cluster, codes), _providers(shown, cluster, codes)

@@ -19,7 +19,7 @@ from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.removal_journal import RemovalJournal
 from symphony_doctor.changes.restarter import Phase, Restarter
-from symphony_doctor.changes.session import Change, Declined, Frame, Outdated
+from symphony_doctor.changes.session import Change, ChangeSession, Declined, Outdated
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.errors import NoEvidenceError, UsageError
 from symphony_doctor.jetstream.client import JetStream
@@ -73,9 +73,9 @@ class NodeRemoval:
     _book: RemovalJournal
     _change: Change
 
-    def __init__(self, name: str, frame: Frame, consent: Consent) -> None:
-        self._name, self._frame, self._consent = name, frame, consent
-        self._options, self._tell = frame.options, frame.dialogue.tell
+    def __init__(self, name: str, session: ChangeSession, consent: Consent) -> None:
+        self._name, self._session, self._consent = name, session, consent
+        self._options, self._tell = session.options, session.dialogue.tell
         self._addresses: set[str] = set()
         self._advice: list[str] = []
         self._records: tuple[Record, ...] = ()
@@ -84,14 +84,14 @@ class NodeRemoval:
 
     async def run(self) -> Result:
         """Plan, ask and remove. Raises ``UsageError`` for an unknown node, ``NoEvidenceError`` without access."""
-        propose_keys(self._frame)
+        propose_keys(self._session)
         await self._survey()
         try:
             await self._start_interrupted()
             removal = await self._plan()
             if removal.is_done and not self._book.is_continued:
                 return Result(self._name, Status.REMOVED, removal, advice=tuple(self._advice))
-            keys = keys_lines(self._frame, (each.account for each in removal.streams if each.changes))
+            keys = keys_lines(self._session, (each.account for each in removal.streams if each.changes))
             self._tell("\n".join((plan_text(removal, controls=self._controls(removal)), *keys)))
         except FAILURES as error:
             if isinstance(error, UsageError):
@@ -103,7 +103,7 @@ class NodeRemoval:
         if self._options.dry_run:
             return Result(self._name, Status.PLANNED, removal, advice=tuple(self._advice))
         try:
-            async with self._frame.change(self._question(removal)) as self._change:
+            async with self._session.change(self._question(removal)) as self._change:
                 try:
                     problems = await self._carry_out()
                 except FAILURES as error:
@@ -121,13 +121,13 @@ class NodeRemoval:
 
     async def _survey(self) -> None:
         """Observe the cluster, and leave out the directories of nodes that were removed earlier."""
-        cluster, name = await self._frame.observe(), self._name
+        cluster, name = await self._session.observe(), self._name
         if not any(each.is_up for each in cluster.nodes):
             raise NoEvidenceError(f"Could not connect to any node. Use {doctor_command('run')} to find out why")
-        if lacks_system_account(cluster, self._frame.access):
+        if lacks_system_account(cluster, self._session.access):
             await self._get_access()
             cluster = self._cluster
-        self._book = RemovalJournal(self._frame.journal, name, system_account(cluster) or "")
+        self._book = RemovalJournal(self._session.journal, name, system_account(cluster) or "")
         if not (is_known(cluster, name) or self._book.is_continued):
             raise UsageError(f"The cluster has no node {name}. Its nodes: {join_names(n.name for n in cluster.nodes)}")
         node, former = find_node(cluster, name, self._book.progress.addresses), former_nodes(cluster)
@@ -141,24 +141,24 @@ class NodeRemoval:
         await self._leave_out({each.directory for each in former})
 
     async def _get_access(self) -> None:
-        frame, name, node = self._frame, self._name, find_node(self._cluster, self._name)
-        if frame.shells and (refusal := early_obstacle(self._cluster, name)):
+        session, name, node = self._session, self._name, find_node(self._cluster, self._name)
+        if session.shells and (refusal := early_obstacle(self._cluster, name)):
             raise NoEvidenceError(refusal.reason)
         lost = [name] if node is None else [] if node.is_up else [node.name]
         then = f"Then give the data of {name} to the other nodes, remove {name}, and restart the others one at a time."
         accounts = [each.account for each in self._cluster.streams]
         try:
-            await get_system_account(frame, then, accounts, lost=lost, wanted=ssh_option(frame))
+            await get_system_account(session, then, accounts, lost=lost, wanted=ssh_option(session))
         except RepairRefused as error:
             raise NoEvidenceError(f"Cannot see all streams: {error}") from None
 
     async def _leave_out(self, places: set[str | None]) -> None:
-        request = self._frame.request
+        request = self._session.request
         kept = tuple(each for each in request.directories if each.place not in places)
         # the operator may work on the removed node, whose directory then is the only way to the others
         if kept and kept != request.directories:
-            self._frame.request = replace(request, directories=kept)
-            await self._frame.observe()
+            self._session.request = replace(request, directories=kept)
+            await self._session.observe()
 
     async def _plan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
         """Plan from the last observation, and from new ones during an election or ``until`` a change shows.
@@ -167,8 +167,10 @@ class NodeRemoval:
         """
         reason = ""
         async for attempt in poll(_SETTLES, 1):
-            cluster = await self._frame.observe() if attempt.count > 1 else self._cluster
-            found = plan_removal(cluster, self._name, partial(self._frame.access.can, cluster=cluster), self._addresses)
+            cluster = await self._session.observe() if attempt.count > 1 else self._cluster
+            found = plan_removal(
+                cluster, self._name, partial(self._session.access.can, cluster=cluster), self._addresses
+            )
             if isinstance(found, Removal) and (until(found) or attempt.is_over):
                 self._addresses.update(found.addresses)
                 return replace(found, doubts=()) if self._book.progress.is_emptied else found
@@ -181,19 +183,19 @@ class NodeRemoval:
         raise RepairRefused(reason)
 
     async def _replan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
-        await self._frame.observe()
+        await self._session.observe()
         return await self._plan(until=until)
 
     @property
     def _cluster(self) -> Cluster:
-        return self._frame.cluster
+        return self._session.cluster
 
     def _controls(self, removal: Removal) -> dict[str, NodeShell]:
         """Return the nodes that the doctor can stop. A StatefulSet would start the pod of the removed one again."""
-        return {name: each for name, each in self._frame.shells.items() if name != removal.node or each.pod is None}
+        return {name: each for name, each in self._session.shells.items() if name != removal.node or each.pod is None}
 
     def _work(self, removal: Removal) -> StreamWork:
-        return StreamWork(removal, self._cluster, self._frame.keys)
+        return StreamWork(removal, self._cluster, self._session.keys)
 
     async def _start_interrupted(self) -> None:
         """Finish the restart of a remaining node, if the last call ended in the middle of it."""
@@ -202,24 +204,24 @@ class NodeRemoval:
         if node is None or self._options.dry_run:
             return
         with suppress(Declined):
-            async with self._frame.change(
+            async with self._session.change(
                 "" if node.is_up else f"The last call has stopped {name}. Start it?"
             ) as change:
                 await Restarter(change, self._consent).in_turn([name], begun=[name])
                 self._book.update(f"{name} is up again", restarting="")
-        await self._frame.observe()
+        await self._session.observe()
 
     def _paused(self, removal: Removal) -> list[str]:
-        restarts = not self._frame.shells.keys().isdisjoint(removal.restarts)
+        restarts = not self._session.shells.keys().isdisjoint(removal.restarts)
         return [each.name for each in removal.streams if each.why_few and restarts]
 
     def _propose_pauses(self, removal: Removal) -> None:
-        if self._frame.dialogue.can_ask and not self._consent.pauses and self._paused(removal):
-            self._consent, self._frame.is_confirmed = replace(self._consent, pauses=True), False
+        if self._session.dialogue.can_ask and not self._consent.pauses and self._paused(removal):
+            self._consent, self._session.is_confirmed = replace(self._consent, pauses=True), False
 
     def _lacking_consent(self, removal: Removal) -> Iterator[str]:
         """Yield what the options do not allow, and the command that would."""
-        frame, cluster, access = self._frame, self._cluster, self._frame.access
+        session, cluster, access = self._session, self._cluster, self._session.access
         accounts = dict.fromkeys(each.account for each in removal.streams if each.changes)
         if lacking := [each for each in accounts if not access.can(each, cluster)]:
             more = f" ({plural(len(lacking), 'account')} in all)" if len(lacking) > 1 else ""
@@ -230,8 +232,8 @@ class NodeRemoval:
         if (lacking or few) and all(map(can, lacking)) and not any(self._preflight(removal)):
             best = plan_removal(cluster, self._name, can, self._addresses)
             best = best if isinstance(best, Removal) else removal
-            options = ["--temporary-keys"] * bool(needing_keys(frame, (s.account for s in best.streams if s.changes)))
-            yield offer(frame, (*ssh_option(frame), *options, *["--allow-pause"] * bool(self._paused(best))))
+            options = ["--temporary-keys"] * bool(needing_keys(session, (s.account for s in best.streams if s.changes)))
+            yield offer(session, (*ssh_option(session), *options, *["--allow-pause"] * bool(self._paused(best))))
 
     def _preflight(self, removal: Removal) -> Iterator[str]:
         """Yield what would keep the plan from being completed."""
@@ -251,7 +253,7 @@ class NodeRemoval:
             self._accepted = frozenset(removal.lost)
         if self._accepted is None or name in self._options.confirmed:
             return APPLY
-        if self._frame.dialogue.agrees_to_loss(f"Remove {name} and lose this data", name):
+        if self._session.dialogue.agrees_to_loss(f"Remove {name} and lose this data", name):
             return ""
         raise RepairRefused(
             f"To keep this data, start {name} and run the command again.\n"
@@ -332,7 +334,9 @@ class NodeRemoval:
                 raise RepairRefused(f"{name} was not stopped: {why}")
             self._book.update(f"stop {name}", is_emptied=True)
 
-        await Restarter(self._change, self._consent, note=before_stop).control(self._frame.shells[name], Operation.STOP)
+        await Restarter(self._change, self._consent, note=before_stop).control(
+            self._session.shells[name], Operation.STOP
+        )
         try:
             removal = await self._replan(lambda found: not found.is_up)
         except RepairRefused as error:
@@ -361,7 +365,7 @@ class NodeRemoval:
                 client = await clients.system(step.access.publish if step.access else ())
                 await self._until_removed(step, client)
         self._is_out = True
-        self._advice += restore_advice(removal, str(self._frame.request.backups or "DIR"))
+        self._advice += restore_advice(removal, str(self._session.request.backups or "DIR"))
         await self._leave_out({node.directory} if node is not None else set())
         return await self._replan(lambda found: not found.is_peer)
 
@@ -395,7 +399,7 @@ class NodeRemoval:
     async def _apply(self, action: Action, step: Step, client: JetStream | None = None) -> str:
         """Apply one step of an action of `fix`, with its entries in the journal."""
         record = self._book.step(step)
-        words = await action.apply(step, StepIO(client, self._change, self._frame.access, record))
+        words = await action.apply(step, StepIO(client, self._change, self._session.access, record))
         record.write(journals.DONE, words)
         return words
 
@@ -407,7 +411,7 @@ class NodeRemoval:
             change = {"file": "nats.config", "key": "cluster.routes", "operation": "remove", "value": address}
             steps = config.set_key.plan({**change, "nodes": name}, self._cluster)
             try:
-                if isinstance(steps, Refusal) or not self._frame.access.has_files(name):
+                if isinstance(steps, Refusal) or not self._session.access.has_files(name):
                     raise RepairRefused(steps.reason if isinstance(steps, Refusal) else "its files cannot be reached")
                 for step in steps:
                     await self._apply(config.set_key, step)
@@ -427,18 +431,18 @@ class NodeRemoval:
             for each in gate.objections((name,))
             if each.ground is Ground.MEMORY
         }
-        names = [each for each in removal.restarts if each in self._frame.shells and each not in {*unedited, *losing}]
+        names = [each for each in removal.restarts if each in self._session.shells and each not in {*unedited, *losing}]
         if names:
 
             def note(name: str, phase: Phase) -> None:
                 self._book.update(f"restart of {name}: {phase}", restarting="" if phase is Phase.DONE else name)
 
-            await self._frame.diagnose()
+            await self._session.diagnose()
             await Restarter(self._change, self._consent, note=note).in_turn(names)
             await self._compare()
         left = [*losing.values()]
         if others := [each for each in removal.restarts if each not in {*names, *losing}]:
             left.append(f"Restart {join_names(others)}, one at a time, after the route is out of nats.config.")
-        if not self._frame.shells.keys() >= {*others}:
+        if not self._session.shells.keys() >= {*others}:
             left.append("The doctor does this if you use --ssh, or run the command on each of these hosts.")
         return left

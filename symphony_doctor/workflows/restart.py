@@ -15,7 +15,7 @@ from symphony_doctor.changes.leaders import meta_leader
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restart_record import RestartRecord, open_record
 from symphony_doctor.changes.restarter import Phase, Restarter, RestartFailed, in_order, operation_for
-from symphony_doctor.changes.session import Change, Declined, Frame, GateRefused, Outdated
+from symphony_doctor.changes.session import Change, ChangeSession, Declined, GateRefused, Outdated
 from symphony_doctor.changes.system_access import KeyFailed, KeyPlan, adding_key, lacks_system_account, plan_key
 from symphony_doctor.changes.unfinished_work import WorkFile, identity_of
 from symphony_doctor.errors import UsageError
@@ -47,7 +47,7 @@ FAILED, INCOMPLETE = 1, 3
 _ELECTIONS: Final = 2 * timing.ELECTION
 """Seconds for which the gate waits for leaders: a refusal halfway costs more than the wait."""
 
-_MOST_LOSSES: Final = 20
+_MAX_LOSSES: Final = 20
 _COSTS: Final = {
     "--allow-pause": "With --allow-pause, streams with 1 or 2 replicas pause with their node.",
     "--allow-unknown": "With --allow-unknown, unseen streams may pause, or lose data in memory.",
@@ -102,20 +102,20 @@ class Result(Struct):
 class RollingRestart:
     """One call of ``restart``."""
 
-    def __init__(self, frame: Frame, options: RestartOptions) -> None:
-        self._frame, self._options, self._tell = frame, options, frame.dialogue.tell
-        frame.elections = min(options.within, _ELECTIONS)
+    def __init__(self, session: ChangeSession, options: RestartOptions) -> None:
+        self._session, self._options, self._tell = session, options, session.dialogue.tell
+        session.elections = min(options.within, _ELECTIONS)
         self._nodes: dict[str, NodeResult] = {}
         self._consent = options.consent
         self._key: KeyPlan | None = None
 
     async def run(self) -> Result:
         """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
-        frame, options = self._frame, self._options
-        _, cluster = await frame.diagnose()
-        shells = frame.shells
+        session, options = self._session, self._options
+        _, cluster = await session.diagnose()
+        shells = session.shells
         unread = [name for name in options.names if name not in shells and cluster.node(name)]
-        if unread and ssh_option(frame):
+        if unread and ssh_option(session):
             raise UsageError(f"{listing(unread)} cannot be restarted from here.\n{self._next_step(options.names)}")
         names = _chosen(cluster, shells, options)
         record = self._record(cluster, names)
@@ -136,13 +136,13 @@ class RollingRestart:
         if refusal := self._refusal(objections, turns):
             step = self._next_step([*turns, *others])
             return self._result(FAILED, f"{refusal}{step}\nNothing was changed.")
-        if self._frame.options.dry_run:
+        if self._session.options.dry_run:
             return self._result(0, "Dry run: nothing was changed.")
         consent = self._with_losses(objections)
         if self._in_state(State.REFUSED):
             return self._result(FAILED, "Nothing was changed.")
         try:
-            async with frame.change() as change:
+            async with session.change() as change:
                 if self._record(cluster, names).last != record.last:
                     raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
                 return await self._recorded_restart(change, consent, record, left, begun)
@@ -152,12 +152,12 @@ class RollingRestart:
     def _record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
         options, identity = self._options, identity_of(cluster)
         return open_record(
-            self._frame.journal, names, options.command, identity=identity, now=time.time(), resumes=options.resumes
+            self._session.journal, names, options.command, identity=identity, now=time.time(), resumes=options.resumes
         )
 
     def _needed(self, names: Sequence[str]) -> list[str]:
         """Return the options that these restarts need for their pauses and their access, beyond the given ones."""
-        frame, cluster, given = self._frame, self._frame.cluster, self._options.consent
+        session, cluster, given = self._session, self._session.cluster, self._options.consent
         gate, up = Gate(cluster, is_preview=True), [each for each in cluster.nodes if each.name in names and each.is_up]
         serving = [each.name for each in up if gate.serves((each.name,))]
         pauses = any(gate.stopping((name,)).stopped_consumers for name in serving) or any(
@@ -171,19 +171,19 @@ class RollingRestart:
         # the others work without such a node, and it may be unable to pass a key on
         if all(is_cut_off(cluster, each) and not lacking_files(cluster, each) for each in up):
             return needed if self._key else [*needed, "--allow-unknown"]
-        can_add = lacks_system_account(cluster, frame.access) and frame.access.holders(
+        can_add = lacks_system_account(cluster, session.access) and session.access.holders(
             trusted_signers(cluster), cluster
         )
-        return [*needed, "--system-key"] if can_add and not frame.options.system_key else needed
+        return [*needed, "--system-key"] if can_add and not session.options.system_key else needed
 
     def _plan_access(self, turns: Sequence[str]) -> str:
         """Plan the key and the consent that options give or a terminal proposes. Return the node of the key."""
-        frame, cluster, given = self._frame, self._frame.cluster, self._consent
-        proposed = self._needed(turns) if frame.dialogue.can_ask else []
+        session, cluster, given = self._session, self._session.cluster, self._consent
+        proposed = self._needed(turns) if session.dialogue.can_ask else []
         pauses, unknown = "--allow-pause" in proposed, "--allow-unknown" in proposed
         self._consent = replace(given, pauses=given.pauses or pauses, unknown=given.unknown or unknown)
-        if (frame.options.system_key or "--system-key" in proposed) and lacks_system_account(cluster, frame.access):
-            if isinstance(key := plan_key(cluster, frame.access, frame.shells, turns), Refusal):
+        if (session.options.system_key or "--system-key" in proposed) and lacks_system_account(cluster, session.access):
+            if isinstance(key := plan_key(cluster, session.access, session.shells, turns), Refusal):
                 self._tell("\n".join(wrapped(f"Cannot add the key: {key.reason}.")))
             else:
                 self._key = key
@@ -191,20 +191,20 @@ class RollingRestart:
 
     def _next_step(self, names: Sequence[str]) -> str:
         """Return the command with all options that these restarts need; if none would work, the one that shows why."""
-        frame, cluster, ssh = self._frame, self._frame.cluster, ssh_option(self._frame)
-        names = [name for name in in_order(cluster, names) if ssh or name in frame.shells]
+        session, cluster, ssh = self._session, self._session.cluster, ssh_option(self._session)
+        names = [name for name in in_order(cluster, names) if ssh or name in session.shells]
         needed, gate = self._needed(names), Gate(cluster, is_preview=True)
-        sees = self._consent.unknown or frame.options.system_key or bool({*needed} - {"--allow-pause"})
+        sees = self._consent.unknown or session.options.system_key or bool({*needed} - {"--allow-pause"})
         consent, away = Consent(pauses=True, unknown=sees, losses=frozenset(names)), _away(cluster)
         # while a node is away, only its own restart can be judged
         judged = [name for name in names if name in away] or names
-        if any(name not in frame.shells or lacking_files(cluster, node_of(cluster, name)) for name in names):
+        if any(name not in session.shells or lacking_files(cluster, node_of(cluster, name)) for name in names):
             needed[:0] = ssh
         if needed and not any(gate.without_consent((name,), Operation.RESTART, consent) for name in judged):
-            costs = (_COSTS[each] for each in needed if each in _COSTS and not frame.dialogue.can_ask)
-            return "\n".join((*costs, offer(frame, needed)))
+            costs = (_COSTS[each] for each in needed if each in _COSTS and not session.dialogue.can_ask)
+            return "\n".join((*costs, offer(session, needed)))
         causes = "".join(f"{name} is {'cut off' if node_of(cluster, name).is_up else 'down'}. " for name in away)
-        return f"{causes}To find the cause, run:\n  {diagnosis(frame)}"
+        return f"{causes}To find the cause, run:\n  {diagnosis(session)}"
 
     async def _objections(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
         """Return all objections to each node now, so that a refusal comes before the first restart.
@@ -214,20 +214,20 @@ class RollingRestart:
         found = dict[str, tuple[Objection, ...]]()
         is_whole = True
         for name in names:
-            node = node_of(self._frame.cluster, name)
+            node = node_of(self._session.cluster, name)
             operation = operation_for(node, "" if name in begun else self._options.command)
             if name in begun and node.is_up:
                 found[name] = ()
             else:
                 if is_whole:
-                    await self._frame.objections((name,), operation, self._previewed(self._consent))
-                every = Gate(self._frame.cluster).objections((name,), operation)
+                    await self._session.objections((name,), operation, self._previewed(self._consent))
+                every = Gate(self._session.cluster).objections((name,), operation)
                 found[name] = tuple(each for each in every if is_whole or each.ground is Ground.MEMORY)
-            is_whole &= node.is_up and name not in begun and not is_cut_off(self._frame.cluster, node)
+            is_whole &= node.is_up and name not in begun and not is_cut_off(self._session.cluster, node)
         return found
 
     def _open(self, consent: Consent, name: str, objections: Iterable[Objection]) -> list[Objection]:
-        stop = Gate(self._frame.cluster).stopping((name,))
+        stop = Gate(self._session.cluster).stopping((name,))
         return [each for each in objections if not self._previewed(consent).covers(each, stop)]
 
     def _previewed(self, consent: Consent) -> Consent:
@@ -238,7 +238,7 @@ class RollingRestart:
         self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], notes: Iterable[str]
     ) -> None:
         shown: set[Objection] = set()
-        cluster = self._frame.cluster
+        cluster = self._session.cluster
         leader, lines = meta_leader(cluster), [f"Restart {plural(len(objections), 'node')}, one at a time:"]
         for at, (name, found) in enumerate(objections.items(), 1):
             roles = ["meta leader"] * (name == leader) + ["down"] * (not node_of(cluster, name).is_up)
@@ -250,13 +250,13 @@ class RollingRestart:
             self._nodes[name].objections = tuple(each.sentence for each in found)
             for each in (each for each in found if each not in shown or each.ground is not Ground.UNKNOWN):
                 shown.add(each)
-                most = _MOST_LOSSES if each.ground is Ground.MEMORY else 3
+                most = _MAX_LOSSES if each.ground is Ground.MEMORY else 3
                 reason = f"{each.text}: {first_few(each.items, most)}" if each.items else each.text
                 lines += wrapped(f"{one_line(reason)}.", "     ")
         self._tell("\n".join((*lines, *(line for each in notes for line in wrapped(one_line(each))))))
 
     def _notes(self, record: RestartRecord, begun: set[str]) -> Iterator[str]:
-        cluster = self._frame.cluster
+        cluster = self._session.cluster
         if skipped := self._in_state(State.SKIPPED):
             at = max(record.last[name].at for name in skipped)
             yield f"An earlier call has restarted {listing(skipped)} ({at}). Use --no-resume to repeat that."
@@ -266,7 +266,7 @@ class RollingRestart:
         if unreachable := self._in_state(State.UNREACHABLE):
             yield f"{listing(unreachable)} cannot be restarted from here. {_REACH}."
         yield from self._key.lines if self._key else ()
-        yield from keys_lines(self._frame, (each.account for each in cluster.streams if each.config.num_replicas > 1))
+        yield from keys_lines(self._session, (each.account for each in cluster.streams if each.config.num_replicas > 1))
         if self._consent.pauses and not self._options.consent.pauses:
             yield "Streams and consumers with 1 or 2 replicas pause while their node is down."
         if cluster.size == 1:
@@ -277,8 +277,8 @@ class RollingRestart:
     def _refusal(self, objections: Mapping[str, Sequence[Objection]], turns: Sequence[str]) -> str:
         """Return the lines on what prevents the plan; empty if at most a loss must be confirmed."""
         given = replace(self._consent, losses=frozenset(objections))
-        lines, away = dict[str, None](), _away(self._frame.cluster)
-        needed = [] if self._frame.dialogue.can_ask else self._needed(turns)
+        lines, away = dict[str, None](), _away(self._session.cluster)
+        needed = [] if self._session.dialogue.can_ask else self._needed(turns)
         # the gate would refuse halfway, after a node that is away has returned
         for name in turns[1:] if needed and turns[0] in away else ():
             self._nodes[name].state = State.REFUSED
@@ -289,7 +289,7 @@ class RollingRestart:
             # all else follows from a lost quorum
             for each in [each for each in left if each.ground is Ground.QUORUM] or left:
                 self._nodes[name].state = State.REFUSED
-                if each.ground is Ground.UNKNOWN and not needed and not away and not self._frame.options.system_key:
+                if each.ground is Ground.UNKNOWN and not needed and not away and not self._session.options.system_key:
                     lines[_COSTS["--allow-unknown"]] = None
                 elif each.advice and not away and self._open(replace(given, pauses=True), name, (each,)):
                     lines[f"{each.advice}."] = None
@@ -301,7 +301,7 @@ class RollingRestart:
         consent = self._consent
         for name, found in objections.items():
             if self._open(consent, name, found):
-                if not self._frame.dialogue.agrees_to_loss(f"Lose this data on {name}", name):
+                if not self._session.dialogue.agrees_to_loss(f"Lose this data on {name}", name):
                     self._nodes[name].state = State.REFUSED
                     self._tell(f"The restart of {name} loses data. To confirm it, use {confirmation(name)}")
                 consent = replace(consent, losses=consent.losses | {name})
@@ -311,9 +311,9 @@ class RollingRestart:
         self, change: Change, consent: Consent, record: RestartRecord, left: Sequence[str], begun: set[str]
     ) -> Result:
         """Restart the nodes, and let the next diagnosis know if this call ends before the last of them."""
-        frame = self._frame
-        work = restart_work(frame, record.job, left, begun, self._options.command)
-        with WorkFile(frame.journal, frame.dialogue.warn) as file:
+        session = self._session
+        work = restart_work(session, record.job, left, begun, self._options.command)
+        with WorkFile(session.journal, session.dialogue.warn) as file:
             file.write(work)
             file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
             async with adding_key(change, self._key) if self._key else nullcontext():
@@ -326,7 +326,7 @@ class RollingRestart:
         self, change: Change, consent: Consent, record: RestartRecord, left: Sequence[str], begun: set[str]
     ) -> Result:
         def note(name: str, phase: Phase) -> None:
-            record.note(name, phase, server_id(self._frame.cluster, name) if phase is Phase.STOPPING else "")
+            record.note(name, phase, server_id(self._session.cluster, name) if phase is Phase.STOPPING else "")
             if phase is Phase.DONE:
                 self._nodes[name].state = State.RESTARTED
 
@@ -341,13 +341,13 @@ class RollingRestart:
             untouched = f"Not restarted: {listing(rest)}. " if rest else ""
             step = "Run the same command again to continue."
             needed = self._needed([restarter.current, *rest]) if isinstance(error, GateRefused) else ()
-            if needed and not self._frame.dialogue.can_ask:
+            if needed and not self._session.dialogue.can_ask:
                 step = self._next_step([restarter.current, *rest])
             return self._result(FAILED, f"{error}\n{untouched}{step}")
         return self._summary()
 
     def _summary(self) -> Result:
-        cluster, restarted = self._frame.cluster, self._in_state(State.RESTARTED)
+        cluster, restarted = self._session.cluster, self._in_state(State.RESTARTED)
         versions = sorted({version for node in cluster.nodes if (version := _version(cluster, node.name))})
         text = f"Restarted {listing(restarted)}." + (f" The servers run {listing(versions)}." if versions else "")
         if unreachable := self._in_state(State.UNREACHABLE):
@@ -359,8 +359,8 @@ class RollingRestart:
 
     def _result(self, status: int, message: str) -> Result:
         for name, each in self._nodes.items():
-            each.version = _version(self._frame.cluster, name)
-        return Result(status, self._frame.options.dry_run, message, list(self._nodes.values()))
+            each.version = _version(self._session.cluster, name)
+        return Result(status, self._session.options.dry_run, message, list(self._nodes.values()))
 
 
 def _chosen(cluster: Cluster, shells: Mapping[str, NodeShell], options: RestartOptions) -> list[str]:

@@ -56,7 +56,7 @@ class Sampler(Struct, frozen=True):
 
     request: Request
     checks: tuple[Check, ...]
-    known: Secrets
+    secrets: Secrets
     hosts: NodeHosts | None
     stoppable: bool
 
@@ -103,14 +103,14 @@ class Sampler(Struct, frozen=True):
             return run_lasting(checks, cluster, parameters=self.request.judging.parameters)
 
     async def _gather(self, request: Request) -> Snapshot:
-        return await gather(request, self.known, self.hosts)
+        return await gather(request, self.secrets, self.hosts)
 
     async def _pause(self, taken_at: float) -> bool:
         """Wait until the next sample is due, and tell whether Ctrl-C was pressed."""
         seconds = max(0.0, taken_at + timing.SAMPLE_PAUSE - now())
 
         async def wait(request: Request) -> None:
-            async with with_progress_display(request, self.known.redact) as shown:
+            async with with_progress_display(request, self.secrets.redact) as shown:
                 with shown.control.telling("servers", "taking the next sample", seconds):
                     await shown.control.pause(seconds)
 

@@ -1,4 +1,4 @@
-"""Opens the frame of a change on a live cluster."""
+"""Opens the session of a change on a live cluster."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import Diagnosis, Frame
+from symphony_doctor.changes.session import ChangeSession, Diagnosis
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.secrets.redaction import Secrets
@@ -22,21 +22,21 @@ from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secre
 from symphony_doctor.workflows.gather import observe
 
 
-def open_frame(
+def open_session(
     request: Request,
     options: RepairOptions,
     checks: Sequence[Check] = (),
     problems: Sequence[str] = (),
     *,
-    known: Secrets | None = None,
+    secrets: Secrets | None = None,
     is_json: bool = False,
     needs_terminal: bool = False,
-) -> Frame:
-    """Return the frame of a command. ``problems`` name the plugins that were not loaded; see also ``Dialogue``."""
-    dialogue = Dialogue(new_secrets() if known is None else known, options.yes, is_json, needs_terminal)
+) -> ChangeSession:
+    """Return the session of a command. ``problems`` name the plugins that were not loaded; see also ``Dialogue``."""
+    dialogue = Dialogue(new_secrets() if secrets is None else secrets, options.yes, is_json, needs_terminal)
     slow_reads = request.slow_reads or SlowReads(dialogue.warn)
     request = replace(with_absolute_paths(request), slow_reads=slow_reads)
-    return Frame(request, options, dialogue, _Live(dialogue.known, problems), checks)
+    return ChangeSession(request, options, dialogue, _Live(dialogue.secrets, problems), checks)
 
 
 def with_absolute_paths(request: Request) -> Request:
@@ -46,17 +46,17 @@ def with_absolute_paths(request: Request) -> Request:
 
 
 class _Live(Struct, frozen=True):
-    known: Secrets
+    secrets: Secrets
     problems: Sequence[str]
 
     async def observe(self, request: Request) -> Cluster:
-        return await observe(await _present(request), self.known)
+        return await observe(await _present(request), self.secrets)
 
     async def diagnose(self, request: Request, checks: Sequence[Check], wait: float | None) -> Diagnosis:
         return await diagnose_with_snapshot(
             await _present(request),
             checks,
-            self.known,
+            self.secrets,
             problems=self.problems,
             wait=wait or 0.0,
             confirms=wait is not None,

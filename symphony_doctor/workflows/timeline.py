@@ -24,15 +24,15 @@ _NO_CHANGE = frozenset({journals.PLANNED, journals.REFUSED, journals.ADDED, jour
 
 
 async def past_of(
-    request: Request, since: str, until: str, journal: Path | None, known: Secrets
+    request: Request, since: str, until: str, journal: Path | None, secrets: Secrets
 ) -> tuple[Timeline, Cluster]:
     """Read the logs and return the timeline. Raises ``UsageError`` for an empty period.
 
     ``since`` and ``until`` are valid times. They count from now, or from the time of a bundle.
     """
     begin, _ = _period(since, until, time.time())
-    cluster = await observe(replace(request, history_since=begin, read_data=False), known)
-    entries = journals.Journal(journal, known.leaks).entries() if journal is not None else ()
+    cluster = await observe(replace(request, history_since=begin, read_data=False), secrets)
+    entries = journals.Journal(journal, secrets.leaks).entries() if journal is not None else ()
     return timeline_of(cluster, *_period(since, until, cluster.observed_at), _repairs(entries, cluster)), cluster
 
 

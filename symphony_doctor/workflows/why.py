@@ -30,7 +30,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.why.answer import answer_to
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import Way
+from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.inquiry import Inquiry
 from symphony_doctor.why.listening import listen_to, with_refusal
 from symphony_doctor.why.log_search import search
@@ -53,7 +53,7 @@ _OF_CONSUMER = "consumer.filter* consumer.deliver_* consumer.ack_* consumer.back
 async def find_cause(
     request: Request,
     checks: Sequence[Check],
-    known: Secrets,
+    secrets: Secrets,
     complaint: Complaint,
     user: Credentials | None,
     listen: float | None,
@@ -83,22 +83,27 @@ async def find_cause(
 
     async with node_hosts(request.directories, request.environment) as hosts:
         if listen:
-            cluster = await observe(replace(request, read_logs=False), known, hosts)
+            cluster = await observe(replace(request, read_logs=False), secrets, hosts)
             about = _resolved(about, user, cluster)
             await inquire(cluster, lambda it: listen_to(it, about, user, listen, partial(click.echo, err=True)))
             about = with_refusal(about, live)
         error = known_error(about.error) or KnownError()
         asking = replace(asking, walks_paths="LB" in error.checks, account=about.account)
         report, cluster = await diagnose_with_snapshot(
-            asking, checks, known, problems=problems, stoppable=True, hosts=hosts, confirms=True
+            asking, checks, secrets, problems=problems, stoppable=True, hosts=hosts, confirms=True
         )
         if about.error and (error.is_exact or not error.text):
-            live.log_lines = await asyncio.to_thread(search, about.error, cluster, logs, request.bundles, known.redact)
+            live.log_lines = await asyncio.to_thread(
+                search, about.error, cluster, logs, request.bundles, secrets.redact
+            )
     about = _resolved(about, user, cluster)
     if request.network and not report.is_interrupted and await inquire(cluster, lambda it: it.follow(about, user)):
         report, live = replace(report, is_interrupted=True), LiveEvidence(Missing.of(Reason.INTERRUPTED))
     return _result(
-        Way(about, error, cluster, report, live), request, replace(complaint, error=known.redact(complaint.error)), user
+        RequestContext(about, error, cluster, report, live),
+        request,
+        replace(complaint, error=secrets.redact(complaint.error)),
+        user,
     )
 
 
@@ -117,31 +122,31 @@ def _resolved(complaint: Complaint, user: Credentials | None, cluster: Cluster) 
     return replace(complaint, account=keys[0] if keys else complaint.account).resolved(cluster)
 
 
-def _result(way: Way, request: Request, given: Complaint, user: Credentials | None) -> Result:
-    answer = answer_to(way)
+def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> Result:
+    answer = answer_to(context)
     causes = [it if it.code else replace(it, id=f"request-{at}") for at, it in enumerate(answer.causes, 1)]
     # all findings decide how `fix` selects one of them
     is_planned = any(each.code for each in causes)
     if is_planned:
-        report = for_people(_with_own_restarts(way.report, way.cluster, request), way.cluster, request)
+        report = for_people(_with_own_restarts(context.report, context.cluster, request), context.cluster, request)
     else:
-        report = with_next_command(way.report, way.cluster, request)
+        report = with_next_command(context.report, context.cluster, request)
     by_id = {each.id: each for each in (*report.findings, *(it for it in causes if not it.code))}
     roots = dict.fromkeys(root_id(each, by_id) for each in causes)
     related = (replace(it, cause=root_id(it, by_id)) for it in causes if it.id not in roots)
     lowered = {each.code for each in _ONE_ATTEMPT}
     usual = (it for it in report.roots if it.code not in lowered and not has_mute(it, request.judging.mutes))
     others = sum(each.severity > Severity.INFO and each.id not in roots for each in usual)
-    error, meaning, settings = way.error, "", ""
+    error, meaning, settings = context.error, "", ""
     if not any(each.finding.title == error.cause for each in causes):
-        patterns = error.shows or ("" if causes else _OF_CONSUMER if way.complaint.consumer else _OF_STREAM)
-        meaning, settings = error.meaning, in_effect(way, patterns)
-    step = _next_step(replace(way, report=report), request, given, user)
+        patterns = error.shows or ("" if causes else _OF_CONSUMER if context.complaint.consumer else _OF_STREAM)
+        meaning, settings = error.meaning, in_effect(context, patterns)
+    step = _next_step(replace(context, report=report), request, given, user)
     report = replace(report, findings=(*(by_id[root] for root in roots), *related))
-    named = replace(way.complaint, account=way.name())
-    has_other_access = any(access.means is not Means.ACCOUNT_CREDENTIALS for access in way.cluster.access)
+    named = replace(context.complaint, account=context.name())
+    has_other_access = any(access.means is not Means.ACCOUNT_CREDENTIALS for access in context.cluster.access)
     user_file = user.label if user is not None and not (has_other_access or request.credentials) else ""
-    old_release = old_patch_release(way.cluster)
+    old_release = old_patch_release(context.cluster)
     return Result(named, answer, report, meaning, settings, others, step, old_release, user_file)
 
 
@@ -161,13 +166,15 @@ def _with_own_restarts(report: Report, cluster: Cluster, request: Request) -> Re
     return replace(report, findings=tuple(findings))
 
 
-def _next_step(way: Way, request: Request, given: Complaint, user: Credentials | None) -> tuple[str, tuple[str, ...]]:
+def _next_step(
+    context: RequestContext, request: Request, given: Complaint, user: Credentials | None
+) -> tuple[str, tuple[str, ...]]:
     """Return a heading and the command that sees more. The system account adds the most."""
     names = (it for kind, name in asdict(given).items() if name and kind != "error" for it in (f"--{kind}", name))
     again = ("why", *filter(None, [given.error]), *names, *(("--as", user.label) if user else ()))
-    more = way.report.next_command
-    if way.report.credentials_command:
-        return "To see more, get access to the system account, and ask again", way.report.credentials_command
-    if way.live.advisories is None and any(each.is_passed for each in way.live.logins.values()):
+    more = context.report.next_command
+    if context.report.credentials_command:
+        return "To see more, get access to the system account, and ask again", context.report.credentials_command
+    if context.live.advisories is None and any(each.is_passed for each in context.live.logins.values()):
         return "To watch while the user tries again", ("symphony-doctor", *again, *request.options, "--listen", "30s")
     return "To see more", (*more[: more.index("run")], *again, *more[more.index("run") + 1 :]) if "run" in more else ()

@@ -32,7 +32,7 @@ _TOKEN: Final = re.compile(rb"eyJ[\w-]+\.(eyJ[\w-]+)\.[\w-]+")
 _MARK: Final = "~wrong~"
 
 
-_MOST: Final = 400_000
+_MAX_BYTES: Final = 400_000
 """Bytes: what grows beyond that is left as it was."""
 
 
@@ -45,7 +45,7 @@ def spoil(random: Random, data: bytes) -> bytes:
         if _TOKEN.search(data):
             ways.append(_claims)
         spoilt = random.choice(ways)(random, data)
-        data = spoilt if len(spoilt) <= _MOST else data
+        data = spoilt if len(spoilt) <= _MAX_BYTES else data
     return data
 
 

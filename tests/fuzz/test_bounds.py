@@ -7,7 +7,7 @@ import pytest
 from .bounds import memory
 from .readers import QUICK
 
-MOST_MEMORY = 2000
+MAX_MEMORY = 2000
 """Bytes of memory a byte."""
 
 FEW = 15_000
@@ -22,4 +22,4 @@ LARGE: dict[str, tuple[str, bytes]] = {
 @pytest.mark.parametrize("case", LARGE)
 def test_memory_is_of_the_length(case: str) -> None:
     name, data = LARGE[case]
-    assert memory(QUICK[name], data) < MOST_MEMORY * FEW
+    assert memory(QUICK[name], data) < MAX_MEMORY * FEW

@@ -18,7 +18,7 @@ from tests.support.program import doctor
 from tests.support.tools import ROOT
 
 FOLDER = Path(os.environ.get("SYMPHONY_DOCTOR_FAILURES") or ROOT / "test-failures")
-_MOST_SAMPLES = 20
+_MAX_SAMPLES = 20
 
 _labs: dict[Path, Lab] = {}
 """The labs of the present test, and those that still run, as for all tests of a module."""
@@ -64,7 +64,7 @@ def _keep(item: pytest.Function, report: pytest.TestReport, folder: Path) -> Non
 
 
 def _samples(item: pytest.Function, folder: Path) -> None:
-    numbered = list(enumerate(item.config.stash[EVIDENCE].diagnoses(), 1))[-_MOST_SAMPLES:]
+    numbered = list(enumerate(item.config.stash[EVIDENCE].diagnoses(), 1))[-_MAX_SAMPLES:]
     if numbered:
         recordings.save(folder / "recording", item.nodeid, {f"{number:03}": each.snapshot for number, each in numbered})
 

@@ -7,7 +7,7 @@ import re
 from tests.support.recordings import FOLDER, RECORD, digest, recordings
 from tests.support.tools import ROOT
 
-MOST_BYTES = 15_000_000
+MAX_BYTES = 15_000_000
 
 
 def test_no_bundle_was_edited_added_or_removed() -> None:
@@ -24,4 +24,4 @@ def test_each_recording_has_its_live_test() -> None:
 
 
 def test_all_recordings_together_are_small() -> None:
-    assert sum(each.stat().st_size for each in FOLDER.rglob("*") if each.is_file()) < MOST_BYTES
+    assert sum(each.stat().st_size for each in FOLDER.rglob("*") if each.is_file()) < MAX_BYTES

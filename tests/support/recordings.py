@@ -5,13 +5,13 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import secrets
 import shutil
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
+from secrets import token_bytes
 from typing import Any
 
 import msgspec
@@ -93,10 +93,10 @@ def save(folder: Path, test: str, snapshots: Mapping[str, Snapshot], **facts: ob
 
 def write_snapshot(path: Path, snapshot: Snapshot) -> Path:
     """Write a bundle with the evidence alone. The reports and texts for people would be four fifths of it."""
-    key = secrets.token_bytes(32)
-    known = Secrets(key)
-    files, _ = clean([BundleFile(SNAPSHOT, to_json(Snapshot, snapshot))], known)
+    key = token_bytes(32)
+    secrets = Secrets(key)
+    files, _ = clean([BundleFile(SNAPSHOT, to_json(Snapshot, snapshot))], secrets)
     nodes = tuple(node.name for node in cluster_of(snapshot).nodes)
     manifest = Manifest(KIND, SCHEMA, __version__, snapshot.observed_at, "lab", key_name(key), nodes, ())
-    write_bundle(path, manifest, files, known)
+    write_bundle(path, manifest, files, secrets)
     return path

@@ -1,10 +1,10 @@
-"""Frames of a change on clusters that are made by hand."""
+"""Sessions of a change on clusters that are made by hand."""
 
 from msgspec.structs import replace
 
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import Frame
+from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.secrets.redaction import Secrets
@@ -14,8 +14,8 @@ from symphony_doctor.testing import changed, healthy
 NO_FINDINGS = diagnose((), healthy())
 
 
-class MadeFrame(Frame):
-    """A frame that has planned with ``seen``, and gets each later diagnosis from ``look``. ``said`` is its output."""
+class FakeSession(ChangeSession):
+    """A session that has planned with ``seen``, and gets each later diagnosis from ``look``. ``said`` is its output."""
 
     shells = None
 

@@ -24,7 +24,7 @@ _ALL = 0x0003  # ETH_P_ALL
 _OUTGOING = 4  # PACKET_OUTGOING: what the switch itself has sent
 _ARP, _IPV4 = 0x0806, 0x0800
 _TCP = 6
-_MOST = 65536
+_MAX_BYTES = 65536
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class Way:
     loss: float = 0.0
     drop: bool = False
     ports: tuple[int, ...] = ()
-    most: int = _MOST
+    most: int = _MAX_BYTES
 
 
 class Switch:
@@ -64,7 +64,7 @@ class Switch:
             for file, _ in poll.poll(self._pause()):
                 if file != 0:
                     self._receive(by_file[file])
-                elif data := os.read(0, _MOST):
+                elif data := os.read(0, _MAX_BYTES):
                     *lines, output = (output + data).split(b"\n")
                     for line in lines:
                         self._obey(json.loads(line))
@@ -111,7 +111,7 @@ def _frames(port: socket.socket) -> list[bytes]:
     found: list[bytes] = []
     while len(found) < 256:  # then the others get their turn
         try:
-            frame, origin = port.recvfrom(_MOST)
+            frame, origin = port.recvfrom(_MAX_BYTES)
         except OSError:
             break
         if origin[2] != _OUTGOING:

@@ -26,13 +26,13 @@ import symphony_doctor
 from symphony_doctor.entry import main
 from symphony_doctor.lab.processes import enter
 
-_MOST = 1 << 20
+_MAX_BYTES = 1 << 20
 _WAITS = str(Path(__file__).with_name("waits.py"))
 
 
 def serve(connection: socket.socket) -> None:
     """Run the doctor once, tell its process id and its exit status, and end."""
-    line, files, *_ = socket.recv_fds(connection, _MOST, 3)
+    line, files, *_ = socket.recv_fds(connection, _MAX_BYTES, 3)
     order = json.loads(line)
     process = os.fork()
     if process == 0:

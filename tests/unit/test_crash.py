@@ -48,9 +48,9 @@ def logs(home: Path) -> list[Path]:
 
 
 def missing_key() -> None:
-    known = new_secrets()
-    known.fingerprint(LONG)
-    known.fingerprint(WORD)
+    secrets = new_secrets()
+    secrets.fingerprint(LONG)
+    secrets.fingerprint(WORD)
     dict[str, int]()["server_id"]
 
 

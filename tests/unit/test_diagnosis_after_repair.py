@@ -9,7 +9,7 @@ import pytest
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.fix import repair
-from tests.support.sessions import MadeFrame
+from tests.support.sessions import FakeSession
 from tests.support.virtual_time import run
 
 
@@ -26,6 +26,6 @@ def test_a_new_error_is_awaited_unless_a_known_cause_explains_it(tmp_path, cause
         taken.append(SimpleNamespace(findings=[] if taken else [error], is_unproven=False))
         return taken[-1], healthy()
 
-    frame = MadeFrame(tmp_path, look=rediagnose)
-    assert run(frame.wait_for(lambda report: repair.has_settled(report, {"old"}, is_electing=has_restarted), 20))
+    session = FakeSession(tmp_path, look=rediagnose)
+    assert run(session.wait_for(lambda report: repair.has_settled(report, {"old"}, is_electing=has_restarted), 20))
     assert len(taken) == diagnoses

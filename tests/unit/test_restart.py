@@ -30,8 +30,8 @@ from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.fix.planner import Planner
 from symphony_doctor.workflows.fix.repair import diagnose_and_repair
 from symphony_doctor.workflows.fix.restarts import due, restart_nodes
-from symphony_doctor.workflows.sessions import open_frame
-from tests.support.sessions import NO_FINDINGS, MadeFrame, obstacle, without
+from symphony_doctor.workflows.sessions import open_session
+from tests.support.sessions import NO_FINDINGS, FakeSession, obstacle, without
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), "node1", operation=Operation.RESTART)
@@ -125,14 +125,14 @@ def test_nothing_is_restarted_without_agreement(agreed: bool, tmp_path: Path) ->
     cluster, ran = healthy(3), tmp_path / "ran"
     seen = (report((RESTART,)), cluster)
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
-    frame = MadeFrame(
+    session = FakeSession(
         tmp_path, seen, lambda: (NO_FINDINGS, cluster) if ran.exists() else seen, shells=[shell], yes=agreed
     )
-    frame.options = replace(frame.options, restart=True)
-    done = asyncio.run(restart_nodes(frame, ()))
+    session.options = replace(session.options, restart=True)
+    done = asyncio.run(restart_nodes(session, ()))
     assert done == ({"node1"} if agreed else set())
     assert (ran.read_text().split() if ran.exists() else []) == (["stop", "start"] if agreed else [])
-    assert (frame.said[-2:] == ["node1: restart ...", "node1: healthy"]) == agreed
+    assert (session.said[-2:] == ["node1: restart ...", "node1: healthy"]) == agreed
 
 
 def test_all_planned_nodes_start_although_an_unselected_check_reports_the_last(tmp_path: Path) -> None:
@@ -145,8 +145,8 @@ def test_all_planned_nodes_start_although_an_unselected_check_reports_the_last(t
         NodeShell(name, NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {name}-{{action}} >> {ran}")
         for name in ("node2", "node3")
     ]
-    frame = MadeFrame(tmp_path, states[0], lambda: states[len(ran.read_text().split())], shells=shells)
-    asyncio.run(restart_nodes(frame, (), (), {"YY001"}, [PlannedRestart(each.name, "start") for each in shells]))
+    session = FakeSession(tmp_path, states[0], lambda: states[len(ran.read_text().split())], shells=shells)
+    asyncio.run(restart_nodes(session, (), (), {"YY001"}, [PlannedRestart(each.name, "start") for each in shells]))
     assert ran.read_text().split() == ["node2-start", "node3-start"]
 
 
@@ -159,9 +159,9 @@ def test_an_election_is_waited_for(tmp_path: Path) -> None:
 
     ran, looks = tmp_path / "ran", iter([seen])
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
-    frame = MadeFrame(tmp_path, seen, lambda: next(looks, (NO_FINDINGS, cluster)), shells=[shell])
-    asyncio.run(restart_nodes(frame, (), confirmed=[PlannedRestart("node1", "restart")]))
-    assert frame.said[-2:] == ["node1: restart ...", "node1: healthy"]
+    session = FakeSession(tmp_path, seen, lambda: next(looks, (NO_FINDINGS, cluster)), shells=[shell])
+    asyncio.run(restart_nodes(session, (), confirmed=[PlannedRestart("node1", "restart")]))
+    assert session.said[-2:] == ["node1: restart ...", "node1: healthy"]
 
 
 def test_a_node_without_routes_is_restarted_though_it_has_single_copies() -> None:
@@ -234,7 +234,7 @@ def test_a_healthy_cluster_is_diagnosed_once(monkeypatch: pytest.MonkeyPatch, tm
 
     monkeypatch.setattr("symphony_doctor.workflows.second_sample.cluster_of", cluster_of)
     options = RepairOptions(yes=True, restart=True, journal=tmp_path)
-    done = asyncio.run(diagnose_and_repair(open_frame(Request(), options), ()))
+    done = asyncio.run(diagnose_and_repair(open_session(Request(), options), ()))
     assert done.report.roots == ()
     assert not done.has_failed
     assert len(reports) == 1

@@ -27,7 +27,7 @@ from symphony_doctor.safety.recovery import is_reporting, lagging, losses
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
-from tests.support.sessions import NO_FINDINGS, MadeFrame, without
+from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.support.virtual_time import run
 
 from .held_streams import NODES, after, cache, holding, stream
@@ -84,10 +84,10 @@ def test_a_replica_that_its_leader_calls_current_is_awaited_until_it_has_the_mes
     assert lagging(before, after(cache(1500, node2=300), cache(1600, node2=900)), "node2") == {(USER, "CACHE"): 600}
     samples = [cache(1600, node2=300), cache(1700, node2=1650), cache(1800)]
 
-    frame = MadeFrame(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
-    assert run(Restarter(Change(frame), Consent()).recover("node2", (NO_FINDINGS, before)))
+    session = FakeSession(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
+    assert run(Restarter(Change(session), Consent()).recover("node2", (NO_FINDINGS, before)))
     # the second sample has all that the first one had
-    assert (frame.said, len(samples)) == (["node2: healthy"], 1)
+    assert (session.said, len(samples)) == (["node2: healthy"], 1)
 
 
 def test_a_server_that_no_longer_lists_its_streams_has_not_returned() -> None:
@@ -160,16 +160,16 @@ def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.
         return Moved(moved=len(leads))
 
     monkeypatch.setattr("symphony_doctor.changes.restarter.move_leaders", mover)
-    frame = MadeFrame(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
-    assert run(Restarter(Change(frame), Consent()).recover("node2", (NO_FINDINGS, cache(1500))))
+    session = FakeSession(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
+    assert run(Restarter(Change(session), Consent()).recover("node2", (NO_FINDINGS, cache(1500))))
     assert moves == [Lead("node1", USER, ("node3",), "CACHE")]
 
 
 def test_the_gate_asks_again_if_a_server_fails_to_respond_once(tmp_path) -> None:
-    frame = MadeFrame(tmp_path)
-    blind = frame.remember(changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS)))
+    session = FakeSession(tmp_path)
+    blind = session.remember(changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS)))
     assert left(blind, "node2", Consent()) == {Ground.UNKNOWN}
-    assert run(frame.objections(["node2"], Operation.RESTART, Consent())) == ()
+    assert run(session.objections(["node2"], Operation.RESTART, Consent())) == ()
 
 
 @pytest.mark.parametrize("is_new", [True, False])
@@ -177,6 +177,8 @@ def test_only_an_account_that_went_missing_during_the_restart_is_awaited(tmp_pat
     finding = Finding("The JWT is missing", "", Subject("account", "A"), ("node1",), (), ())
     lacking = replace(NO_FINDINGS, findings=(ReportedFinding("a", "AC001", "", Severity.ERROR, finding, None, ""),))
     reports = [lacking, lacking, NO_FINDINGS]
-    frame = MadeFrame(tmp_path, (NO_FINDINGS if is_new else lacking, healthy()), lambda: (reports.pop(0), healthy()))
-    run(Restarter(Change(frame), Consent()).in_turn(["node1"], begun=["node1"]))
+    session = FakeSession(
+        tmp_path, (NO_FINDINGS if is_new else lacking, healthy()), lambda: (reports.pop(0), healthy())
+    )
+    run(Restarter(Change(session), Consent()).in_turn(["node1"], begun=["node1"]))
     assert len(reports) == (0 if is_new else 2)

@@ -30,7 +30,7 @@ from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.testing import NOW, changed, healthy, log
 from symphony_doctor.workflows.begun_work import FixWork, restart_work
 from symphony_doctor.workflows.unfinished import with_unfinished
-from tests.support.sessions import NO_FINDINGS, MadeFrame, without
+from tests.support.sessions import NO_FINDINGS, FakeSession, without
 
 CLUSTER = healthy()
 RESTART = Work(
@@ -154,13 +154,13 @@ def test_half_replaced_files_are_restored_unless_a_node_may_have_run_with_them(t
 
 
 def test_a_finished_repair_takes_over_the_findings_but_not_the_restart(tmp_path: Path) -> None:
-    frame = MadeFrame(tmp_path)
-    abandon(tmp_path, replace(FIX, at=restart_work(frame, "", (), (), "").at, findings=("CF008-1", "JS001-1")))
-    with FixWork(frame).recorded({"CF008"}):
+    session = FakeSession(tmp_path)
+    abandon(tmp_path, replace(FIX, at=restart_work(session, "", (), (), "").at, findings=("CF008-1", "JS001-1")))
+    with FixWork(session).recorded({"CF008"}):
         pass
     assert [(work.findings, work.servers) for _, work in abandoned_work(tmp_path)] == [(("JS001-1",), FIX.servers)]
-    frame.remember(restarted(CLUSTER, "node2"))
-    with FixWork(frame).recorded({"JS001"}):
+    session.remember(restarted(CLUSTER, "node2"))
+    with FixWork(session).recorded({"JS001"}):
         pass
     assert list(tmp_path.iterdir()) == []
 
@@ -174,17 +174,17 @@ def test_a_finished_repair_takes_over_the_findings_but_not_the_restart(tmp_path:
     ],
 )
 def test_consent_and_secrets_are_not_stored(tmp_path: Path, typed: str, command: str, stored: str) -> None:
-    frame = MadeFrame(tmp_path)
-    frame.options = replace(frame.options, typed=tuple(typed.split()))
-    assert restart_work(frame, "job", ("node1",), (), command).arguments == tuple(stored.split())
+    session = FakeSession(tmp_path)
+    session.options = replace(session.options, typed=tuple(typed.split()))
+    assert restart_work(session, "job", ("node1",), (), command).arguments == tuple(stored.split())
 
 
 def test_relative_paths_work_from_another_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "node").mkdir()
-    frame = MadeFrame(tmp_path)
-    frame.options = replace(frame.options, typed=("restart", "--node", "n=node"))
+    session = FakeSession(tmp_path)
+    session.options = replace(session.options, typed=("restart", "--node", "n=node"))
     monkeypatch.chdir(tmp_path)
-    abandon(tmp_path, replace(restart_work(frame, "job", ("node1",), (), ""), at=NOW))
+    abandon(tmp_path, replace(restart_work(session, "job", ("node1",), (), ""), at=NOW))
     assert notices(tmp_path)[0][1] == "symphony-doctor restart --node n=node"
     monkeypatch.chdir("/")
     assert notices(tmp_path)[0][1] == f"cd {tmp_path} && symphony-doctor restart --node n=node"

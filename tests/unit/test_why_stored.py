@@ -12,7 +12,7 @@ from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.testing.healthy import healthy
 from symphony_doctor.testing.parts import stream_state
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import Way
+from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.entry_link import key_link
 from symphony_doctor.why.full_stream import filling_of
 from symphony_doctor.why.responder import TraceEvent, TraceReport, TraceServer, responder_in
@@ -100,7 +100,7 @@ def test_the_responder_is_named_only_if_the_trace_proves_it(reports, responder):
 
 def way_with(**evidence):
     complaint = Complaint(account="A", stream="KV_jobs", key="job")
-    return Way(complaint, KnownError(), healthy(), None, LiveEvidence(NOT_ASKED, **evidence))
+    return RequestContext(complaint, KnownError(), healthy(), None, LiveEvidence(NOT_ASKED, **evidence))
 
 
 def causes_of_key(last, **config):
@@ -135,8 +135,8 @@ def test_a_key_that_is_listed_and_unreadable_is_not_called_absent():
 )
 def test_only_chunks_that_are_old_and_surely_orphaned_get_a_purge(age, is_complete, has_purge):
     contents = Contents(1, Seen({"$O.files.C.aborted": 3}, ""), has_all_descriptions=is_complete)
-    way = way_with(contents=replace(contents, orphan_age=age))
-    fix = filling_of(way, stream_state("OBJ_files", "A", ["node1"]), "max_bytes").fix
+    context = way_with(contents=replace(contents, orphan_age=age))
+    fix = filling_of(context, stream_state("OBJ_files", "A", ["node1"]), "max_bytes").fix
     assert ("nats stream purge OBJ_files --subject '$O.files.C.aborted'" in fix) == has_purge
 
 

@@ -107,7 +107,7 @@ def test_the_tests_of_the_template_pass(tmp_path: Path) -> None:
     [
         f"`symphony_doctor.api.VERSION` is {api.VERSION}.",
         f"takes longer than {load.DEADLINE:g} seconds to import",
-        f"yields more than {run.MOST_FINDINGS:,} of them",
+        f"yields more than {run.MAX_FINDINGS:,} of them",
         f"takes longer\n  than {run.DEADLINE:g} seconds",
         f"`{providers.GROUP}`",
     ],

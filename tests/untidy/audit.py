@@ -22,7 +22,7 @@ from tests.untidy.site import Site, connected
 WITHIN = 120.0
 """Seconds for anything that heals by itself. A mirror that lost its origin can wait 40 s for its next attempt."""
 
-_MOST_SKIPPED = 5
+_MAX_SKIPPED = 5
 _RECORD_OVERHEAD = 60
 """More than the bytes that a server counts for a message beside its subject and data."""
 
@@ -224,7 +224,7 @@ def _compare(site: Site, name: Name, stored: list[Message]) -> Iterator[str]:
     counts = Counter(each.identity for each in stored)
     missing = [each for each in expected.values() if each.identity not in counts]
     lost = [each.sequence for each in missing if not _may_be_gone(record, each, stored)]
-    if len(lost) > (_MOST_SKIPPED if record.may_skip else 0):
+    if len(lost) > (_MAX_SKIPPED if record.may_skip else 0):
         yield f"acknowledged messages are missing: {_some(lost)}"
     if doubled := [each.sequence for each in stored if counts[each.identity] > 1]:
         yield f"messages are doubled: {_some(doubled)}"

@@ -22,7 +22,7 @@ from symphony_doctor.safety.ledger import ConsumerCopy, Position
 _ASSIGNED: Final = 20.0
 """Seconds in which a cluster assigns the consumers of an archive. It confirms the restore before that."""
 
-_MOST_SKIPPED: Final = 200_000
+_MAX_SKIPPED: Final = 200_000
 """Messages that are acknowledged one by one to reach a position."""
 
 _BATCH: Final = 256
@@ -102,7 +102,7 @@ async def _create_at(client: JetStream, saved: SavedStream, consumer: SavedConsu
     can_pull = not any(config.get(key) for key in ("deliver_subject", "priority_groups", "pause_until"))
     is_plain = from_start and can_pull and config.get("replay_policy") != "original"
     # without the consumer, an interest stream would drop its messages
-    if not is_plain or saved.config.get("retention") == "interest" or floor - saved.first_seq > _MOST_SKIPPED:
+    if not is_plain or saved.config.get("retention") == "interest" or floor - saved.first_seq > _MAX_SKIPPED:
         return later
     await client.change(f"$JS.API.CONSUMER.DELETE.{stream}.{name}", object)
     count = (await client.create_consumer(stream, config)).num_pending - ahead

@@ -65,7 +65,7 @@ def _with_mirrors(situation: Situation, selection: Selection, plan: RestorePlan)
                 state, former = seen.state if seen else None, origin.existing
                 is_within = state and former and state.last_sequence <= former.last
                 is_copy = is_within and seen and refills.refill(seen) is Refill.WHOLE
-                is_allowed &= origins[key] in history.formers
+                is_allowed &= origins[key] in history.replaced_streams
                 is_allowed |= bool(is_copy or _is_view(saved) or not any(live.copies.values()))
                 in_step[key] = state and state.last_at < saved.saved_at.timestamp() and live.last <= saved.last_seq
             elif not saved or origins[key] not in history.unfinished or is_done:

@@ -25,14 +25,14 @@ class History(Struct, frozen=True):
 
     ``streams`` has the server's time at which each stream was complete. ``unfinished`` are those of calls that were
     interrupted or failed. ``begun`` are those whose names were free when their upload began, which has not ended.
-    ``formers`` has the folder with the copy of each stream whose replacement, by any backup, has not ended.
+    ``replaced_streams`` has the folder with the copy of each stream whose replacement, by any backup, has not ended.
     """
 
     streams: Mapping[Key, str] = {}
     unfinished: frozenset[Key] = frozenset()
     accounts: frozenset[str] = frozenset()
     begun: frozenset[Key] = frozenset()
-    formers: Mapping[Key, str] = {}
+    replaced_streams: Mapping[Key, str] = {}
     mirrors: Mapping[Key, str] = {}
     """the definitions of the mirrors that unfinished calls had to rebuild, and whether they were allowed to"""
 
@@ -43,16 +43,16 @@ class History(Struct, frozen=True):
         unfinished: set[Key] = set()
         accounts: set[str] = set()
         begun: set[Key] = set()
-        formers: dict[Key, str] = {}
+        replaced_streams: dict[Key, str] = {}
         mirrors: dict[Key, str] = {}
         for entry in entries:
             values = entry.parameters
             if entry.action == REPLACED and "folder" in values:
                 key = values["account"], values["stream"]
                 if entry.phase == journals.PLANNED:
-                    formers[key] = values["folder"]
-                elif formers.get(key) == values["folder"]:
-                    del formers[key]
+                    replaced_streams[key] = values["folder"]
+                elif replaced_streams.get(key) == values["folder"]:
+                    del replaced_streams[key]
             if entry.action == STREAM:
                 (begun.add if entry.phase == journals.PLANNED else begun.discard)((values["account"], values["stream"]))
                 # the stream of that name is no longer the one that was restored
@@ -70,7 +70,7 @@ class History(Struct, frozen=True):
                 accounts.add(values["account"])
             elif entry.action == RESTORE:
                 unfinished, mirrors = set(), {}
-        return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun), formers, mirrors)
+        return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun), replaced_streams, mirrors)
 
 
 class Recorder:

@@ -38,7 +38,7 @@ def has_content(config: Config, last: int, consumers: int) -> bool:
     return bool(last or consumers) and not is_view
 
 
-class Formers(Struct):
+class ReplacedStreams(Struct):
     """The former streams of one restore. ``folders`` has the copy of each that this or an earlier call has deleted."""
 
     plan: RestorePlan

@@ -23,7 +23,7 @@ from symphony_doctor.backup.restore.plan import (
     RestorePlan,
     StreamStep,
 )
-from symphony_doctor.backup.restore.replaced_streams import Formers, has_content
+from symphony_doctor.backup.restore.replaced_streams import ReplacedStreams, has_content
 from symphony_doctor.backup.restore.replacing import StreamInTheWay, reopen
 from symphony_doctor.backup.restore.result import Result
 from symphony_doctor.backup.restore.stream import LIMITS_OF_TIER, Loaded, Loader, MakeWay
@@ -119,9 +119,9 @@ class Restore(Struct, dict=True):
         return Following(self.backup, self.plan, self.clients, self.recorder, self.result)
 
     @cached_property
-    def _formers(self) -> Formers:
+    def _replaced_streams(self) -> ReplacedStreams:
         room = Room.of_cluster(self.cluster)
-        return Formers(self.plan, room, self.recorder, dict(self.history.formers), self.result.copies)
+        return ReplacedStreams(self.plan, room, self.recorder, dict(self.history.replaced_streams), self.result.copies)
 
     @property
     def _servers(self) -> int:
@@ -171,7 +171,7 @@ class Restore(Struct, dict=True):
                 for step in steps:
                     if not step.action.changes:
                         await reopen(client, step.saved.name)
-                        self._formers.release(step.saved.key)
+                        self._replaced_streams.release(step.saved.key)
                 for wave in in_waves(wanted, lambda key: self.plan.index.origins(wanted[key].saved)):
                     for batch in _batches(wanted[key] for key in wave):
                         await self._batch_or_back(connected, batch)
@@ -188,7 +188,7 @@ class Restore(Struct, dict=True):
         except FAILURES as error:
             failure = error
         for key in (each.saved.key for each in steps if each.saved.key not in self.result.restored):
-            label, folder = self.plan.label(key), self._formers.folders.get(key)
+            label, folder = self.plan.label(key), self._replaced_streams.folders.get(key)
             if label not in self.result.failed and failure is None:
                 continue
             try:
@@ -204,7 +204,7 @@ class Restore(Struct, dict=True):
 
     async def _put_back(self, connected: Connected, key: Key) -> str:
         """Undo a failed restore of a stream. Return a sentence if the former one had to be loaded."""
-        client, former = await connected(), self._formers.former(key, self.backup)
+        client, former = await connected(), self._replaced_streams.former(key, self.backup)
         if key not in self._cleared:
             if former and (info := await client.find_stream(key[1])) and not restoring(info.config):
                 await reopen(client, key[1])
@@ -214,7 +214,7 @@ class Restore(Struct, dict=True):
             await free_name(client, key[1])
             former = None if not former or await client.find_stream(key[1]) else former
         if former is None:
-            self._formers.release(key)
+            self._replaced_streams.release(key)
             return ""
         with suppress(JournalError):
             self._begin([key])
@@ -227,7 +227,7 @@ class Restore(Struct, dict=True):
 
     async def _load_former(self, client: JetStream, backup: Backup, copy: SavedStream, replicas: int) -> str:
         loader = Loader(client.for_new_streams(), backup, self.plan.version, sourced=self._following.sourced)
-        clear = partial(self._formers.clear, loader, StreamStep(copy, Action.REPLACE), is_first=False)
+        clear = partial(self._replaced_streams.clear, loader, StreamStep(copy, Action.REPLACE), is_first=False)
         await free_name(client, copy.name)
         notes = []
         try:
@@ -318,7 +318,7 @@ class Restore(Struct, dict=True):
         loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance, self._following.sourced)
 
         async def clear() -> None:
-            await self._formers.clear(loader, step, is_first=step.saved.key not in self._cleared)
+            await self._replaced_streams.clear(loader, step, is_first=step.saved.key not in self._cleared)
             self._begin([step.saved.key])
 
         try:
@@ -357,7 +357,7 @@ class Restore(Struct, dict=True):
         """Give a loaded stream its own configuration, and return notes on it."""
         config, notes = await self._following.opening(client, loaded), list(loaded.notes)
         opened = await client.update_stream(config)
-        self._formers.release(loaded.saved.key)
+        self._replaced_streams.release(loaded.saved.key)
         if changed := settings_changed(config, opened.config):
             notes.append(f"the server has changed its settings {', '.join(changed)}")
         return notes + await self._following.opened(client, loaded)

@@ -48,7 +48,7 @@ _PAUSE: Final = 0.25
 MakeWay = Callable[[], Awaitable[None]]
 
 
-class Way(Struct, frozen=True):
+class UploadOptions(Struct, frozen=True):
     """The closed configuration for an upload, and whether the archive announces no size."""
 
     config: Config
@@ -122,18 +122,18 @@ class Loader(Struct, frozen=True):
         has_consumers = saved.method == "snapshot" or self.version >= NEW_ARCHIVES
         return replicas if has_consumers and consumer_replicas(saved) > 1 else 1
 
-    def ways(self, saved: SavedStream, replicas: int) -> Iterator[Way]:
+    def ways(self, saved: SavedStream, replicas: int) -> Iterator[UploadOptions]:
         """Yield the ways to upload a stream, the best first. The later ones need less room, or another tier."""
         consumers = max(len(saved.consumers), self.head(saved).state.get("consumer_count", 0))
         closed = for_restore(reopened(saved.config), backup_id(self.backup.manifest), consumers)
         fewest = 1 if saved.archive and consumer_replicas(saved) <= 1 else replicas
         for count in dict.fromkeys((self._first_replicas(saved, replicas), replicas, fewest)):
-            yield Way(config := {**closed, "num_replicas": count})
+            yield UploadOptions(config := {**closed, "num_replicas": count})
             if not (size := self.unpacked_size(saved)):
-                yield from [Way(config, is_unsized=True)] if saved.archive and not self.replays(saved) else []
+                yield from [UploadOptions(config, is_unsized=True)] if saved.archive and not self.replays(saved) else []
             elif (most := config.get("max_bytes", -1)) > 0:
                 # the server reserves max_bytes and the size of the files
-                yield from (Way({**config, "max_bytes": each}) for each in (-1, size) if each < most)
+                yield from (UploadOptions({**config, "max_bytes": each}) for each in (-1, size) if each < most)
 
     def replays(self, saved: SavedStream) -> bool:
         """Tell whether the messages are published again, because the server cannot read their archive."""
@@ -177,7 +177,7 @@ class Loader(Struct, frozen=True):
                 refusals.append(error)
         raise max(refusals, key=lambda each: each.code in NO_ROOM)
 
-    async def _upload_when_free(self, saved: SavedStream, way: Way, make_way: MakeWay) -> StreamInfo:
+    async def _upload_when_free(self, saved: SavedStream, way: UploadOptions, make_way: MakeWay) -> StreamInfo:
         async for attempt in poll():
             if attempt.count == _ATTEMPTS:
                 break
@@ -187,7 +187,7 @@ class Loader(Struct, frozen=True):
             attempt.every = _PAUSE * (attempt.count - 1)
         return await self._upload(saved, way)
 
-    async def _upload(self, saved: SavedStream, way: Way) -> StreamInfo:
+    async def _upload(self, saved: SavedStream, way: UploadOptions) -> StreamInfo:
         """Create the stream with its messages, and return its STREAM.INFO."""
         if saved.archive is None:
             return await self.client.create_stream({**way.config, "first_seq": saved.config.get("first_seq", 0)})

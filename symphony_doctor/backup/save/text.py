@@ -17,7 +17,7 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import cut_middle, first_few, plural, wrap
 from symphony_doctor.sources.backups import Backup, Listed
 
-_MOST: Final = 8
+_MAX_LISTED: Final = 8
 _WIDTH: Final = 79
 
 
@@ -46,12 +46,12 @@ def missing_lines(missing: Iterable[Omission], names: Mapping[str, str]) -> Iter
         yield f"  No credentials for {plural(len(locked), 'account')}: {first_few(locked, 3)}"
         yield "  Use --lasting-keys, --temporary-keys, or --repair-creds FILE for each"
     others = [each for each in every if each.reason != NO_ACCESS]
-    for each in others[:_MOST]:
+    for each in others[:_MAX_LISTED]:
         account = f"account {names.get(each.account) or each.account}"
         what = f"Stream {each.stream} of {account}" if each.stream else f"The {account}"
         yield from _wrapped(one_line(f"{what}: {each.reason}"), "  ")
-    if len(others) > _MOST:
-        yield f"  and {len(others) - _MOST} more"
+    if len(others) > _MAX_LISTED:
+        yield f"  and {len(others) - _MAX_LISTED} more"
 
 
 def plan_document(plan: SavePlan, directory: Path, free: int, *, lasts: bool) -> dict[str, Any]:

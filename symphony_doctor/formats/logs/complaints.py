@@ -73,7 +73,7 @@ CLIENT_DATA: Final = lazy_pattern(r"""(?:(?<=proto=)|(?<= Token )|(?<=["'])(?=\{
 """Client data in a log line. The server truncates it, so a secret in it may not be recognised."""
 _VARIABLE: Final = lazy_pattern(r"""'[^']{0,1024}'|"[^"]{0,1024}"|\[[^\]]{0,1024}\]""")
 _WORD: Final = lazy_pattern(r"(?<!\S)[A-Za-z][A-Za-z-]{0,24}(?=[:,.;]?(?:\s|$))")
-_MOST_WORDS: Final = 16
+_MAX_WORDS: Final = 16
 _STREAM: Final = lazy_pattern(r"['`]([^'\s]{1,255})'? > '?([^'\s]{1,255})")
 _STREAM_ALONE: Final = lazy_pattern(r'(?:Filestore \[|\b[Ss]tream[ =]\\?")([^\s\]"\\]{1,255})')
 _ACCOUNT: Final = lazy_pattern(r'\b(A[A-Z2-7]{55})\b|\b[Aa]ccount:? \\?["\[]([^\s"\]\\/]{1,255})')
@@ -123,7 +123,7 @@ def _is_harmless(shape: str) -> bool:
 @lru_cache(maxsize=256)
 def _overall(shape: str) -> Concern:
     """Return the concern of all messages with these words, whatever objects they name."""
-    pattern = " ".join(_WORD.findall(_VARIABLE.sub(" ", shape))[:_MOST_WORDS])
+    pattern = " ".join(_WORD.findall(_VARIABLE.sub(" ", shape))[:_MAX_WORDS])
     return Concern(pattern, "", "", "", _ROUTINE.search(shape) is not None, _REFUSAL.search(shape) is not None)
 
 
@@ -152,8 +152,8 @@ class Tally(Struct):
     where: str = ""
 
 
-_MOST_CONCERNS: Final = 256
-_MOST_TIMES: Final = 20
+_MAX_CONCERNS: Final = 256
+_MAX_TIMES: Final = 20
 
 
 class Tallies:
@@ -172,9 +172,9 @@ class Tallies:
             if tally is None or (at is not None and tally.times and at - tally.times[-1] > self._silence):
                 tally = Tally(at)
             tally.count += 1
-            tally.times = tally.times if at is None else (*tally.times[1 - _MOST_TIMES :], at)
+            tally.times = tally.times if at is None else (*tally.times[1 - _MAX_TIMES :], at)
             tally.connection, tally.message, tally.where = connection, message, where
             # the dictionary is in the order of last use, so old lines cannot crowd out new ones
             self.by_concern[key] = tally
-            if len(self.by_concern) > _MOST_CONCERNS:
+            if len(self.by_concern) > _MAX_CONCERNS:
                 del self.by_concern[next(iter(self.by_concern))]

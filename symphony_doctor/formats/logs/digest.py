@@ -15,7 +15,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.formats.logs.complaints import Concern, Tallies, Tally, concern_of, read_complaint
-from symphony_doctor.formats.logs.history import MOST_ENTRIES, HistoryBuilder, history_lines, read_fact
+from symphony_doctor.formats.logs.history import MAX_ENTRIES, HistoryBuilder, history_lines, read_fact
 from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, Line, last_time, owner_of, read_line
 from symphony_doctor.formats.logs.messages import (
     LineKind,
@@ -44,16 +44,16 @@ _AT_ONCE: Final = 5.0
 MAX_TEXT: Final = 300
 """Maximum characters shown of a line."""
 
-_MOST_MASKED: Final = 16 * 1024
-_MOST_EVENTS: Final = 64
-_MOST_ROUTES: Final = 256
-_MOST_SERVICES: Final = 32
-_MOST_ALONE: Final = 200
-_MOST_LOADING: Final = 16
-_MOST_STORES: Final = 8
-_MOST_NAMES: Final = 8
-_MOST_STARTS: Final = 50
-_MOST_LOSSES: Final = 20
+_MAX_MASKED: Final = 16 * 1024
+_MAX_EVENTS: Final = 64
+_MAX_ROUTES: Final = 256
+_MAX_SERVICES: Final = 32
+_MAX_ALONE: Final = 200
+_MAX_LOADING: Final = 16
+_MAX_STORES: Final = 8
+_MAX_NAMES: Final = 8
+_MAX_STARTS: Final = 50
+_MAX_LOSSES: Final = 20
 _LONG_HISTORY: Final = 10_000
 _IDENTIFYING: Final = frozenset({b"Starting nats-server", b"Name:   ", b"Initiating Shutdown"})
 _REPEATS: Final = 3
@@ -249,9 +249,9 @@ class LogDigest:
         name = owner_of(line) if self._mixed else ""
         service = self._services.get(name)
         if service is None:
-            if len(self._services) >= _MOST_SERVICES:
+            if len(self._services) >= _MAX_SERVICES:
                 return _Service()
-            most = _LONG_HISTORY if self._only_history else MOST_ENTRIES
+            most = _LONG_HISTORY if self._only_history else MAX_ENTRIES
             service = self._services[name] = _Service(history=HistoryBuilder(most))
         service.host = line.host or service.host
         return service
@@ -323,7 +323,7 @@ class LogDigest:
         before, service.first_alone = service.first_alone, None
         if not before or start is None or service.new_meta_group:
             return
-        for stream in sorted(stored_streams(start) - stored_streams(before))[: _MOST_ALONE - len(service.made_alone)]:
+        for stream in sorted(stored_streams(start) - stored_streams(before))[: _MAX_ALONE - len(service.made_alone)]:
             about = self._shown(stream)
             text = f"'{about}' was created while the server ran without its cluster"
             service.made_alone[about] = LogEvent(
@@ -339,14 +339,14 @@ class LogDigest:
             return
         if statement.kind is LineKind.LOADING:
             service.loading[statement.about] = None
-            if len(service.loading) > _MOST_LOADING:
+            if len(service.loading) > _MAX_LOADING:
                 del service.loading[next(iter(service.loading))]
             return
         self._order += 1
         if statement.kind is LineKind.ROUTE_CLOSED:
             service.routes.pop(statement.about, None)
             return
-        if len(service.routes) >= _MOST_ROUTES:
+        if len(service.routes) >= _MAX_ROUTES:
             service.routes.pop(next(iter(service.routes)))
         service.routes[statement.about] = self._order, line[:_START]
         service.stopped = False
@@ -354,7 +354,7 @@ class LogDigest:
     def _complain(
         self, service: _Service, key: tuple[LogKind, str, str], at: float | None, text: str, where: str
     ) -> None:
-        if key not in service.events and sum(each[0] is key[0] for each in service.events) >= _MOST_EVENTS:
+        if key not in service.events and sum(each[0] is key[0] for each in service.events) >= _MAX_EVENTS:
             key = (key[0], key[1] if key[0] is LogKind.OTHER else "", "")
         event = service.events.setdefault(key, _Event())
         since = at - event.last_at if at is not None and event.last_at is not None else 0.0
@@ -371,7 +371,7 @@ class LogDigest:
             event.count += 1
             event.total += 1
             if key[0] is LogKind.ROUTE_LOST and at is not None:
-                event.times = (*event.times, at)[-_MOST_LOSSES:]
+                event.times = (*event.times, at)[-_MAX_LOSSES:]
         event.text, event.where, event.order = text, where, self._order
 
     def _stood(self, service: _Service, event: _Event, at: float | None) -> int:
@@ -457,8 +457,8 @@ class LogDigest:
         return masked if len(masked) <= MAX_TEXT else f"{masked[: MAX_TEXT - 1]}…"
 
     def _masked(self, text: str) -> str:
-        if len(text) > _MOST_MASKED:
-            text = text[:_MOST_MASKED].rpartition(" ")[0]
+        if len(text) > _MAX_MASKED:
+            text = text[:_MAX_MASKED].rpartition(" ")[0]
         masked = self._mask(text)
         return (masked if masked.isprintable() else _CONTROL.sub(" ", masked)).strip()
 
@@ -475,12 +475,12 @@ def _begin_run(service: _Service, at: float | None) -> None:
     service.tallies.by_concern.clear()
     # copies of a log repeat the same start
     if service.started_at is not None and at is not None and at > service.started_at and not service.stopped:
-        service.crashes = (*service.crashes, at)[-_MOST_STARTS:]
+        service.crashes = (*service.crashes, at)[-_MAX_STARTS:]
     if service.loading and at is not None:
-        service.interrupted = (*service.interrupted, at)[-_MOST_STARTS:]
+        service.interrupted = (*service.interrupted, at)[-_MAX_STARTS:]
     service.loading.clear()
     if at is not None and at > max(service.starts, default=0.0):
-        service.starts = (*service.starts, at)[-_MOST_STARTS:]
+        service.starts = (*service.starts, at)[-_MAX_STARTS:]
     service.started_at, service.quorum_at, service.quorum_lost_at = at, None, None
     service.stopped = False
     service.fatal = replace(service.fatal, is_starting=True) if service.fatal is not None else None
@@ -502,7 +502,7 @@ def _forget_reloads(service: _Service) -> None:
 
 
 def _name(service: _Service, name: str) -> None:
-    if service.server_name and len(service.former_names) < _MOST_NAMES:
+    if service.server_name and len(service.former_names) < _MAX_NAMES:
         service.former_names[service.server_name] = None
     service.server_name = name
 
@@ -514,7 +514,7 @@ def _mark_store(service: _Service, statement: Statement) -> None:
             service.runs_alone = True
             service.stores.pop(statement.about, None)
             service.stores[statement.about] = None
-            if len(service.stores) > _MOST_STORES:
+            if len(service.stores) > _MAX_STORES:
                 del service.stores[next(iter(service.stores))]
         case LineKind.NEW_META_GROUP:
             service.new_meta_group, service.runs_alone = True, False

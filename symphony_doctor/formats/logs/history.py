@@ -13,7 +13,7 @@ from symphony_doctor.formats.logs.messages import MESSAGES, Fact, LineKind, fewe
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.log_history import EntryKind, History, HistoryEntry
 
-MOST_ENTRIES: Final = 500
+MAX_ENTRIES: Final = 500
 """Entries of each kind that a diagnosis and a bundle keep."""
 
 _SAME_RUN: Final = {
@@ -65,7 +65,7 @@ def read_fact(message: str) -> Fact | None:
 class HistoryBuilder:
     """Collects the newest ``most`` entries of each kind, so that a flood of one kind displaces no other."""
 
-    def __init__(self, most: int = MOST_ENTRIES) -> None:
+    def __init__(self, most: int = MAX_ENTRIES) -> None:
         self._most = most
         self._kinds: dict[EntryKind, deque[_Run]] = {}
         self._open: dict[Fact, _Run] = {}

@@ -10,8 +10,8 @@ import msgspec
 from symphony_doctor.formats.position import NOT_JSON
 
 DAYS: Final = 30
-MOST_ENTRIES: Final = 10_000
-MOST_BYTES: Final = 8 * 1024 * 1024
+MAX_ENTRIES: Final = 10_000
+MAX_BYTES: Final = 8 * 1024 * 1024
 
 _COMMON: Final = (
     # the newest come first: whichever limit ends the output, only old entries are missing
@@ -34,10 +34,10 @@ class Selection(msgspec.Struct, frozen=True):
     seconds: int
 
 
-RECENT: Final = Selection("J", (*_COMMON, f"--lines={MOST_ENTRIES}"), MOST_BYTES, 3)
-LONG: Final = Selection("T", (*_COMMON, f"--lines={10 * MOST_ENTRIES}"), 4 * MOST_BYTES, 30)
+RECENT: Final = Selection("J", (*_COMMON, f"--lines={MAX_ENTRIES}"), MAX_BYTES, 3)
+LONG: Final = Selection("T", (*_COMMON, f"--lines={10 * MAX_ENTRIES}"), 4 * MAX_BYTES, 30)
 KERNEL: Final = Selection(
-    "K", (*_COMMON, f"--lines={MOST_ENTRIES}", "--priority=err", "_TRANSPORT=kernel"), MOST_BYTES, 10
+    "K", (*_COMMON, f"--lines={MAX_ENTRIES}", "--priority=err", "_TRANSPORT=kernel"), MAX_BYTES, 10
 )
 """The errors of the kernel in all boots, for the processes that it has killed. It takes no unit."""
 

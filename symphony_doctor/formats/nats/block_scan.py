@@ -7,13 +7,13 @@ import numpy as np
 from symphony_doctor.formats.nats.highway_lanes import PADDING, at_every_byte, hash_ranges
 from symphony_doctor.formats.nats.message_block import CHECKSUM, EMPTY, END_OF_HEADERS, HAS_HEADERS, TOMBSTONE
 
-_MOST_CANDIDATES = 400_000  # bounds the memory; a block of 8 MiB has at most 280,000 records
+_MAX_CANDIDATES = 400_000  # bounds the memory; a block of 8 MiB has at most 280,000 records
 
 
 def scan(key: bytes, data: bytes) -> tuple[bytes, bytes, bytes] | None:
     """Return the packed sequences, offsets and deleted sequences; ``None`` if any record is damaged or unusual."""
     # guess where records begin: the highest byte of their time changes only every two years
-    if len(data) < EMPTY or np.count_nonzero(hit := np.frombuffer(data, "u1")[19:-10] == data[19]) > _MOST_CANDIDATES:
+    if len(data) < EMPTY or np.count_nonzero(hit := np.frombuffer(data, "u1")[19:-10] == data[19]) > _MAX_CANDIDATES:
         return None
     u16, u32, u64 = (at_every_byte(data, each) for each in ("<u2", "<u4", "<u8"))
     at = np.flatnonzero(hit)

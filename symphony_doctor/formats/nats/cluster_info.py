@@ -9,14 +9,14 @@ from typing import Final
 
 from symphony_doctor.formats.json_places import json_or_none
 
-_MOST_REPLICAS: Final = 99
-_MOST_LEVELS: Final = 6
+_MAX_REPLICAS: Final = 99
+_MAX_LEVELS: Final = 6
 
 
 def replica_count(body: bytes) -> int | None:
     """Return the replica count, or ``None`` if the response has none. Never raises."""
     level = [json_or_none(body)]
-    for _ in range(_MOST_LEVELS):
+    for _ in range(_MAX_LEVELS):
         inner: list[object] = []
         for value in level:
             if isinstance(value, dict):
@@ -31,4 +31,4 @@ def replica_count(body: bytes) -> int | None:
 
 
 def _is_count(value: object) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and 0 < value <= _MOST_REPLICAS
+    return isinstance(value, int) and not isinstance(value, bool) and 0 < value <= _MAX_REPLICAS

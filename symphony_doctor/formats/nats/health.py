@@ -14,9 +14,9 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
 
-MOST_WORDS: Final = 8
+MAX_WORDS: Final = 8
 _LONGEST: Final = 120
-_MOST_LEVELS: Final = 6
+_MAX_LEVELS: Final = 6
 _WELL: Final = frozenset({"", "ok", "healthy", "up", "ready", "connected", "running", "pass", "passing", "true"})
 _NO_COMPLAINT: Final = frozenset({"version", "timestamp", "time", "uptime", "name", "product", "build", "commit"})
 
@@ -30,12 +30,12 @@ def complaints(body: bytes, show: Callable[[str], str]) -> tuple[str, ...]:
     found = sorted(_leaves(json_or_none(body), (), 0), key=lambda leaf: -len(leaf[0]))
     return tuple(
         f"{_short(secret_values.mask('.'.join(path), show))}: {_displayed(path, value, show)}"
-        for path, value in found[:MOST_WORDS]
+        for path, value in found[:MAX_WORDS]
     )
 
 
 def _leaves(value: object, path: tuple[str, ...], level: int) -> Iterator[tuple[tuple[str, ...], str]]:
-    if level > _MOST_LEVELS:
+    if level > _MAX_LEVELS:
         return
     if isinstance(value, dict):
         for key, part in value.items():

@@ -34,7 +34,7 @@ END_OF_HEADERS: Final = b"\r\n\r\n"
 _BATCH: Final = 32_768
 """Records whose checksums are computed together, which bounds the memory for small ones."""
 
-_MOST_DAMAGE: Final = 100
+_MAX_DAMAGE: Final = 100
 """Number of damaged records after which the rest of a block is skipped."""
 
 _ATTEMPTS: Final = 16
@@ -133,7 +133,7 @@ class MessageBlock:
             # after a wrong length, anything can look like a record
             while is_derailed and offsets and offsets[-1] in bad:
                 bad.remove(end := offsets.pop())
-            self.damage += (BlockDamage(self.number, each, DamageKind.RECORD) for each in sorted(bad)[:_MOST_DAMAGE])
+            self.damage += (BlockDamage(self.number, each, DamageKind.RECORD) for each in sorted(bad)[:_MAX_DAMAGE])
             self._keep(each for each in zip(offsets, sequences, strict=False) if each[0] not in bad)
             at = self._skip(end) if is_derailed else end
 
@@ -190,7 +190,7 @@ class MessageBlock:
         """Note damage at an offset, and return the offset of the next intact record."""
         size = len(self.data)
         likely = _LIKELY_HEAD.finditer(self.data, start + 1)
-        tried = zip(range(_ATTEMPTS if len(self.damage) < _MOST_DAMAGE else 0), likely, strict=False)
+        tried = zip(range(_ATTEMPTS if len(self.damage) < _MAX_DAMAGE else 0), likely, strict=False)
         found = next((each.start() for _, each in tried if self._is_record(each.start())), size)
         length = int.from_bytes(self.data[start : start + 4], "little") % HAS_HEADERS
         is_cut = found == size and start + max(length, EMPTY) > size

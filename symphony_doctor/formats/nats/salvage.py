@@ -11,7 +11,7 @@ from symphony_doctor.formats.position import FormatError
 
 _STARTS_ENTRY: Final = re.compile(r"""["']?[A-Za-z_]""")
 _CLOSERS: Final = ("", "}\n", "]\n", "  ]\n}\n", "  }\n}\n", "    ]\n  }\n}\n", "    }\n  }\n}\n")
-_MOST_LINES: Final = 200
+_MAX_LINES: Final = 200
 """Lines of one entry that are omitted in turn. Each attempt parses the whole entry."""
 
 
@@ -76,7 +76,7 @@ def _entries(text: str) -> list[list[str]]:
 def _versions(lines: list[str]) -> Iterator[str]:
     """Yield an entry as it is, then with its brackets closed, then without one line, and last only its comments."""
     yield from ("".join(lines) + closer for closer in _CLOSERS)
-    for left_out in reversed(range(min(len(lines), _MOST_LINES))):
+    for left_out in reversed(range(min(len(lines), _MAX_LINES))):
         rest = "".join(lines[:left_out] + lines[left_out + 1 :])
         yield from (rest + closer for closer in _CLOSERS)
     yield "".join(line for line in lines if line.lstrip().startswith(("#", "//")))

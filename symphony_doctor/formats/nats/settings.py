@@ -40,7 +40,7 @@ Show = Callable[[tuple[str, ...], str, Rule], tuple[str, bool]]
 """Takes a key path, a value and its allowlist rule. Returns the text to display, and whether it is masked."""
 
 _SIZE = re.compile(r"([0-9]{1,19})([KMGT]?)", re.IGNORECASE)
-_MOST_DIGITS = 20
+_MAX_DIGITS = 20
 _KEY = re.compile(r"[A-Z2-7]{56}")
 
 _ALIASES = {
@@ -116,7 +116,7 @@ def _monitoring(config: Map) -> MonitoringListen | None:
     for name in ("http", "http_port", "monitor_port", "https", "https_port"):
         value = config.get(name)
         host, _, port = str(value.value if isinstance(value, Scalar) else "").rpartition(":")
-        if port.isascii() and port.isdigit() and len(port) < _MOST_DIGITS and int(port):
+        if port.isascii() and port.isdigit() and len(port) < _MAX_DIGITS and int(port):
             own = _specific(host.strip("[]")) if host or client is None else client.host
             return MonitoringListen(own, int(port), name.startswith("https"), base.value if base else "")
     return None
@@ -193,7 +193,7 @@ def _listen(config: Map, default_port: int | None) -> Listen | None:
             name, _, number = listen.value.rpartition(":")
             host = Located(name.strip("[]"), where)
             # Python refuses to read a number with thousands of digits
-            port = int(number) if number.isascii() and number.isdigit() and len(number) < _MOST_DIGITS else None
+            port = int(number) if number.isascii() and number.isdigit() and len(number) < _MAX_DIGITS else None
     chosen = port if port is not None else default_port
     if chosen is None:
         return None

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.position import FormatError, Position
 
 _DEPTH: Final = 50
-_MOST_LINES: Final = 600_000
+_MAX_LINES: Final = 600_000
 """Lines with all imports expanded; more than a file without imports can have."""
 
 _TOKEN: Final = re.compile(r'\\?\n|#.*|"(?:[^"\\]|\\[\s\S])*+"|`[^`]*`|["`]|\S+')
@@ -44,7 +44,7 @@ def with_snippets(tree: tuple[Line, ...], path: str) -> tuple[Line, ...]:
     """Put each snippet where it is imported. Raises ``FormatError`` if snippets import each other without end."""
     snippets = {each.name[1:-1]: each for each in tree if each.name.startswith("(")}
     used: set[str] = set()
-    left = _MOST_LINES
+    left = _MAX_LINES
 
     def expand(block: tuple[Line, ...], depth: int) -> Iterator[Line]:
         nonlocal left

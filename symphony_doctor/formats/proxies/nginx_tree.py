@@ -19,7 +19,7 @@ from symphony_doctor.formats.position import FormatError, Position
 DEPTH: Final = 50
 """Maximum nesting of blocks and includes. In nginx, only the limit of open files ends an include loop."""
 
-MOST_DIRECTIVES: Final = 200_000
+MAX_DIRECTIVES: Final = 200_000
 """Maximum directives after expanding includes, which can multiply them."""
 
 KNOWN: Final = "known:"
@@ -74,8 +74,8 @@ class _Reader:
         for statement in statements:
             place = Position(path, statement["line"], 1)
             self.count += 1
-            if self.count > MOST_DIRECTIVES:
-                raise FormatError(place, f"at most {MOST_DIRECTIVES:,} directives with all includes", "more")
+            if self.count > MAX_DIRECTIVES:
+                raise FormatError(place, f"at most {MAX_DIRECTIVES:,} directives with all includes", "more")
             if depth > DEPTH:
                 raise FormatError(place, f"at most {DEPTH} nested blocks and includes", "more")
             name, arguments = statement["directive"], tuple(statement["args"])

@@ -75,7 +75,7 @@ Values: TypeAlias = Mapping[str, tuple[str, ...]]
 _KEPT: Final = frozenset({"scheme", "request_uri", "uri", "document_uri", "args", "is_args"})
 """Variables that do not select the server, and stay unexpanded."""
 
-_MOST_VALUES: Final = 64
+_MAX_VALUES: Final = 64
 
 
 class Maps:
@@ -106,7 +106,7 @@ class Maps:
         for match in VARIABLE.finditer(text):
             name = (match[1] or match[2]).lower()
             options = (match[0],) if name in _KEPT else values.get(name) or self._every(name, values, depth)
-            if options is None or len(found) * len(options) > _MOST_VALUES:
+            if options is None or len(found) * len(options) > _MAX_VALUES:
                 return None
             found = [before + text[at : match.start()] + option for before in found for option in options]
             at = match.end()

@@ -10,7 +10,7 @@ from symphony_doctor.formats.proxies.content_policy import HEADER, Policies
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.load_balancer import Layer, Wrapper
 
-_MOST_MIDDLEWARES: Final = 100
+_MAX_MIDDLEWARES: Final = 100
 """A limit for expanding middleware chains, which can contain each other."""
 
 
@@ -44,7 +44,7 @@ def policies(
     """Return the policy of a router. The first middleware that sets one is the last to see the response."""
     defined = options(section.get("middlewares"))
     waiting = _names(router)
-    for _ in range(_MOST_MIDDLEWARES):
+    for _ in range(_MAX_MIDDLEWARES):
         if not waiting:
             return Seen((), where)
         name = waiting.pop(0)

@@ -23,7 +23,7 @@ _LETTERS: Final = bytes(ord(" ") if chr(byte).isascii() and not chr(byte).isalph
 _ALPHANUMERIC: Final = bytes(
     ord(" ") if chr(byte).isascii() and not chr(byte).isalnum() else byte for byte in range(256)
 )
-_MOST_WORDS: Final = 48
+_MAX_WORDS: Final = 48
 """Maximum distinct words to search for individually. With more, the text is scanned word by word."""
 _WORD: Final = lazy_pattern(r"[^\W\d_]+")
 _NAME_BEFORE: Final = lazy_pattern(r"[\w.-]{0,64}")
@@ -40,7 +40,7 @@ _IS: Final = lazy_pattern(
 _OPENS_TAG: Final = lazy_pattern(r"<(?:[\w-]{1,32}:)?\Z")
 _ATTRIBUTES: Final = lazy_pattern(r"""(?:[ \t][^<>\n]{0,256})?>""")
 _QUOTE: Final = lazy_pattern(r"""(?P<escape>\\*)(?P<quote>["'`])""")
-_MOST_QUOTED: Final = 8192
+_MAX_QUOTED: Final = 8192
 
 _UNQUOTED: Final = lazy_pattern(
     r"""(?:[^\s"'`\\<>(){}\[\],;&|]"""
@@ -170,7 +170,7 @@ def _words(text: str) -> Iterator[Place]:
     words = [word for word in every if name_kind(word)]
     if not words:
         return
-    if len(words) > _MOST_WORDS:
+    if len(words) > _MAX_WORDS:
         yield from (match.span() for match in _WORD.finditer(text) if name_kind(match[0]))
         return
     yield from sorted({place for word in words for place in _places(text, word)})
@@ -197,7 +197,7 @@ def _values(text: str, first: int, last: int, name: str, kind: NameKind) -> Iter
             yield from _cookies(text, separator, only_first=name.lower().startswith("set"))
         return
     if _OPENS_TAG.search(text, max(0, first - 40), first) and (tag := _ATTRIBUTES.match(text, last)) is not None:
-        end = text.find("<", tag.end(), tag.end() + _MOST_QUOTED)
+        end = text.find("<", tag.end(), tag.end() + _MAX_QUOTED)
         if end > 0 and not _is_harmless(text[tag.end() : end].strip(), kind):
             yield tag.end(), end
         return
@@ -355,8 +355,8 @@ def _quoted(text: str, at: int) -> Place | None:
         return None
     depth, sign = len(quote["escape"]), quote["quote"]
     start = quote.end()
-    line_end = text.find("\n", start, start + _MOST_QUOTED)
-    limit = line_end if line_end >= 0 else min(len(text), start + _MOST_QUOTED)
+    line_end = text.find("\n", start, start + _MAX_QUOTED)
+    limit = line_end if line_end >= 0 else min(len(text), start + _MAX_QUOTED)
     end = text.find(sign, start, limit)
     while end >= 0:
         slashes = 0

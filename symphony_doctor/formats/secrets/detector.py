@@ -119,12 +119,12 @@ def _plain_sign(match: re.Match[bytes]) -> bytes:
 
 
 def detect(content: bytes) -> Iterator[Suspect]:
-    """Yield the suspected secrets in line order. The search stops after ``_MOST_SUSPECTS`` texts."""
+    """Yield the suspected secrets in line order. The search stops after ``_MAX_SUSPECTS`` texts."""
     places = {Suspect(_line(content, match.start()), Suspicion.KEY) for match in _PRIVATE_BLOCK.finditer(content)}
     public = _PUBLIC_BLOCK.sub(b"", content) if b"-----BEGIN" in content else content
     hidden: dict[str, Suspicion] = {}
     everything = (found for part in _parts(public) for found in chain(_suspicious(_words(part)), _near_access(part)))
-    for found in islice(everything, _MOST_SUSPECTS):
+    for found in islice(everything, _MAX_SUSPECTS):
         # retry without the name, which ``_words`` may have inserted or unescaped
         lines = tuple(_lines(content, found.text, found.name)) or tuple(_lines(content, found.text, ""))
         places.update(Suspect(line, found.kind) for line in lines)
@@ -147,8 +147,8 @@ def _parts(content: bytes) -> Iterator[bytes]:
 
 
 _PART_SIZE: Final = 1024 * 1024
-_MOST_SUSPECTS: Final = 300
-_MOST_PLACES: Final = 20
+_MAX_SUSPECTS: Final = 300
+_MAX_PLACES: Final = 20
 """Maximum lines reported for one suspicious text."""
 _PUBLIC_BLOCK: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*(?:CERTIFICATE|PUBLIC KEY|CRL)[A-Z ]*-----[^-]*-----END")
 _PRIVATE_BLOCK: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY")
@@ -169,7 +169,7 @@ def _lines(content: bytes, wanted: str, after: str) -> Iterator[int]:
     text, name = wanted.encode("utf-8", "replace"), after.encode("utf-8", "replace")
     line, counted, places = 1, 0, 0
     at = content.find(text)
-    while at >= 0 and places < _MOST_PLACES:
+    while at >= 0 and places < _MAX_PLACES:
         start = content.rfind(b"\n", 0, at) + 1
         if name in content[max(start, at - _NEAR) : at]:
             line, counted, places = line + content.count(b"\n", counted, at), at, places + 1
@@ -322,7 +322,7 @@ _SAID: Final = re.compile(
 )
 _PAIR: Final = re.compile(r"[=:>\uff1a]+")
 _LONGEST_NAME: Final = 60
-_MOST_PAIRS: Final = 8
+_MAX_PAIRS: Final = 8
 
 
 def _unexplained(word: str) -> tuple[str, str] | None:
@@ -331,7 +331,7 @@ def _unexplained(word: str) -> tuple[str, str] | None:
         return None
     if ">" in word and word[0] != "<":
         return None  # 'ACCOUNT > STREAM'
-    parts = _PAIR.split(word, maxsplit=_MOST_PAIRS)
+    parts = _PAIR.split(word, maxsplit=_MAX_PAIRS)
     for number, name in enumerate(parts[:-1]):
         plain = name.strip("\"'\\<-").removeprefix("/")
         if _GIVEN.search(plain) is not None:

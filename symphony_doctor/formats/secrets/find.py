@@ -111,7 +111,7 @@ _ENTITIES: Final = {
 }
 _WORD: Final = lazy_pattern(r"[A-Za-z0-9_.-]{0,19}")
 """A word that is too short to be recognised as a secret without a name."""
-_MOST_PASSES: Final = 8
+_MAX_PASSES: Final = 8
 
 
 _AFTER_NAME: Final = lazy_pattern(r"""["']?\s{0,8}[:=]\s{0,8}["']?""")
@@ -151,7 +151,7 @@ def _touches(span: SecretSpan, masked: list[tuple[int, int]]) -> bool:
 def mask(text: str, fingerprint: Callable[[str], str]) -> str:
     """Replace every secret in a text by its fingerprint; a text that was masked comes back unchanged."""
     # masking can expose another assignment, as in `password:token==`
-    for _ in range(_MOST_PASSES):
+    for _ in range(_MAX_PASSES):
         spans = find(text)
         if not spans:
             break
@@ -429,10 +429,10 @@ def is_random(value: str) -> bool:
     if len(value) >= _OPAQUE_LENGTH and entropy >= (_HEX_ENTROPY if _HEX.fullmatch(value) else _TEXT_ENTROPY):
         return True
     mixed = any(map(str.islower, value)) and any(map(str.isupper, value)) and any(map(str.isdigit, value))
-    return mixed and len(_BORDER.findall(value)) * _MOST_IN_A_ROW >= len(value)
+    return mixed and len(_BORDER.findall(value)) * _MAX_IN_A_ROW >= len(value)
 
 
-_MOST_IN_A_ROW: Final = 3
+_MAX_IN_A_ROW: Final = 3
 """Maximum average length of a sequence of one character class in random text."""
 
 

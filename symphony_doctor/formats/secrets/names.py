@@ -89,13 +89,13 @@ _SECRET_KEYS: Final = word_set(
 
 _PARTS: Final = lazy_pattern(r"[A-Z]+(?![a-z])|[A-Z]?[^\W\d_A-Z]+")
 _BYPASS: Final = lazy_pattern(r"(?:com|by|tres|sur|over|under|im)pass$")
-_MOST: Final = 64
+_MAX_NAME_LENGTH: Final = 64
 """Number of characters examined at the end of a name."""
 
 
 def name_kind(name: str) -> NameKind:
     """Classify a name such as `DB_PASS`, `x-api-key` or `clientSecret`."""
-    return _judge(name[-_MOST:])
+    return _judge(name[-_MAX_NAME_LENGTH:])
 
 
 @lru_cache(maxsize=16384)

@@ -11,12 +11,12 @@ from symphony_doctor.formats.secrets.find import SecretKind
 
 _ENCODED: Final = frozenset({SecretKind.SEED, SecretKind.PRIVATE_KEY, SecretKind.TOKEN, SecretKind.PASSWORD_HASH})
 """Kinds of secrets that their form identifies. A password is recognised only by the name before it."""
-_MOST_TIMES: Final = 4
+_MAX_TIMES: Final = 4
 
 
 def unquoted(text: str) -> str:
     """Take the URL encoding out of a text, also where it was encoded several times."""
-    for _ in range(_MOST_TIMES):
+    for _ in range(_MAX_TIMES):
         before, text = text, unquote(text)
         if text == before:
             break

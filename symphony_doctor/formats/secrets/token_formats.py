@@ -89,7 +89,7 @@ _LABELS: Final = word_set(
 )
 _ADDRESS: Final = lazy_pattern(r"[\d.]+")
 _BEFORE_AT: Final = lazy_pattern(r"""[^\s"'`<>()]{3,320}""")
-_MOST_LOGIN: Final = 320
+_MAX_LOGIN: Final = 320
 _ORACLE: Final = lazy_pattern(
     r"(?i:oracle:\w+:|\b(?:sqlplus|rman|expdp|impdp|sqlldr)\s[^\n]{0,80}?)[\w$#.]{1,64}/(?P<value>[^\s@\"']{1,256})@"
 )
@@ -163,7 +163,7 @@ def logins(text: str) -> Iterator[Place]:
     at = text.find("@")
     while at >= 0:
         if _HOST.match(text, at + 1) is not None:
-            before = text[max(0, at - _MOST_LOGIN) : at]
+            before = text[max(0, at - _MAX_LOGIN) : at]
             token = _BEFORE_AT.match(before[::-1])
             if token is not None:
                 login = token[0][::-1]

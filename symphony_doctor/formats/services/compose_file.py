@@ -35,7 +35,7 @@ _PAIRS = frozenset({"environment", "labels"})
 _WORDS = ("entrypoint", "command")
 """The program of a container. A later file replaces it as a whole."""
 _SOURCES = ("configs", "secrets")
-_MOST_VALUES = 100_000
+_MAX_VALUES = 100_000
 _LONGEST_NUMBER = 100
 _DEEPEST = 16
 """Maximum depth of ``extends`` and ``include``."""
@@ -246,7 +246,7 @@ def _size(value: object, sizes: dict[int, int]) -> int:
     if not isinstance(value, dict | list):
         return 1
     if id(value) not in sizes:
-        sizes[id(value)] = _MOST_VALUES
+        sizes[id(value)] = _MAX_VALUES
         inner = value.values() if isinstance(value, dict) else value
         sizes[id(value)] = 1 + sum(_size(each, sizes) for each in inner)
     return sizes[id(value)]
@@ -307,8 +307,8 @@ def _other(
 
 def _with_values(value: Any, variables: Mapping[str, str]) -> Any:  # noqa: ANN401 - of YAML
     """Replace variables in all texts of a part of a file."""
-    if _size(value, {}) > _MOST_VALUES:
-        raise ValueError(f"a part with more than {_MOST_VALUES:,} values")
+    if _size(value, {}) > _MAX_VALUES:
+        raise ValueError(f"a part with more than {_MAX_VALUES:,} values")
 
     def replaced(each: Any) -> Any:  # noqa: ANN401 - of YAML
         if isinstance(each, dict):
@@ -377,8 +377,8 @@ def _project(name: str, document: dict[str, Any], read: Callable[[Any], str]) ->
     services = document.get("services") or {}
     named = [item for key in _SOURCES for item in (document.get(key) or {}).items()]
     sources = {str(key): read(each["file"]) for key, each in named if isinstance(each, dict) and each.get("file")}
-    if _size(services, {}) > _MOST_VALUES:
-        raise ValueError(f"services with more than {_MOST_VALUES:,} values")
+    if _size(services, {}) > _MAX_VALUES:
+        raise ValueError(f"services with more than {_MAX_VALUES:,} values")
     found = {name: _service(str(name), each or {}, read, sources) for name, each in services.items()}
     return Project(
         name or None,

@@ -17,7 +17,7 @@ _WITHIN = 60.0
 _SUBJECT = "lab.flood"
 _CHUNK = bytes(512 * 1024)
 _BATCH = 32
-_MOST_BATCHES = 12
+_MAX_BATCHES = 12
 """192 MB: a server gives up on a client for which it holds max_pending, 64 MB; sockets hold a few more."""
 
 
@@ -36,7 +36,7 @@ async def _flood(lab: LabServers, name: str, system: Client, wanted: int) -> Non
         await deaf.flush()
         reading = deaf._transport._io_writer.transport  # type: ignore[union-attr]  # noqa: SLF001 - no other way to go deaf
         reading.pause_reading()
-        for _ in range(_MOST_BATCHES):
+        for _ in range(_MAX_BATCHES):
             for _ in range(_BATCH):
                 await publisher.publish(_SUBJECT, _CHUNK)
             await publisher.flush()

@@ -21,7 +21,7 @@ from symphony_doctor.repairs.actions._streams import find_stream, stream_info, s
 from symphony_doctor.repairs.actions._words import DIAGNOSE, SETTLE, client_of, running_nodes
 from symphony_doctor.safety.scaling import is_staged, needs_hold, stream_obstacle
 
-_MOST_REPLICAS = 5
+_MAX_REPLICAS = 5
 
 
 def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -33,8 +33,8 @@ def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Ste
     had, wanted = found.config.num_replicas, int(parameters["replicas"])
     if wanted == had:
         return Refusal(f"stream {found.name} already has {had} replicas. {DIAGNOSE}")
-    if not 1 <= wanted <= _MOST_REPLICAS:
-        return Refusal(f"a stream can have 1 to {_MOST_REPLICAS} replicas. Correct the check")
+    if not 1 <= wanted <= _MAX_REPLICAS:
+        return Refusal(f"a stream can have 1 to {_MAX_REPLICAS} replicas. Correct the check")
     return _scaling(
         "stream.set-replicas",
         found,

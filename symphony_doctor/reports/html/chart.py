@@ -22,8 +22,8 @@ _NARROWEST: Final = 0.006
 """The share of the width that the shortest trouble gets."""
 
 _TICKS: Final = 4
-_MOST_EVENTS: Final = 40
-_MOST_EPISODES: Final = 100
+_MAX_EVENTS: Final = 40
+_MAX_EPISODES: Final = 100
 
 
 class Block(Struct, frozen=True):
@@ -58,7 +58,7 @@ class Chart(Struct, frozen=True):
 def chart_of(timeline: Timeline) -> Chart:
     """Return what the page shows of a timeline."""
     step = (timeline.until - timeline.since) / _TICKS
-    episodes = timeline.episodes[-_MOST_EPISODES:]
+    episodes = timeline.episodes[-_MAX_EPISODES:]
     return Chart(
         summary=". ".join(filter(None, (summary_words(timeline), absent_words(timeline)))),
         lanes=tuple((bar.name, tuple(map(_block, bar.stretches))) for bar in bars_of(timeline)),
@@ -69,7 +69,7 @@ def chart_of(timeline: Timeline) -> Chart:
                 words=episode_words(each),
                 length=length_words(each),
                 weight="outage" if each.outages else "incident" if each.is_incident else "calm",
-                events=tuple(event_lines(each))[:_MOST_EVENTS] if len(each.events) > 1 else (),
+                events=tuple(event_lines(each))[:_MAX_EVENTS] if len(each.events) > 1 else (),
             )
             for each in episodes
         ),

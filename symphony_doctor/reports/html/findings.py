@@ -16,11 +16,11 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._problems import Problem, Repair, clean_entry, place_of, problems_of
 from symphony_doctor.reports._words import ago, listing, paragraphs
 
-_MOST_ROWS: Final = 6
+_MAX_ROWS: Final = 6
 """Lines of evidence that are seen before more of them are asked for."""
 
 
-_MOST_ITEMS: Final = 5_000
+_MAX_ITEMS: Final = 5_000
 """Findings of one check that a problem lists: a page with a hundred thousand would not open."""
 
 
@@ -130,14 +130,14 @@ class _Nodes:
                 evidence=(),
                 nodes=self._numbers(name for root in problem.roots for name in root.finding.nodes),
             ),
-            cases=() if single else tuple(map(self._item, problem.roots[:_MOST_ITEMS])),
+            cases=() if single else tuple(map(self._item, problem.roots[:_MAX_ITEMS])),
             case_count=0 if single else len(problem.roots),
             since=_since(problem, self._overview, self._now),
             repairs=problem.repairs,
-            rows=rows[:_MOST_ROWS],
-            more_rows=rows[_MOST_ROWS:],
+            rows=rows[:_MAX_ROWS],
+            more_rows=rows[_MAX_ROWS:],
             concerned=frozenset(one_line(name) for root in problem.roots for name in root.finding.nodes),
-            groups=tuple(Group(tuple(map(self._item, items[:_MOST_ITEMS])), len(items)) for items in alike.values()),
+            groups=tuple(Group(tuple(map(self._item, items[:_MAX_ITEMS])), len(items)) for items in alike.values()),
             is_note=problem.is_note,
         )
 

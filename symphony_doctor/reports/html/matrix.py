@@ -34,10 +34,10 @@ _WORDS: Final = {
     CopyState.UNKNOWN: "unknown",
 }
 
-_MOST_APART: Final = 5_000
+_MAX_APART: Final = 5_000
 """Streams that have a row each: of more, the healthy ones of an account that are on the same nodes share one."""
 
-_MOST_DRAWN: Final = 200
+_MAX_DRAWN: Final = 200
 """Rows that are all drawn at once: those of more would be felt."""
 
 
@@ -77,7 +77,7 @@ class Matrix(Struct, frozen=True):
     @property
     def is_long(self) -> bool:
         """Tell whether rows that are out of sight are to be drawn only when they come into it."""
-        return len(self.rows) > _MOST_DRAWN
+        return len(self.rows) > _MAX_DRAWN
 
 
 _PLAIN: Final = {state: Cell(state, _MARKS[state], str(state)) for state in CopyState}
@@ -87,7 +87,7 @@ def matrix_of(overview: Overview) -> Matrix:
     """Return a row for each stream, those that lack something first."""
     states = {copy.state for copies in {each.copies for each in overview.streams} for copy in copies}
     streams, faulty = len(overview.streams), sum(placement.is_faulty for placement in overview.streams)
-    rows = map(_row, overview.streams) if streams <= _MOST_APART else _shared(overview.streams, faulty)
+    rows = map(_row, overview.streams) if streams <= _MAX_APART else _shared(overview.streams, faulty)
     return Matrix(
         nodes=tuple(one_line(node.name) for node in overview.nodes),
         rows=tuple(rows),
@@ -98,7 +98,7 @@ def matrix_of(overview: Overview) -> Matrix:
 
 
 def _shared(streams: Iterable[Placement], faulty: int) -> Iterator[Row]:
-    is_each_named = 0 < faulty <= _MOST_APART
+    is_each_named = 0 < faulty <= _MAX_APART
     alike: dict[object, list[Placement]] = {}
     # thousands of streams have the same few placements
     places, cells = cache(_places), cache(_shared_cells)

@@ -20,7 +20,7 @@ ROWS: Final = 23
 DATA_AT_RISK: Final = "DL"
 """Findings of this family come before all others."""
 
-_MOST_REMEDY_ROWS: Final = 9
+_MAX_REMEDY_ROWS: Final = 9
 _LABEL: Final = len("CRITICAL  ")
 
 
@@ -80,7 +80,7 @@ def _next_step(problem: Problem, report: Report, width: int) -> Page:
             commands.wrap([(block.text, "")], indent=2)
         for line in block.lines:
             commands.add(("    " if block.text else "  ", ""), (line, "cyan"))
-    if head.rows() + commands.rows() <= _MOST_REMEDY_ROWS and (repair.fix_commands or not repair.is_long):
+    if head.rows() + commands.rows() <= _MAX_REMEDY_ROWS and (repair.fix_commands or not repair.is_long):
         head.extend(commands)
     else:
         head.add((f"  The steps are under {problem.code} above{', with -v' * repair.is_long}.", ""))

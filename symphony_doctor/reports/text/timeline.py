@@ -34,7 +34,7 @@ _CELLS: Final = {
 }
 _LEGEND: Final = "= working   X down   ! no quorum, or some writes failed   . no log"
 _NO_BREAK: Final = "\N{NO-BREAK SPACE}"
-_MOST_EVENTS: Final = 10
+_MAX_EVENTS: Final = 10
 _LONGEST_NAME: Final = 16
 _TIME: Final = len("02:14:07  ")
 
@@ -76,7 +76,7 @@ def _episode(page: Page, episode: Episode, *, verbose: bool) -> None:
     if episode.absences and not episode.is_incident and not verbose:
         return
     lines = [each for at, each in enumerate(event_lines(episode)) if at or each[1] != cause_words(episode)]
-    shown = lines if verbose or len(lines) <= _MOST_EVENTS + 1 else lines[:_MOST_EVENTS]
+    shown = lines if verbose or len(lines) <= _MAX_EVENTS + 1 else lines[:_MAX_EVENTS]
     for time, words in shown:
         page.wrap([(f"{time}  ", "dim"), (words, "")], indent=2, hanging=_TIME)
     if len(shown) < len(lines):

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem
+from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 from symphony_doctor.sources.files.reading import read_failure
 
 _BLOCK: Final = lazy_pattern(r"([1-9][0-9]{0,9})\.blk")
@@ -65,7 +65,7 @@ class LocalBlocks:
         return ""
 
     def _listing(self, folder: str) -> Listing:
-        names = self._files.list_directory(folder, MOST_ENTRIES)
+        names = self._files.list_directory(folder, MAX_ENTRIES)
         if isinstance(names, Missing):
             return names
         found = []

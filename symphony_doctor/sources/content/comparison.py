@@ -22,7 +22,7 @@ from symphony_doctor.model.stored_copy import LARGEST_BLOCK
 from symphony_doctor.sources.content.block_files import BlockFile
 from symphony_doctor.sources.content.effort import Effort
 from symphony_doctor.sources.content.names import chunk_subject
-from symphony_doctor.sources.content.replica import MOST_MESSAGES, Reader, Retention
+from symphony_doctor.sources.content.replica import MAX_MESSAGES, Reader, Retention
 
 if TYPE_CHECKING:
     from symphony_doctor.formats.nats.message_block import Checksums, MessageBlock
@@ -231,7 +231,7 @@ class Comparison:
         if is_forked:
             # a node that is down can have an older stream of the same name
             held = [left for some in held if (left := [each for each in some if not each.replica.is_left_behind])]
-        if len(self._suspects) >= MOST_MESSAGES:
+        if len(self._suspects) >= MAX_MESSAGES:
             self.is_complete = False
         elif held:
             # a damaged length of the subject can reach into the body

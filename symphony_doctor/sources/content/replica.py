@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from symphony_doctor.formats.nats.block_index import BlockIndex
     from symphony_doctor.formats.nats.message_block import MessageBlock
 
-MOST_MESSAGES: Final = 100_000
+MAX_MESSAGES: Final = 100_000
 """Maximum number of suspect messages that are tracked for one stream."""
 
 _CLOCKS: Final = 300.0
@@ -164,7 +164,7 @@ class Reader:
             self._last_message = sequences[end]
         self.last = max((self.last, *block.sequences[-1:], max(block.deleted, default=0)))
         self._ends[block.number] = block.sequences[-1] if block.sequences else 0, len(block.data)
-        if len(self.damage) < MOST_MESSAGES:
+        if len(self.damage) < MAX_MESSAGES:
             self.damage += block.damage
             self.subjects += (block.subject_at(each.offset) for each in block.damage)
 
@@ -210,7 +210,7 @@ class Reader:
         listed = set(self._numbers)
         for each in index.blocks if not retention.has_ttl else ():
             last, size = self._ends.get(each.number, (0, 0))
-            missing = list(islice(each.messages_after(last), max(2, MOST_MESSAGES - len(lost))))
+            missing = list(islice(each.messages_after(last), max(2, MAX_MESSAGES - len(lost))))
             if each.number in listed:
                 is_lost = bool(missing) and each.number in self._ends
             else:

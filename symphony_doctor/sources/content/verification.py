@@ -44,8 +44,8 @@ _PAUSE: Final = 0.5
 _STALLED: Final = 120.0
 """Seconds that `verify` waits for one block."""
 
-_MOST_NAMES: Final = 20
-_MOST_DAMAGE: Final = 20
+_MAX_NAMES: Final = 20
+_MAX_DAMAGE: Final = 20
 
 _Key: TypeAlias = tuple[str, str]
 """The account and the name of a stream."""
@@ -271,12 +271,12 @@ class _Work:
             size=reader.size,
             unchecked=reader.unchecked,
             compared=compared,
-            damage=damage[:_MOST_DAMAGE],
+            damage=damage[:_MAX_DAMAGE],
             affected=Affected(
                 len(sequences),
                 min(sequences, default=0),
                 max(sequences, default=0),
-                tuple(map(self._redact, names[:_MOST_NAMES])),
+                tuple(map(self._redact, names[:_MAX_NAMES])),
                 len(names),
             ),
             is_contested=not damage and any(each.is_contested for each in faults.values()),

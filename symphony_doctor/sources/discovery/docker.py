@@ -19,7 +19,7 @@ from symphony_doctor.sources.discovery.program import ask
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
-_MOST = 4 * 1024 * 1024
+_MAX_OUTPUT_BYTES = 4 * 1024 * 1024
 
 
 ITS_OWN_PATHS = (Mounted(PurePosixPath("/"), Path("/")),)
@@ -286,7 +286,7 @@ class Docker(Struct, frozen=True):
         asked = f"docker {arguments[0]}"
         if self.program is None:
             return self.why
-        answer = ask(self.program, arguments, self.environment, asked, _MOST)
+        answer = ask(self.program, arguments, self.environment, asked, _MAX_OUTPUT_BYTES)
         if isinstance(answer, str) or not answer.status:
             return answer if isinstance(answer, str) else answer.output
         # do not quote docker's error, which may contain secrets from the files

@@ -15,7 +15,7 @@ from symphony_doctor.sources.child_environment import child_environment
 SECONDS: Final = 10.0
 """Timeout of one call. A daemon that hangs counts as absent."""
 
-MOST: Final = 64 * 1024 * 1024
+MAX_OUTPUT_BYTES: Final = 64 * 1024 * 1024
 
 
 class Answer(Struct, frozen=True):
@@ -27,7 +27,7 @@ class Answer(Struct, frozen=True):
 
 
 def ask(
-    program: str, arguments: tuple[str, ...], environment: Mapping[str, str], title: str, most: int = MOST
+    program: str, arguments: tuple[str, ...], environment: Mapping[str, str], title: str, most: int = MAX_OUTPUT_BYTES
 ) -> Answer | str:
     """Run a program and return its result, or an error message that calls it ``title``."""
     try:

@@ -28,7 +28,7 @@ FOLDERS = (
 
 _TRUE = frozenset({"yes", "true", "on", "1"})
 _LIMIT = 256 * 1024
-_MOST = 20_000
+_MAX_ENTRIES = 20_000
 _SERVICE = lazy_pattern(r"\w[^@]*(?:@(?P<instance>[^@]*))?\.service")
 _USER_ID = lazy_pattern(r"[0-9]{1,10}")
 _VARIABLE = lazy_pattern(r"\$(?:\{(\w+)\}|(\w+))")
@@ -237,7 +237,7 @@ def _passwd_field(machine: Machine, user: str, index: int) -> str:
 
 
 def _names(machine: Machine, folder: Path) -> Iterable[str]:
-    found = machine.files.list_directory(folder, _MOST)
+    found = machine.files.list_directory(folder, _MAX_ENTRIES)
     return found.value if isinstance(found, Seen) else ()
 
 

@@ -27,7 +27,7 @@ T = TypeVar("T")
 Kind: TypeAlias = Literal["file", "directory", "other"]
 
 
-MOST_ENTRIES: Final = 500_000
+MAX_ENTRIES: Final = 500_000
 """Entries of one directory."""
 
 
@@ -104,7 +104,7 @@ class FileSystem(ABC):
 
     def read_streams(self, folder: str, limit: int) -> Evidence[AccountStreams]:
         """Read the ``meta.inf`` in each directory of a folder, in the order of their names."""
-        names = self.list_directory(folder, MOST_ENTRIES)
+        names = self.list_directory(folder, MAX_ENTRIES)
         if isinstance(names, Missing):
             return names
         every = names.value

@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec import Struct
 
-_MOST_LINKS: Final = 40
+_MAX_LINKS: Final = 40
 _READ: Final = stat.S_IROTH
 _SEARCH: Final = stat.S_IXOTH
 
@@ -58,7 +58,7 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]
             continue
         writers |= {folder.user, entry.user}
         links += 1
-        if links > _MOST_LINKS or _is_shared(folder) or not writers <= {0, owner.user}:
+        if links > _MAX_LINKS or _is_shared(folder) or not writers <= {0, owner.user}:
             return None
         real, rest = "/" if entry.target.startswith("/") else real, [*entry.target.split("/"), *rest]
     return real if writers == {0} or (owner is not None and _is_open_to(owner, real, home, entry_at)) else None

@@ -21,7 +21,7 @@ from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files import read_ahead_program
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
-from symphony_doctor.sources.files.file_system import MOST_ENTRIES, AccountStreams, LocalFiles
+from symphony_doctor.sources.files.file_system import MAX_ENTRIES, AccountStreams, LocalFiles
 
 T = TypeVar("T")
 
@@ -48,7 +48,7 @@ class FilesAhead(DelegatingFiles):
 
     def read_ahead(self, store: Path) -> None:
         """Begin to read the streams of a store, where it has many accounts."""
-        found = self.files.list_directory(store, MOST_ENTRIES)
+        found = self.files.list_directory(store, MAX_ENTRIES)
         if isinstance(found, Missing) or len(found.value) < _MANY:
             return
         self._end()

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterator
 from hashlib import blake2b
 
-_MOST = 8 * 1024
+_MAX_BYTES = 8 * 1024
 """Size limit of a meta.inf, in bytes. The parent process reads larger ones."""
 
 _PLAIN = 2
@@ -49,13 +49,13 @@ def _meta(folder: int, name: str) -> bytes | None:
     except OSError:
         return None
     try:
-        data = os.read(handle, _MOST)
+        data = os.read(handle, _MAX_BYTES)
     except OSError:
         data = b""
     finally:
         os.close(handle)
     # an empty read may come from a FIFO or a device
-    return data if 0 < len(data) < _MOST else None
+    return data if 0 < len(data) < _MAX_BYTES else None
 
 
 def _open(folder: int, directory: str, name: str, flags: int) -> int:

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from symphony_doctor.sources.files.links import Entry
 
-MOST_IN_TREE: Final = 10_000
+MAX_IN_TREE: Final = 10_000
 """Entries of one listing, which is enough for about 500 streams."""
 
 
@@ -30,10 +30,10 @@ def local_tree(directory: int) -> Tree:
     """List the directory with an open descriptor. Raises ``OSError``."""
     entries = {"": _entry_of(os.fstat(directory))}
     waiting, is_complete = deque([""]), True
-    while waiting and len(entries) < MOST_IN_TREE:
+    while waiting and len(entries) < MAX_IN_TREE:
         parent = waiting.popleft()
         try:
-            children = _children(directory, parent, MOST_IN_TREE - len(entries))
+            children = _children(directory, parent, MAX_IN_TREE - len(entries))
         except FileNotFoundError:
             continue
         except OSError:
@@ -41,7 +41,7 @@ def local_tree(directory: int) -> Tree:
             continue
         entries |= children
         waiting.extend(path for path, entry in children.items() if stat.S_ISDIR(entry.mode))
-    return Tree(entries, is_complete and len(entries) < MOST_IN_TREE)
+    return Tree(entries, is_complete and len(entries) < MAX_IN_TREE)
 
 
 def _children(directory: int, parent: str, most: int) -> dict[str, Entry]:

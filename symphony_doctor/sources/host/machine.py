@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _LIMIT: Final = 1024 * 1024
-_MOST_ENTRIES: Final = 200_000
+_MAX_ENTRIES: Final = 200_000
 
 
 class Process(Struct, frozen=True):
@@ -197,7 +197,7 @@ def _read_processes(proc: Path) -> Iterator[Process]:
 
 
 def _names_in(folder: Path) -> tuple[str, ...]:
-    names = list_directory(folder, _MOST_ENTRIES)
+    names = list_directory(folder, _MAX_ENTRIES)
     return names.value if isinstance(names, Seen) else ()
 
 

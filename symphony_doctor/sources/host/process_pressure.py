@@ -24,7 +24,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 WAIT: Final = 2.0
 """Shortest wait for a disk that counts, in seconds."""
 
-_MOST_THREADS: Final = 10_000
+_MAX_THREADS: Final = 10_000
 _LIMIT: Final = 64 * 1024
 _GROUPS: Final = Path("sys/fs/cgroup")
 _SWITCHES: Final = lazy_pattern(r"^voluntary_ctxt_switches:\s*(\d+)$", re.MULTILINE)
@@ -122,7 +122,7 @@ def _waiting(process: Path) -> dict[str, str]:
 
 
 def _threads(process: Path) -> tuple[str, ...]:
-    names = list_directory(process / "task", _MOST_THREADS)
+    names = list_directory(process / "task", _MAX_THREADS)
     return tuple(names.value) if isinstance(names, Seen) else ()
 
 

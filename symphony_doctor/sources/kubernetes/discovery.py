@@ -41,7 +41,7 @@ _USUAL: Final = ("/opt/symphony", "/etc/symphony", "/var/lib/symphony")
 _PORTS: Final = frozenset({4222, 8080})
 """The default ports for NATS clients and for the UI."""
 
-_MOST_PODS: Final = 64
+_MAX_PODS: Final = 64
 """Most containers that are searched for a configuration."""
 
 _FIND: Final = """for f in nats.config symphony.config; do
@@ -102,10 +102,10 @@ def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
         for container in sorted(pod.spec.containers, key=_rank)
         if _may_be(pod, container)
     ]
-    for pod, _ in candidates[_MOST_PODS:]:
-        search.note(f"pod {pod.metadata.name} was not searched: more than {_MOST_PODS} pods look like Symphony")
+    for pod, _ in candidates[_MAX_PODS:]:
+        search.note(f"pod {pod.metadata.name} was not searched: more than {_MAX_PODS} pods look like Symphony")
     with ThreadPoolExecutor(8) as threads:
-        places = list(threads.map(lambda each: _places(search, kubectl, *each), candidates[:_MOST_PODS]))
+        places = list(threads.map(lambda each: _places(search, kubectl, *each), candidates[:_MAX_PODS]))
     # a pod that does not run has its files where the others of its workload have them
     known = {
         (pod.workload, container.name): found

@@ -33,7 +33,7 @@ from symphony_doctor.sources.request import Request
 
 _FORWARDING: Final = re.compile(rb"Forwarding from 127\.0\.0\.1:(\d+) -> (\d+)")
 _ADDRESS: Final = re.compile(r"127\.0\.0\.1:\d{1,5}\b")
-_MOST_PORTS: Final = 16
+_MAX_PORTS: Final = 16
 _LOOPBACK: Final = "127.0.0.1"
 
 
@@ -142,7 +142,7 @@ async def _forward(
     except TimeoutError:
         return Missing.of(Reason.TIMED_OUT, node.place, "while reading the open ports")
     # with hostNetwork, all ports of the machine are listed
-    ports = sorted(listening, key=lambda port: (port not in configured, port))[:_MOST_PORTS]
+    ports = sorted(listening, key=lambda port: (port not in configured, port))[:_MAX_PORTS]
     return await forward_ports(host, ports, environment, deadline, stack) if ports else ()
 
 

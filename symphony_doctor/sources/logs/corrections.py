@@ -21,14 +21,14 @@ from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.log import FatalLine, FatalReason, Log, LogEvent, LogKind, failed_path
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem, UnreachedError
+from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem, UnreachedError
 from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
-_MOST_DIRECTORIES: Final = 100
+_MAX_DIRECTORIES: Final = 100
 """Directories of each level of a store whose owners are compared."""
 
 _LEVELS: Final = 3
@@ -185,10 +185,10 @@ class Corrections:
     def _children(self, directories: Iterable[Path]) -> list[Path]:
         def every() -> Iterator[Path]:
             for directory in directories:
-                names = items_of(self._files.list_directory(directory, MOST_ENTRIES))
+                names = items_of(self._files.list_directory(directory, MAX_ENTRIES))
                 yield from (directory / name for name in names if name != "lost+found")
 
-        return list(islice(every(), _MOST_DIRECTORIES))
+        return list(islice(every(), _MAX_DIRECTORIES))
 
     def _named(self, text: str) -> list[Path]:
         """Return the existing parts of the path in a line, the deepest first."""

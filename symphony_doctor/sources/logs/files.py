@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from symphony_doctor.model.log import Log
 
 
-_MOST_FILES: Final = 32
-_MOST_ENTRIES: Final = 100_000
+_MAX_FILES: Final = 32
+_MAX_ENTRIES: Final = 100_000
 # nats-server's own (nats.log.2026.11.25.22.23.14.123456789), then logrotate's by date and by number
 _BY_TIME: Final = lazy_pattern(r"\.\d{4}(?:\.\d\d){5}\.\d+|-\d{8}(?:-?\d+)?")
 _BY_NUMBER: Final = lazy_pattern(r"\.(\d{1,4})")
@@ -50,7 +50,7 @@ def locate(directory: Path, configured: str, files: FileSystem = LOCAL) -> Path 
 
 def rotated(path: Path, files: FileSystem = LOCAL) -> tuple[Path, ...]:
     """Return the rotated files of a log, the newest first."""
-    names = files.list_directory(path.parent, _MOST_ENTRIES)
+    names = files.list_directory(path.parent, _MAX_ENTRIES)
     if isinstance(names, Missing):
         return ()
     by_time: list[str] = []
@@ -65,7 +65,7 @@ def rotated(path: Path, files: FileSystem = LOCAL) -> tuple[Path, ...]:
         elif numbered := _BY_NUMBER.fullmatch(rest):
             by_number.append((int(numbered[1]), name))
     newest = [*sorted(by_time, reverse=True), *(name for _, name in sorted(by_number))]
-    return tuple(path.parent / name for name in newest[:_MOST_FILES])
+    return tuple(path.parent / name for name in newest[:_MAX_FILES])
 
 
 _AT_ONCE: Final = 2.0

@@ -15,7 +15,7 @@ from symphony_doctor.sources.nats.monitoring import Connz
 FIRST_PAGE = 100
 """Connections that were closed last, of the 10,000 that a server remembers: each comes with the JWT of its client."""
 
-_MOST = 1000
+_MAX_CONNECTIONS = 1000
 _HISTORY_SECONDS = 600
 """A second page is read if the first one covers less time. Health checks alone can fill it within a minute."""
 _LONG_SECONDS = 2
@@ -49,7 +49,7 @@ async def history(ask: Ask, first: Connz) -> tuple[ClientConnection, ...] | None
     stops = [each.stop.timestamp() for each in entries if each.stop is not None]
     if len(stops) >= FIRST_PAGE and max(stops) - min(stops) < _HISTORY_SECONDS:
         more = await ask(
-            "earlier", {"state": _CLOSED, "sort": "stop", "offset": FIRST_PAGE, "limit": _MOST - FIRST_PAGE}
+            "earlier", {"state": _CLOSED, "sort": "stop", "offset": FIRST_PAGE, "limit": _MAX_CONNECTIONS - FIRST_PAGE}
         )
         if isinstance(more, Missing):
             return None
@@ -61,7 +61,7 @@ async def history(ask: Ask, first: Connz) -> tuple[ClientConnection, ...] | None
     }
     if not suspects:
         return ()
-    current = await ask("open", {"sort": "cid", "limit": _MOST})
+    current = await ask("open", {"sort": "cid", "limit": _MAX_CONNECTIONS})
     if isinstance(current, Missing):
         return None
     return tuple(each for each in (*found, *connections(current.value)) if each.host in suspects)

@@ -99,7 +99,7 @@ class Inquiry:
         reaching = self._tasks.begin("connect", self._connect_all(seconds))
         await self._settled(reaching)
         further = [
-            self._tasks.begin(("further", each), self._further(*way, each)) for each, way in self._ways().items()
+            self._tasks.begin(("further", each), self._further(*relay, each)) for each, relay in self._relays().items()
         ]
         early = answering(self._heard)
         holders, clients = await asyncio.gather(self._holders(), self._clients())
@@ -179,11 +179,11 @@ class Inquiry:
             if server_id in streams:
                 lacking |= (resolved & everywhere) - {each.account for each in streams[server_id]}
             server = answered.server.value
-            tokens = await deleted_claims(self._way(server_id), server, lacking, self._reading, deadline)
+            tokens = await deleted_claims(self._connection_to(server_id), server, lacking, self._reading, deadline)
             changed = replace(answered.server, value=replace(server, deleted_accounts=tokens))
             self._asked[server_id] = replace(answered, server=changed)
 
-    def _way(self, server_id: str) -> Connection:
+    def _connection_to(self, server_id: str) -> Connection:
         return next((each for each in self._connections if each.server_id == server_id), self._connections[0])
 
     async def _add_key_owners(self, pack: ResolverPack) -> None:
@@ -194,7 +194,7 @@ class Inquiry:
         async def add(server_id: str) -> None:
             varz = self._asked[server_id].server
             if isinstance(varz, Seen):
-                ask_server = partial(self._way(server_id).ask, server_id, is_recorded=False)
+                ask_server = partial(self._connection_to(server_id).ask, server_id, is_recorded=False)
                 connz = await ask_server("CONNZ", Connz, lambda it: it, deadline, acc=varz.value.system_account or "")
                 varz = replace(varz, value=replace(varz.value, key_owners=connected_owners(tokens, connz)))
                 self._asked[server_id] = replace(self._asked[server_id], server=varz)
@@ -221,8 +221,10 @@ class Inquiry:
             led = {key: [it for it in streams if it.account in busy] for key, streams in led.items()}
 
         async def add(key: str) -> None:
-            (varz, jsz), way = seen[key], self._way(key)
-            get = partial(way.ask, key, answer=Response, understand=lambda it: it, deadline=deadline, is_recorded=False)
+            (varz, jsz), connection = seen[key], self._connection_to(key)
+            get = partial(
+                connection.ask, key, answer=Response, understand=lambda it: it, deadline=deadline, is_recorded=False
+            )
             async with self._reading.pacer.round("SUBSZ"):
                 valid, lacking = await asyncio.gather(imports(get, tokens, busy), unsubscribed(get, key, led, busy))
             varz = replace(varz, value=replace(varz.value, imports=tuple(valid.items())))
@@ -271,9 +273,9 @@ class Inquiry:
                 self._pack = self._tasks.begin("pack", fetch_pack(connection, self._reading, within))
             self._hear(server_id, replace(heard, address=greeted.address, directory=greeted.directory))
 
-        by_way = self._tasks.has(("server", server_id))
+        was_asked = self._tasks.has(("server", server_id))
         answers = await self._asking(connection, server_id, deadline, on_answers, greeted.who)
-        if by_way and isinstance(answers.server, Missing):
+        if was_asked and isinstance(answers.server, Missing):
             # the request went through another server, which has lost its route to this one
             answers = await ask(connection, server_id, self._reading, deadline, on_answers, greeted.who)
         self._asked[server_id] = answers
@@ -284,10 +286,10 @@ class Inquiry:
         return _Reached(greeted, why)
 
     def _asking(
-        self, way: Connection, server_id: str, deadline: Deadline, tell: AnswersCallback, who: str = ""
+        self, connection: Connection, server_id: str, deadline: Deadline, tell: AnswersCallback, who: str = ""
     ) -> asyncio.Task[ServerAnswers]:
         """Start the query of a server, unless another connection has started it already."""
-        return self._tasks.begin(("server", server_id), ask(way, server_id, self._reading, deadline, tell, who))
+        return self._tasks.begin(("server", server_id), ask(connection, server_id, self._reading, deadline, tell, who))
 
     def _hear(self, server_id: str, heard: ServerAnswers) -> None:
         if isinstance(heard.server, Seen):
@@ -302,22 +304,22 @@ class Inquiry:
         await asyncio.wait({every, heard}, return_when=asyncio.FIRST_COMPLETED)
         await asyncio.wait({every}, timeout=SETTLED)
 
-    def _ways(self) -> dict[str, tuple[Connection, str]]:
+    def _relays(self) -> dict[str, tuple[Connection, str]]:
         """Return the servers without a direct connection: by id, a connection that has a route there, and the name."""
         reached = {connection.server_id for connection in self._connections}
-        ways: dict[str, tuple[Connection, str]] = {}
+        relays: dict[str, tuple[Connection, str]] = {}
         for connection in self._connections:
             heard = self._heard.get(connection.server_id)
             for route in heard.routes.value if heard and isinstance(heard.routes, Seen) else ():
                 if route.remote_id not in reached:
-                    ways.setdefault(route.remote_id, (connection, route.remote_name))
-        return ways
+                    relays.setdefault(route.remote_id, (connection, route.remote_name))
+        return relays
 
-    async def _further(self, way: Connection, name: str, server_id: str) -> None:
+    async def _further(self, connection: Connection, name: str, server_id: str) -> None:
         deadline = self._reading.pacer.deadline(self._seconds)
-        if way.names is not None:
-            way.names[server_id] = name
-        answers = await self._asking(way, server_id, deadline, lambda heard: self._hear(server_id, heard))
+        if connection.names is not None:
+            connection.names[server_id] = name
+        answers = await self._asking(connection, server_id, deadline, lambda heard: self._hear(server_id, heard))
         if answers.is_unanswered and server_id not in self._greeted:
             answers = await self._refusal(server_id, deadline) or answers
         self._asked.setdefault(server_id, replace(answers, routed_as=name))

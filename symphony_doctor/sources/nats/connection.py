@@ -45,7 +45,7 @@ logging.getLogger("nats").propagate = False
 logging.getLogger("asyncio").addFilter(lambda record: "eof_received" not in record.getMessage())
 
 
-MOST = 256 * 1024 * 1024
+MAX_RECEIVED_BYTES = 256 * 1024 * 1024
 """Most bytes that one connection may receive per diagnosis. 50,000 streams with their configuration need a quarter."""
 
 _PING_VARZ = "$SYS.REQ.SERVER.PING.VARZ"
@@ -61,18 +61,18 @@ _next_login: dict[str | None, float] = {}
 
 
 class _Bounded(DoctorTransport):
-    """A transport that aborts after ``MOST`` received bytes, because nats-py buffers without a limit."""
+    """A transport that aborts after ``MAX_RECEIVED_BYTES`` received bytes, because nats-py buffers without a limit."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.left = MOST
+        self.left = MAX_RECEIVED_BYTES
 
     async def read(self, buffer_size: int) -> bytes:
         data = bytes(await super().read(buffer_size))
         self.left -= len(data)
         if self.left < 0:
             self.abort()  # not every version of the client closes it then
-            raise ConnectionAbortedError(f"more than {MOST:,} bytes")
+            raise ConnectionAbortedError(f"more than {MAX_RECEIVED_BYTES:,} bytes")
         return data
 
     def abort(self) -> None:
@@ -120,9 +120,9 @@ class _Client(Client):
                 task.cancel()
 
     def reset_bound(self) -> None:
-        """Reset the limit of received bytes to ``MOST``."""
+        """Reset the limit of received bytes to ``MAX_RECEIVED_BYTES``."""
         for each in self._bounded:
-            each.left = MOST
+            each.left = MAX_RECEIVED_BYTES
 
     def forget_seed(self) -> None:
         """Forget the nkey seed, which the client would keep as long as the connection lasts."""

@@ -25,7 +25,7 @@ from symphony_doctor.sources.files.reading import list_directory, read_text
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, checked_tls, creds_file, nkey_file
 
 _LIMIT = 1024 * 1024
-_MOST_CONTEXTS = 1000
+_MAX_CONTEXTS = 1000
 _NSC_SECONDS = 10
 
 _VARIABLES = {
@@ -121,7 +121,7 @@ def selected_context(environment: Mapping[str, str]) -> str:
 def saved_contexts(environment: Mapping[str, str]) -> tuple[tuple[str, tuple[str, ...]], ...]:
     """Return the saved contexts that can be read, by name, each with its servers."""
     found = []
-    listed = list_directory(_folder(environment) / "context", _MOST_CONTEXTS)
+    listed = list_directory(_folder(environment) / "context", _MAX_CONTEXTS)
     for file in listed.value if isinstance(listed, Seen) else ():
         name = file.removesuffix(".json")
         try:

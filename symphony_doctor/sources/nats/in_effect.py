@@ -14,8 +14,8 @@ from symphony_doctor.model.identity import Share, Token
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.subjects import own_subjects
 
-MOST_ACCOUNTS: Final = 8
-MOST_SUBJECTS: Final = 5000
+MAX_ACCOUNTS: Final = 8
+MAX_SUBJECTS: Final = 5000
 """Subscriptions that are read of one account, or of the routes. ROUTEZ can only list those of all accounts."""
 
 
@@ -48,7 +48,7 @@ async def imports(ask: Ask, tokens: Sequence[Token], busy: Collection[str]) -> d
     """Return the imports of some accounts: first those with unusual ones, with clients, and with the newest JWTs."""
     alike = Counter(each.shares for each in tokens)
     ranked = sorted(tokens, key=lambda it: (alike[it.shares], it.subject not in busy, -(it.issued_at or 0), it.subject))
-    keys = [each.subject for each in ranked if each.imports][:MOST_ACCOUNTS]
+    keys = [each.subject for each in ranked if each.imports][:MAX_ACCOUNTS]
     return {
         key: tuple(sorted(Share(it.type, it.subject, it.account) for it in found.imports if not it.invalid))
         for key, seen in zip(keys, await asyncio.gather(*(ask("ACCOUNTZ", account=key) for key in keys)), strict=True)
@@ -63,17 +63,17 @@ async def unsubscribed(
     """Return ``JetStream.unsubscribed``. ``led`` has the streams with subjects by the id of their leader."""
     # the subjects of a bucket never change, and most faults follow a change
     own = sorted(led[server_id], key=lambda it: (it.config.name.startswith(("KV_", "OBJ_")), it.account not in busy))
-    keys = list(dict.fromkeys(each.account for each in own))[:MOST_ACCOUNTS]
-    requests = (ask("SUBSZ", account=key, subscriptions=True, limit=MOST_SUBJECTS) for key in keys)
+    keys = list(dict.fromkeys(each.account for each in own))[:MAX_ACCOUNTS]
+    requests = (ask("SUBSZ", account=key, subscriptions=True, limit=MAX_SUBJECTS) for key in keys)
     routez, *responses = await asyncio.gather(ask("ROUTEZ"), *requests)
     streams, known = list[StreamState](), set[tuple[str, ...]]()
     for key, seen in zip(keys, responses, strict=True):
         if isinstance(seen, Missing):
             return seen
-        if len(seen.value.subscriptions_list) < MOST_SUBJECTS:
+        if len(seen.value.subscriptions_list) < MAX_SUBJECTS:
             streams += (each for each in own if each.account == key)
             known |= {(key, each.subject) for each in seen.value.subscriptions_list}
-    if isinstance(routez, Seen) and 0 < sum(each.subscriptions for each in routez.value.routes or ()) <= MOST_SUBJECTS:
+    if isinstance(routez, Seen) and 0 < sum(each.subscriptions for each in routez.value.routes or ()) <= MAX_SUBJECTS:
         routez = await ask("ROUTEZ", subscriptions_detail=True)
         routes = routez.value.routes or () if isinstance(routez, Seen) else ()
         streams += (each for remote in {route.remote_id for route in routes} for each in led.get(remote, ()))

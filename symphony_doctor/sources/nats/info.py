@@ -31,7 +31,7 @@ from symphony_doctor.sources.nats.refusals import stated_refusal
 T_co = TypeVar("T_co", covariant=True)
 T = TypeVar("T", bound=Struct)
 
-MOST = 64 * 1024
+MAX_LINE_BYTES = 64 * 1024
 """Bytes of a greeting that are read; a server's own is below 4 KB plus its connect_urls."""
 
 PATIENCE = 0.5
@@ -151,7 +151,7 @@ async def _plain(host: str, port: int, deadline: Deadline, understand: Understan
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
-            reader, writer = await open_connection(host, port, limit=MOST)
+            reader, writer = await open_connection(host, port, limit=MAX_LINE_BYTES)
     except TimeoutError:
         return _silent(Missing.of(Reason.CONNECT_TIMED_OUT, where))
     except (OSError, UnicodeError, OverflowError) as error:
@@ -196,7 +196,7 @@ async def _tls_first(
     where = format_address(host, port)
     try:
         async with asyncio.timeout(deadline.remaining):
-            reader, writer = await open_connection(host, port, limit=MOST)
+            reader, writer = await open_connection(host, port, limit=MAX_LINE_BYTES)
     except (OSError, ValueError):
         return None
     try:
@@ -218,7 +218,7 @@ async def _inside(
     try:
         # a server that requires a client certificate closes the connection now, without INFO
         async with asyncio.timeout(left / 2):
-            line = await stream.readline(MOST)
+            line = await stream.readline(MAX_LINE_BYTES)
     except TimeoutError:
         # a busy server can need as long for its INFO as for the handshake
         if left / 2 < PATIENCE + at_first - left:

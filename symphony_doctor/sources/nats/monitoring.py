@@ -28,7 +28,7 @@ Time: TypeAlias = Annotated[datetime, msgspec.Meta(tz=True)]
 Whole: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 """A signed 64-bit integer. JSON allows larger numbers, which a report could not encode."""
 
-_MOST = 2**64 - 1
+_MAX_UINT64 = 2**64 - 1
 
 _DURATION = lazy_pattern(r"(?:(\d{1,9})h)?(?:(\d{1,2})m(?!s))?(\d{1,3}(?:\.\d{1,9})?)(s|ms|µs|ns)")
 _SECONDS = {"s": 1.0, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
@@ -36,7 +36,7 @@ _SECONDS = {"s": 1.0, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
 
 def counted(number: int) -> int:
     """Clamp a counter to the unsigned 64-bit range. A counter that underflowed on the server stays very large."""
-    return number if 0 <= number <= _MOST else min(max(number, 0), _MOST)
+    return number if 0 <= number <= _MAX_UINT64 else min(max(number, 0), _MAX_UINT64)
 
 
 class Identified(msgspec.Struct):

@@ -19,7 +19,7 @@ from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.http_client import NotHttpError, get
 from symphony_doctor.sources.nats import monitoring
-from symphony_doctor.sources.nats.connection import MOST
+from symphony_doctor.sources.nats.connection import MAX_RECEIVED_BYTES
 from symphony_doctor.sources.nats.credentials import Tls
 from symphony_doctor.sources.nats.finder import ServerFinder, brief
 from symphony_doctor.sources.nats.resolver import AccountStatz
@@ -62,7 +62,9 @@ class MonitoringPort:
         try:
             # the health check has its result in the body, whatever the status
             body = (
-                await get(self._address.host, self._address.port, path, deadline, most=MOST, tls=self._context)
+                await get(
+                    self._address.host, self._address.port, path, deadline, most=MAX_RECEIVED_BYTES, tls=self._context
+                )
             ).body
             found = msgspec.json.decode(body, type=answer)
         except TimeoutError:

@@ -48,11 +48,11 @@ class Profiles(Struct):
             # a dead host would cost another timeout
             if not own and not any(isinstance(each, Seen) for each in _responses(answers)):
                 return
-            way = (own or connections)[0]
+            connection = (own or connections)[0]
             for name in _OPTIONS if self.is_asked else (GOROUTINES,) if _is_stalled(answers) else ():
                 deadline = Deadline.after(seconds + CPU_SECONDS * ("duration" in _OPTIONS[name]))
                 options = _OPTIONS[name]
-                found = await way.ask(
+                found = await connection.ask(
                     server_id, "PROFILEZ", _Profilez, _content, deadline, is_recorded=False, **options
                 )
                 self.found[server_id, name] = found if isinstance(found, Missing) else found.value

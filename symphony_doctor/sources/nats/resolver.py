@@ -207,12 +207,14 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
     return ResolverPack(Seen(tokens, "CLAIMS.PACK", read_at=time.time()))
 
 
-async def complete_pack(pack: ResolverPack, listed: Collection[str], way: Connection, reading: Reading) -> ResolverPack:
+async def complete_pack(
+    pack: ResolverPack, listed: Collection[str], connection: Connection, reading: Reading
+) -> ResolverPack:
     """Add the JWTs of ``listed`` accounts that the pack lacks: it can come from the very resolver that has lost one."""
     if isinstance(pack.tokens, Missing):
         return pack
     keys = sorted(filter(is_account_key, {*listed} - {each.subject for each in pack.tokens.value}))[:UNRESOLVED]
-    lookups = (way.gather(f"$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP", any, Deadline.after(1.0)) for key in keys)
+    lookups = (connection.gather(f"$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP", any, Deadline.after(1.0)) for key in keys)
     found = (reading.token(each[-1].decode("ascii", "replace")) for each in await asyncio.gather(*lookups) if each)
     tokens = (each for each in found if isinstance(each, Token) and each.subject in keys)
     return ResolverPack(replace(pack.tokens, value=(*pack.tokens.value, *tokens)))

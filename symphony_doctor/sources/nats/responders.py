@@ -15,10 +15,10 @@ from symphony_doctor.sources.nats.closed import Ask
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.sources.nats.monitoring import Connz, ConnzEntry
 
-MOST_CLIENTS: Final = 500
+MAX_CLIENTS: Final = 500
 """Connections that are read: each comes with the JWT of its client."""
 
-MOST_SUBSCRIPTIONS: Final = 20_000
+MAX_SUBSCRIPTIONS: Final = 20_000
 
 _DISCOVERY: Final = "$SRV."
 """A service of the NATS service API subscribes to subjects with this prefix."""
@@ -34,9 +34,9 @@ async def read(ask: Ask, largest: Evidence[Connz]) -> Evidence[tuple[Responder, 
     total, first = largest.value.total, next(iter(largest.value.connections or ()), ConnzEntry())
     if first.subscriptions <= 0 or (total == 1 and first.name == OWN_NAME):
         return Seen((), "CONNZ")
-    limit = min(MOST_CLIENTS, MOST_SUBSCRIPTIONS // first.subscriptions)
+    limit = min(MAX_CLIENTS, MAX_SUBSCRIPTIONS // first.subscriptions)
     if not limit:
-        return Missing.of(Reason.NOT_READ, "CONNZ", f"has a client with more than {MOST_SUBSCRIPTIONS:,} subscriptions")
+        return Missing.of(Reason.NOT_READ, "CONNZ", f"has a client with more than {MAX_SUBSCRIPTIONS:,} subscriptions")
     found = await ask("busiest", {"sort": "msgs_to", "limit": limit, "auth": True, "subscriptions_detail": True})
     if isinstance(found, Missing):
         return found

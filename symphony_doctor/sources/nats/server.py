@@ -33,10 +33,10 @@ V = TypeVar("V")
 PAGE = 256
 """Accounts in one page of JSZ: the server holds a lock while it makes one."""
 
-MOST_CONSUMERS = 10_000
+MAX_CONSUMERS = 10_000
 """Most consumers that are requested from one server. That many cost it 0.3 s and 6 MB."""
 
-MOST_LOGS = 4
+MAX_LOGS = 4
 """Most accounts whose Raft groups are requested from one server, and most Raft logs that are kept."""
 
 MUCH_WRITTEN = 32 * 2**20
@@ -47,12 +47,12 @@ _Selection = dict[str, Any]
 
 _ALL = 2**31 - 1
 _USUAL_MESSAGE = 1024
-_MOST_HEALTH_CHECKS = 3
+_MAX_HEALTH_CHECKS = 3
 _RETRY_PAUSE = 0.2
 
 
-class Way(Protocol):
-    """A way to the monitoring endpoints of servers: a connection of the system account, or an HTTP port."""
+class MonitoringTransport(Protocol):
+    """Access to the monitoring endpoints of servers: a connection of the system account, or an HTTP port."""
 
     async def ask(
         self,
@@ -69,7 +69,7 @@ class Way(Protocol):
 
 
 async def ask(
-    way: Way,
+    transport: MonitoringTransport,
     server_id: str,
     reading: Reading,
     deadline: Deadline,
@@ -90,36 +90,36 @@ async def ask(
 
     async def itself() -> tuple[Evidence[Server], Evidence[tuple[Route, ...]]]:
         found = await asyncio.gather(
-            way.ask(server_id, "VARZ", answers.Varz, read_varz, deadline),
-            way.ask(server_id, "ROUTEZ", answers.Routez, answers.routes, deadline),
+            transport.ask(server_id, "VARZ", answers.Varz, read_varz, deadline),
+            transport.ask(server_id, "ROUTEZ", answers.Routez, answers.routes, deadline),
         )
         tell(ServerAnswers("", server=found[0], routes=found[1]))
         return found
 
     (server, routes), meta_group, health, (lost, services, connections), jetstream = await asyncio.gather(
         itself(),
-        _meta_group(way, server_id, deadline),
-        _health(way, server_id, reading.pacer, deadline),
-        _connections(way, server_id, reading, deadline),
+        _meta_group(transport, server_id, deadline),
+        _health(transport, server_id, reading.pacer, deadline),
+        _connections(transport, server_id, reading, deadline),
         # last, because a server handles requests in order, and this one is the slowest
-        _current_jetstream(way, server_id, reading, deadline, who or f"server {server_id[:8]}"),
+        _current_jetstream(transport, server_id, reading, deadline, who or f"server {server_id[:8]}"),
     )
     if isinstance(server, Seen):
         server = replace(server, value=replace(server.value, **connections))
     if isinstance(jetstream, Seen):
         jetstream = replace(jetstream, value=replace(jetstream.value, responders=services))
     if isinstance(server, Seen) and isinstance(jetstream, Seen):
-        logs = await _raft_logs(way, server_id, jetstream.value, reading.pacer, deadline)
+        logs = await _raft_logs(transport, server_id, jetstream.value, reading.pacer, deadline)
         server = replace(server, value=replace(server.value, raft_logs=logs))
     return ServerAnswers(
         "", server=server, routes=routes, jetstream=jetstream, meta_group=meta_group, health=health, lost_clients=lost
     )
 
 
-async def _health(way: Way, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[Health]:
-    for _ in range(_MOST_HEALTH_CHECKS):
+async def _health(transport: MonitoringTransport, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[Health]:
+    for _ in range(_MAX_HEALTH_CHECKS):
         async with pacer.round("HEALTHZ"):
-            found = await way.ask(server_id, "HEALTHZ", answers.Healthz, _itself, deadline, details=True)
+            found = await transport.ask(server_id, "HEALTHZ", answers.Healthz, _itself, deadline, details=True)
         if isinstance(found, Missing):
             return found
         if answers.was_checked(found.value):
@@ -128,14 +128,14 @@ async def _health(way: Way, server_id: str, pacer: Pacer, deadline: Deadline) ->
 
 
 async def _connections(
-    way: Way, server_id: str, reading: Reading, deadline: Deadline
+    transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline
 ) -> tuple[Evidence[tuple[LostClient, ...]], Evidence[tuple[Responder, ...]], dict[str, Any]]:
     """Return the lost clients, the responders, and the fields of ``Server`` that come from CONNZ."""
     pages: dict[str, Evidence[answers.Connz]] = {}
 
     async def request(name: str, query: dict[str, Any]) -> Evidence[answers.Connz]:
         async with reading.pacer.round(("CONNZ", name)):
-            page = await way.ask(server_id, "CONNZ", answers.Connz, _itself, deadline, is_recorded=False, **query)
+            page = await transport.ask(server_id, "CONNZ", answers.Connz, _itself, deadline, is_recorded=False, **query)
         return pages.setdefault(name, page)
 
     first, largest, _ = await asyncio.gather(*(request(*each) for each in closed.FIRST_REQUESTS.items()))
@@ -151,22 +151,24 @@ _Raftz = dict[str, dict[str, answers.RaftGroup]]
 _RaftzLogs = dict[str, dict[str, answers.RaftGroupLog]]
 
 
-async def _raft_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[answers.RaftGroup | None]:
+async def _raft_group(
+    transport: MonitoringTransport, server_id: str, deadline: Deadline
+) -> Evidence[answers.RaftGroup | None]:
     """Return the meta group as RAFTZ has it; ``None`` if the server has none."""
 
     def meta(raftz: _Raftz) -> answers.RaftGroup | None:
         return next((account["_meta_"] for account in raftz.values() if "_meta_" in account), None)
 
-    return await way.ask(server_id, "RAFTZ", _Raftz, meta, deadline, group="_meta_")
+    return await transport.ask(server_id, "RAFTZ", _Raftz, meta, deadline, group="_meta_")
 
 
-async def _meta_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
+async def _meta_group(transport: MonitoringTransport, server_id: str, deadline: Deadline) -> Evidence[MetaGroup]:
     """Return the meta group. If committed entries are not applied yet, poll briefly to see whether it is stuck."""
     first: answers.RaftGroup | None = None
     last: Evidence[MetaGroup] = NOT_ASKED
     asked_at = time.time()
     async for _ in poll(min(timing.REPLICATION, deadline.remaining / 2), _RETRY_PAUSE):
-        found = await _raft_group(way, server_id, deadline)
+        found = await _raft_group(transport, server_id, deadline)
         if isinstance(found, Missing):
             return found if first is None else Seen(answers.meta_group(first), "RAFTZ", read_at=asked_at)
         group = found.value
@@ -181,7 +183,7 @@ async def _meta_group(way: Way, server_id: str, deadline: Deadline) -> Evidence[
 
 
 async def _raft_logs(
-    way: Way, server_id: str, jetstream: JetStream, pacer: Pacer, deadline: Deadline
+    transport: MonitoringTransport, server_id: str, jetstream: JetStream, pacer: Pacer, deadline: Deadline
 ) -> tuple[RaftLog, ...] | None:
     """Return the largest Raft logs. RAFTZ covers one account at a time, so only the busiest are requested."""
     written = Counter[str]()
@@ -191,34 +193,34 @@ async def _raft_logs(
             size = stream.stored_bytes // stream.messages if stream.messages else _USUAL_MESSAGE
             written[stream.account] += stream.last_sequence * size
     logs: list[RaftLog] = []
-    for number, (account, size) in enumerate(written.most_common(MOST_LOGS)):
+    for number, (account, size) in enumerate(written.most_common(MAX_LOGS)):
         if size < MUCH_WRITTEN:
             break
         async with pacer.round(("RAFTZ", number)):
-            found = await way.ask(
+            found = await transport.ask(
                 server_id, "RAFTZ", _RaftzLogs, answers.raft_logs, deadline, is_recorded=False, account=account
             )
         if isinstance(found, Missing):
             return None
         logs += found.value
-    return tuple(sorted(logs, key=lambda each: (-each.stored_bytes, each.group))[:MOST_LOGS])
+    return tuple(sorted(logs, key=lambda each: (-each.stored_bytes, each.group))[:MAX_LOGS])
 
 
 async def _current_jetstream(
-    way: Way, server_id: str, reading: Reading, deadline: Deadline, who: str
+    transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline, who: str
 ) -> Evidence[JetStream]:
     """Return the streams. A session asks for their configurations only after the meta group has applied a change."""
-    ask_for = partial(_jetstream, way, server_id, reading, deadline, who)
+    ask_for = partial(_jetstream, transport, server_id, reading, deadline, who)
     new_pages = partial(jsz.JszPages, reading.stream_config, earlier=reading.earlier_streams(server_id))
     if reading.session is None:
         return await ask_for(new_pages())
-    index = await _applied_index(way, server_id, deadline)
+    index = await _applied_index(transport, server_id, deadline)
     known = reading.session.configs.get(server_id)
     if known is not None and known.index == index:
         pages = new_pages(known.configs)
         found = await ask_for(pages)
         # if the index is unknown now, the server would not respond to a second JSZ either
-        if not pages.lacks_configs and await _applied_index(way, server_id, deadline) in {index, None}:
+        if not pages.lacks_configs and await _applied_index(transport, server_id, deadline) in {index, None}:
             return found
     found = await ask_for(new_pages())
     if index is not None and index > 0 and isinstance(found, Seen) and found.lacking is None:
@@ -227,12 +229,12 @@ async def _current_jetstream(
     return found
 
 
-async def _applied_index(way: Way, server_id: str, deadline: Deadline) -> int | None:
+async def _applied_index(transport: MonitoringTransport, server_id: str, deadline: Deadline) -> int | None:
     """Return the last entry of the meta group that a server has applied; ``None`` if that is unknown.
 
     Return -1 while it applies further entries, because its stream configurations then match no single index.
     """
-    found = await _raft_group(way, server_id, deadline)
+    found = await _raft_group(transport, server_id, deadline)
     group = found.value if isinstance(found, Seen) else None
     if group is None or not group.applied:
         return None
@@ -240,7 +242,7 @@ async def _applied_index(way: Way, server_id: str, deadline: Deadline) -> int | 
 
 
 async def _jetstream(
-    way: Way, server_id: str, reading: Reading, deadline: Deadline, who: str, pages: jsz.JszPages
+    transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline, who: str, pages: jsz.JszPages
 ) -> Evidence[JetStream]:
     """Read JSZ page by page. If a page fails, return the earlier pages as partial evidence."""
     asked: list[tuple[_Selection, list[str]]] = []
@@ -250,7 +252,7 @@ async def _jetstream(
         of = f" of {max(1, -(-pages.total // PAGE))}" if number > 1 else ""
         with reading.control.telling(who, f"reading JSZ page {number}{of}"):
             async with reading.pacer.round(("streams", number)):
-                return await way.ask(
+                return await transport.ask(
                     server_id, "JSZ", jsz.Jsz, _itself, deadline,
                     accounts=True, streams=True, config=pages.needs_configs, raft=True, **selection,
                 )  # fmt: skip
@@ -260,7 +262,7 @@ async def _jetstream(
     keys = page.value.account_keys if isinstance(page, Seen) else []
     if len(keys) == PAGE and keys != sorted(keys):
         # 2.10, 2.11.0 and 2.11.1 sort only if the offset is not 0: the first account is asked for by its key
-        every = await way.ask(
+        every = await transport.ask(
             server_id, "JSZ", jsz.Jsz, _itself, deadline, is_recorded=False, accounts=True, limit=_ALL
         )
         if isinstance(every, Missing):
@@ -271,7 +273,7 @@ async def _jetstream(
         asked.append((selection, page.value.account_keys))
         is_last = pages.add(page.value) < PAGE and "offset" in selection
         if is_last or pages.accounts >= page.value.total > 0:
-            whole = await _with_consumers(way, server_id, pages.jetstream(), asked, reading, deadline)
+            whole = await _with_consumers(transport, server_id, pages.jetstream(), asked, reading, deadline)
             return Seen(whole, "JSZ", read_at=read_at)
         selection = {"offset": pages.accounts, "limit": PAGE}
         page = await read(selection)
@@ -285,7 +287,7 @@ async def _jetstream(
 
 
 async def _with_consumers(
-    way: Way,
+    transport: MonitoringTransport,
     server_id: str,
     found: JetStream,
     pages: list[tuple[_Selection, list[str]]],
@@ -296,17 +298,17 @@ async def _with_consumers(
     counts = Counter[str]()
     for stream in found.streams:
         counts[stream.account] += stream.consumers
-    left, every, lacking = MOST_CONSUMERS, list[Consumer](), None
+    left, every, lacking = MAX_CONSUMERS, list[Consumer](), None
     for number, (selection, accounts) in enumerate(pages):
         count = sum(counts[each] for each in accounts)
         if not count:
             continue
         if count > left:
-            lacking = Missing.of(Reason.NOT_READ, "JSZ", f"has more than {MOST_CONSUMERS:,} consumers")
+            lacking = Missing.of(Reason.NOT_READ, "JSZ", f"has more than {MAX_CONSUMERS:,} consumers")
             continue
         left -= count
         async with reading.pacer.round(("consumers", number)):
-            page = await way.ask(
+            page = await transport.ask(
                 server_id, "JSZ", jsz.JszConsumers, _itself, deadline,
                 accounts=True, streams=True, config=True, consumer=True, **selection,
             )  # fmt: skip

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Flaw, Token
-from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem
+from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 from symphony_doctor.sources.files.partial_read import PartialRead, Reading, partly
 from symphony_doctor.sources.node.store import AGAIN
 from symphony_doctor.sources.node.tokens import TokenReader
@@ -21,7 +21,7 @@ SMALL_LIMIT: Final = 1024 * 1024
 """Bytes of a JWT; nats-server refuses larger ones."""
 
 _DELETED: Final = ".jwt.deleted"
-_MOST_DELETED: Final = 200
+_MAX_DELETED: Final = 200
 
 
 class ResolverDirectory(PartialRead):
@@ -69,7 +69,7 @@ class ResolverDirectory(PartialRead):
     def _read(self, mine: Reading) -> None:
         if not isinstance(self._names, Seen):
             # the listing is never skipped as hung, because nothing can be read without it
-            names = self.files.list_directory(self.directory, MOST_ENTRIES)
+            names = self.files.list_directory(self.directory, MAX_ENTRIES)
             if isinstance(names, Missing):
                 self._names = names
                 return
@@ -96,7 +96,7 @@ class ResolverDirectory(PartialRead):
         """Return the JWTs that a resolver keeps of deleted accounts."""
         found = (
             self._read_token(each.value)
-            for each in self.files.read_files(self.directory, names[:_MOST_DELETED], SMALL_LIMIT)
+            for each in self.files.read_files(self.directory, names[:_MAX_DELETED], SMALL_LIMIT)
             if isinstance(each, Seen)
         )
         return tuple(each for each in found if isinstance(each, Token))

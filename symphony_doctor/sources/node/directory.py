@@ -57,7 +57,7 @@ FindEnvironment = Callable[[], Mapping[str, str]]
 FindInstance = Callable[[], Instance | None]
 """Returns the unit and the process of the node."""
 
-_MOST_ENTRIES = 10_000
+_MAX_ENTRIES = 10_000
 _NO_INSTANCE = Missing.of(Reason.LACKS, detail="unit or process of the node", name="the host")
 
 
@@ -298,7 +298,7 @@ class NodeReader:
     def _find_kept_copy(self) -> None:
         """Note whether `fix` has replaced symphony.config, and kept the former file."""
         path = self.node.symphony_config
-        names = self.files.list_directory(path.parent, _MOST_ENTRIES)
+        names = self.files.list_directory(path.parent, _MAX_ENTRIES)
         if isinstance(self._symphony, Seen) and isinstance(names, Seen):
             was_repaired = any(name.startswith(f"{path.name}.before-") for name in names.value)
             self._symphony = replace(self._symphony, value=replace(self._symphony.value, was_repaired=was_repaired))

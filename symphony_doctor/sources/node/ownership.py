@@ -11,7 +11,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.instance import DeniedData
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
-from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem
+from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.files.tree import Tree
 
@@ -22,7 +22,7 @@ _IN_STORE: Final = lazy_pattern(
 """The paths that a server uses in its store. Copies and notes of an operator have other names."""
 
 _IN_RESOLVER: Final = lazy_pattern(r"(?:A[A-Z2-7]{55}\.jwt)?")
-_MOST_TIMES: Final = 5
+_MAX_TIMES: Final = 5
 """Entries whose time of change is read."""
 
 
@@ -67,13 +67,13 @@ def _is_denied(entry: Entry, user: int) -> bool:
 
 def _holds_only_store(store_dir: Path, files: FileSystem) -> bool:
     """Tell whether a store_dir is not shared with other programs, as /var/lib is."""
-    listing = files.list_directory(store_dir, MOST_ENTRIES)
+    listing = files.list_directory(store_dir, MAX_ENTRIES)
     names = [name for name in items_of(listing) if name != "lost+found"]
     return all(name.startswith("jetstream") for name in names) and (bool(names) or store_dir.name == "storage")
 
 
 def _summary(directory: Path, tree: Tree, denied: list[str], files: FileSystem) -> DeniedData:
     real = files.resolve(directory)
-    times = [files.changed_at(real / path) for path in denied[:_MOST_TIMES]]
+    times = [files.changed_at(real / path) for path in denied[:_MAX_TIMES]]
     known_times = [time for time in times if time is not None]
     return DeniedData(str(real), str(real / denied[0]), tree.entries[denied[0]].user, min(known_times, default=None))

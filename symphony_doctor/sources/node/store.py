@@ -20,7 +20,7 @@ from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.jetstream import Disk, Position, Store, StreamDirectory, UnusedStore
 from symphony_doctor.model.names import is_account_key
-from symphony_doctor.sources.files.file_system import MOST_ENTRIES, AccountStreams, FileSystem
+from symphony_doctor.sources.files.file_system import MAX_ENTRIES, AccountStreams, FileSystem
 from symphony_doctor.sources.files.partial_read import PartialRead, Reading, partly
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
@@ -50,7 +50,7 @@ _TRIES: Final = 2
 
 def unused_stores(folder: Path, used: Path | None, files: FileSystem) -> tuple[UnusedStore, ...]:
     """Find stores beside the one that is used: in a node's directory, and in each directory in it."""
-    names = files.list_directory(folder, MOST_ENTRIES)
+    names = files.list_directory(folder, MAX_ENTRIES)
     if isinstance(names, Missing):
         return ()
     # an interrupted copy leaves a directory with the suffix .part
@@ -63,11 +63,11 @@ def unused_stores(folder: Path, used: Path | None, files: FileSystem) -> tuple[U
 
 def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
     """Return the streams in a store that no nats.config names; ``None`` where there are none."""
-    accounts = files.list_directory(path, MOST_ENTRIES)
+    accounts = files.list_directory(path, MAX_ENTRIES)
     every: list[tuple[str, str]] = []
     for account in accounts.value if isinstance(accounts, Seen) else ():
         if is_account_key(account):
-            streams = files.list_directory(f"{path}/{account}/streams", MOST_ENTRIES)
+            streams = files.list_directory(f"{path}/{account}/streams", MAX_ENTRIES)
             every += ((account, name) for name in (streams.value if isinstance(streams, Seen) else ()))
     if not every:
         return None
@@ -85,7 +85,7 @@ def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
 
 def last_record(folder: str, files: FileSystem) -> Record | None:
     """Return the last message of a stream, ``None`` where it cannot be read."""
-    names = files.list_directory(folder, MOST_ENTRIES)
+    names = files.list_directory(folder, MAX_ENTRIES)
     for name in reversed(block_names(names.value) if isinstance(names, Seen) else ()):
         block = files.read_file(f"{folder}/{name}", LARGEST_BLOCK)
         if isinstance(block, Missing):
@@ -240,7 +240,7 @@ class StoreDirectory(PartialRead):
 
     def _list(self) -> Evidence[tuple[str, ...]]:
         self.files.read_ahead(self.path)
-        names = self.files.list_directory(self.path, MOST_ENTRIES)
+        names = self.files.list_directory(self.path, MAX_ENTRIES)
         if isinstance(names, Seen):
             return replace(names, value=self._read_config.once(names.value))
         if names.is_absence and self.files.kind(self.path.parent) == "directory":
@@ -270,7 +270,7 @@ class StoreDirectory(PartialRead):
         """Read the streams of an account, and skip those that hung before."""
         if account not in self._silent_after:
             return self.files.read_streams(folder, META_LIMIT)
-        names = self.files.list_directory(folder, MOST_ENTRIES)
+        names = self.files.list_directory(folder, MAX_ENTRIES)
         if isinstance(names, Missing):
             return names
         silent = {next((each for each in names.value if each > name), "") for name in self._silent_after[account]}
@@ -325,7 +325,7 @@ class StoreDirectory(PartialRead):
                 yield replace(again, is_empty=is_empty)
 
     def _has_messages(self, path: str) -> bool:
-        names = self.files.list_directory(f"{path}/msgs", MOST_ENTRIES)
+        names = self.files.list_directory(f"{path}/msgs", MAX_ENTRIES)
         return any(each.endswith(".blk") for each in names.value) if isinstance(names, Seen) else not names.is_absence
 
 

@@ -28,16 +28,16 @@ from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.reason import Reason
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.files.file_system import MOST_ENTRIES, FileSystem, UnreachedError
+from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem, UnreachedError
 from symphony_doctor.sources.node.store import LARGEST_BLOCK, META_LIMIT, SAMPLE, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
 _SMALL: Final = 64 * 1024
 _LARGEST_SNAPSHOT: Final = 64 * 1024 * 1024
-_MOST_STREAMS: Final = 1000
+_MAX_STREAMS: Final = 1000
 """Streams whose consumers are listed."""
-_MOST_STORES: Final = 8
+_MAX_STORES: Final = 8
 """Further stores that a log can name."""
 _GROUP: Final = lazy_pattern(r"[\w-]{1,64}")
 """The name of a Raft group, which is that of a directory."""
@@ -162,7 +162,7 @@ async def _reconciled(
             return node
         held, peer = {(each.account, each.name): each for each in listed.value}, peer_id(node.server_name)
         own = {(each.account, each.stream): each for each in assigned if each.storage == "file" and peer in each.peers}
-        doubtful = sorted(held.keys() ^ own.keys() if adds else held.keys() - own.keys())[:_MOST_STREAMS]
+        doubtful = sorted(held.keys() ^ own.keys() if adds else held.keys() - own.keys())[:_MAX_STREAMS]
         if not doubtful:
             return node
         await asyncio.sleep(_APPLIED_WITHIN)
@@ -269,7 +269,7 @@ def _position(store: Store, account: str, stream: str, files: FileSystem) -> Pos
 
 def _last_or_empty(folder: str, files: FileSystem) -> raft_state.Record | None:
     """Return the last record of a stream or a Raft log: sequence 0 if it is empty, ``None`` if it is unreadable."""
-    names = files.list_directory(folder, MOST_ENTRIES)
+    names = files.list_directory(folder, MAX_ENTRIES)
     if isinstance(names, Missing):
         return None
     for name in reversed(block_names(names.value)):
@@ -341,8 +341,8 @@ def _consumers(node: NodeFiles, files: FileSystem, known: Container[tuple[str, s
     path = node.store.get().path
     directories = items_of(node.stream_directories)
     streams = [each for each in directories if each.name and (each.account, each.name) not in known]
-    for each in streams[:_MOST_STREAMS]:
-        found = files.list_directory(f"{each.path(path)}/obs", MOST_ENTRIES)
+    for each in streams[:_MAX_STREAMS]:
+        found = files.list_directory(f"{each.path(path)}/obs", MAX_ENTRIES)
         for name in items_of(found):
             yield StoredConsumer(each.account, each.name, name)
 
@@ -371,8 +371,8 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
         return Missing.of(Reason.UNREADABLE, store.path, "its system account is unknown")
     folder = f"{store.path}/{system}/_js_/_meta_"
     peers = files.read_file(f"{folder}/peers.idx", _SMALL)
-    snapshots = files.list_directory(f"{folder}/snapshots", MOST_ENTRIES)
-    blocks = files.list_directory(f"{folder}/msgs", MOST_ENTRIES)
+    snapshots = files.list_directory(f"{folder}/snapshots", MAX_ENTRIES)
+    blocks = files.list_directory(f"{folder}/msgs", MAX_ENTRIES)
     if isinstance(peers, Missing):
         return peers
     lost = next((each for each in (snapshots, blocks) if isinstance(each, Missing) and not each.is_absence), None)
@@ -412,7 +412,7 @@ def read_assignments(
     folder: str, files: FileSystem, read_config: ReadConfig | None = None, index: int = 0
 ) -> Evidence[tuple[Assignment, ...]]:
     """Read the streams that the meta group in a folder knows. Its log was seen to have the entry ``index``."""
-    _, name = _newest_snapshot(files.list_directory(f"{folder}/snapshots", MOST_ENTRIES))
+    _, name = _newest_snapshot(files.list_directory(f"{folder}/snapshots", MAX_ENTRIES))
     snapshot = files.read_file(f"{folder}/snapshots/{name}", _LARGEST_SNAPSHOT) if name else None
     if isinstance(snapshot, Missing):
         return snapshot
@@ -439,7 +439,7 @@ def _newest_snapshot(names: Evidence[tuple[str, ...]]) -> tuple[int, str]:
 
 def _blocks(folder: str, files: FileSystem) -> Iterator[Evidence[bytes]]:
     """Yield the message blocks of a store in their order."""
-    names = files.list_directory(folder, MOST_ENTRIES)
+    names = files.list_directory(folder, MAX_ENTRIES)
     if isinstance(names, Missing):
         if not names.is_absence:
             yield names
@@ -489,4 +489,4 @@ def _logged_stores(node: NodeFiles) -> tuple[str, ...]:
     # the server logs a relative store_dir as it is written
     working = node.instance.value.working_directory if isinstance(node.instance, Seen) else ""
     logged = (posixpath.normpath(posixpath.join(working, path)) for log in logs for path in log.store_directories)
-    return tuple(dict.fromkeys(path for path in logged if path.startswith("/") and path not in known))[:_MOST_STORES]
+    return tuple(dict.fromkeys(path for path in logged if path.startswith("/") and path not in known))[:_MAX_STORES]

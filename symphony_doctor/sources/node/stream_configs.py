@@ -39,9 +39,9 @@ _HEAD: Final = re.compile(rb'\{(?:"Created":"[^"\\]*",)?"name":"((?:KV_|OBJ_)?([
 _LONGEST: Final = 2_048
 """Largest configuration that is cached, in bytes. A typical one has 600."""
 
-_MOST_REPLICAS: Final = 99
+_MAX_REPLICAS: Final = 99
 
-_MOST: Final = 5_000
+_MAX_CACHED: Final = 5_000
 """Most cached templates. Even a large cluster has few configurations that differ in more than the name."""
 
 
@@ -96,7 +96,7 @@ class StreamConfigReader:
         if alike is None:
             config = parse()
             in_subjects = sum(value.count(OWN_NAME) for _, value in config.settings)
-            if len(self._alike) < _MOST:
+            if len(self._alike) < _MAX_CACHED:
                 self._alike[rest] = _Alike({name: config}, rest.count(b"\0") == in_subjects)
             return config
         found = alike.known.get(name)
@@ -116,7 +116,7 @@ class StreamConfigReader:
         return StreamConfig(
             name=str(config.get("name", "")),
             storage=str(config.get("storage", "file")),
-            num_replicas=min(max(1, replicas), _MOST_REPLICAS) if isinstance(replicas, int) else 1,
+            num_replicas=min(max(1, replicas), _MAX_REPLICAS) if isinstance(replicas, int) else 1,
             mirror=str(mirror.get("name", "")) if isinstance(mirror, dict) else None,
             sources=tuple(
                 str(source.get("name", ""))

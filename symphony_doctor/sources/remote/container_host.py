@@ -28,7 +28,7 @@ _FORBIDDEN: Final = lazy_pattern(
 )
 
 
-_MOST: Final = 200
+_MAX_ERROR_LENGTH: Final = 200
 
 
 class ContainerUrlError(ValueError):
@@ -168,7 +168,7 @@ def harmless_line(text: str) -> str:
     # ssh frames what matters most in a box of at signs
     last = [line for line in lines if line and not line.startswith("@")][-2:]
     joined = "; ".join(last)
-    return joined if len(joined) <= _MOST else f"{joined[: _MOST - 3]}..."
+    return joined if len(joined) <= _MAX_ERROR_LENGTH else f"{joined[: _MAX_ERROR_LENGTH - 3]}..."
 
 
 def _printable(text: str) -> str:

@@ -28,7 +28,7 @@ from symphony_doctor.sources.remote.session import LIMIT, RemoteSession
 _SMALL: Final = 16 * 1024
 """Bytes up to which a file is kept when its directory is listed."""
 
-_MOST_LINKS: Final = 20
+_MAX_LINKS: Final = 20
 _UNKNOWN: Final = Status("x", readable=False)
 _ABSENT: Final = (b"Could not find the file", b"No such container:path", b"not a directory")
 
@@ -157,7 +157,7 @@ class _Archives:
                 found = step
                 continue
             links += 1
-            if links > _MOST_LINKS:
+            if links > _MAX_LINKS:
                 raise _CopyError
             found, parts = "/" if entry.linkname.startswith("/") else found, [*entry.linkname.split("/"), *parts]
         return found

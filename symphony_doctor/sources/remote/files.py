@@ -21,7 +21,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import (
-    MOST_ENTRIES,
+    MAX_ENTRIES,
     FileSystem,
     Kind,
     OpenLog,
@@ -33,7 +33,7 @@ from symphony_doctor.sources.files.reading import link_error, too_large
 from symphony_doctor.sources.files.tree import Tree
 from symphony_doctor.sources.remote.script import (
     FILE_LIMIT,
-    MOST_PROCESSES,
+    MAX_PROCESSES,
     AnswerError,
     HostFacts,
     Query,
@@ -47,7 +47,7 @@ from symphony_doctor.sources.remote.session import Answering, RemoteSession
 
 T = TypeVar("T")
 
-MOST_ROUNDS: Final = 32
+MAX_ROUNDS: Final = 32
 """Most rounds of one read. The unit of a node, its configuration and the files that this names take about ten."""
 
 FIRST_ASKED: Final = 1_000
@@ -166,7 +166,7 @@ class RemoteFiles(FileSystem):
 
     def tree(self, path: Path) -> Tree | None:
         """Return all that is below a directory, unless an untrusted link leads to it."""
-        is_listed = isinstance(self.list_directory(path, MOST_ENTRIES), Seen)
+        is_listed = isinstance(self.list_directory(path, MAX_ENTRIES), Seen)
         return self._fact("Y", self._key(path), self.facts.trees) if is_listed else None
 
     def disk(self, path: Path) -> Disk | None:
@@ -209,7 +209,7 @@ class RemoteFiles(FileSystem):
 
     def lists_all_processes(self) -> bool:
         """Tell whether ``processes`` is complete: the shell runs as root, and the list was not cut off."""
-        return self._text(Query("A")) == b"0" and len(self.processes()) < MOST_PROCESSES
+        return self._text(Query("A")) == b"0" and len(self.processes()) < MAX_PROCESSES
 
     def words_in(self, path: Path) -> list[str]:
         """Return the NUL-separated strings in a file of /proc; none if it is unreadable."""
@@ -242,7 +242,7 @@ class RemoteFiles(FileSystem):
         Large numbers of files are fetched in batches, so that a failure keeps the earlier ones.
         """
         rounds = 0
-        while rounds < MOST_ROUNDS:
+        while rounds < MAX_ROUNDS:
             async with self._reading:
                 if self.lost is not None:
                     raise UnreachedError(self.lost)
@@ -262,7 +262,7 @@ class RemoteFiles(FileSystem):
                 rounds += len(wanted) < self._most
             await self._fetch(wanted, deadline)
             self._refuse_no_directory()
-        why = f"the configuration includes more than {MOST_ROUNDS} levels of files"
+        why = f"the configuration includes more than {MAX_ROUNDS} levels of files"
         raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
 
     async def exchange(self, lines: Iterable[str], deadline: Deadline) -> bytes:

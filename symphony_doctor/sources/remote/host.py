@@ -21,7 +21,7 @@ NO_DIRECTORY: Final = Path("/")
 # a host or user must not start with a dash (an option of ssh), or contain syntax of a shell or of ssh_config
 _HOST: Final = lazy_pattern(r"[A-Za-z0-9_][A-Za-z0-9._-]*|\[[0-9A-Fa-f:.]+(?:%[A-Za-z0-9._-]+)?\]")
 _USER: Final = lazy_pattern(r"[A-Za-z0-9_.][A-Za-z0-9._+@\\-]*\$?")
-_MOST_PORT: Final = 65535
+_MAX_PORT: Final = 65535
 
 
 class SshUrlError(ValueError):
@@ -113,8 +113,8 @@ def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
         raise SshUrlError(f"{host!r} is not a valid host name. Expected ssh://[USER@]HOST[:PORT][/DIR]")
     if login and not _USER.fullmatch(user):
         raise SshUrlError(f"{user!r} is not a valid user name. Expected ssh://[USER@]HOST[:PORT][/DIR]")
-    if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port[:6]) <= _MOST_PORT):
-        raise SshUrlError(f"{port!r} is not a valid port. Expected 1 to {_MOST_PORT}")
+    if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port[:6]) <= _MAX_PORT):
+        raise SshUrlError(f"{port!r} is not a valid port. Expected 1 to {_MAX_PORT}")
     path = posixpath.normpath(f"/{unquote(directory).lstrip('/')}")
     if any(ord(character) < ord(" ") for character in path):
         raise SshUrlError(f"{text!r} has no directory. Expected ssh://[USER@]HOST[:PORT][/DIR]")

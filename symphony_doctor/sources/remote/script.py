@@ -54,12 +54,12 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
 from symphony_doctor.sources.files.links import Entry
 from symphony_doctor.sources.files.packed import packing_of
-from symphony_doctor.sources.files.tree import MOST_IN_TREE, Tree
+from symphony_doctor.sources.files.tree import MAX_IN_TREE, Tree
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
 """Size limit of one file, in bytes. A larger file is not transferred."""
 
-MOST_PROCESSES: Final = 50
+MAX_PROCESSES: Final = 50
 """Server processes that one host reports."""
 
 GREETING: Final = b"symphony-doctor 1"
@@ -139,7 +139,7 @@ answer() {
   L) what "$2"; [ -x "$2" ] || r=-; echo "$k$r$h" >&3; [ "$k$r" != dr ] || names "$2" >&3; echo >&3;;
   C) line "$(real "$2" 2>/dev/null)" >&3;;
   O) line "$(QUOTING_STYLE=literal ls -ldn "$2" 2>/dev/null)" >&3;;
-  Y) (cd "$2" && tree | head -n MOST_IN_TREE) >&3 2>/dev/null; echo . >&3;;
+  Y) (cd "$2" && tree | head -n MAX_IN_TREE) >&3 2>/dev/null; echo . >&3;;
   M) line "$(stat -Lc '%Z %z' "$2" 2>/dev/null || stat -Lf %c "$2" 2>/dev/null)" >&3;;
   S) set -- $(ls -Lldn "$2" 2>/dev/null); line "$5" >&3;;
   D) line "$(df -Pk "$2" 2>/dev/null | tail -n 1) $(stat -f -c '%c %d %T' "$2" 2>/dev/null)|$(
@@ -194,7 +194,7 @@ running() {
   set +f
   for p in $(grep -ls -e '[Ss]ymphony' -e nats-server /proc/[0-9]*/cmdline | sed 's|/cmdline$||;s|.*/||'); do
     printf '%s %s%s%s\n' "$p" "$x" "$(tr '\000\n' '\002 ' </proc/"$p"/cmdline)" "$x"
-  done | sed -n "$runs" | head -n MOST_PROCESSES
+  done | sed -n "$runs" | head -n MAX_PROCESSES
 }
 working() { d=$(ls -ld /proc/"$1"/cwd); case $d in *' -> '*) d=${d#*' -> '};; *) d=;; esac; }
 listed() {
@@ -327,7 +327,7 @@ def script(mark: str) -> bytes:
     text = _SCRIPT
     for each in (journal.RECENT, journal.LONG, journal.KERNEL):
         text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.seconds), str(each.most_bytes), *each.options)))
-    text = text.replace("MOST_IN_TREE", str(MOST_IN_TREE)).replace("MOST_PROCESSES", str(MOST_PROCESSES))
+    text = text.replace("MAX_IN_TREE", str(MAX_IN_TREE)).replace("MAX_PROCESSES", str(MAX_PROCESSES))
     return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
 
 

@@ -74,7 +74,7 @@ def _ssh_failure(text: str, host: SshHost, status: int | None) -> tuple[Reason, 
 LIMIT: Final = 256 * 1024 * 1024
 """Bytes that one host may send in all, packed or unpacked."""
 
-_MOST_SAID: Final = 64 * 1024
+_MAX_STDERR_BYTES: Final = 64 * 1024
 _LAST_WORDS: Final = 1.0
 """Seconds to wait for the exit of ssh and for its error output, after its standard output has closed."""
 
@@ -117,7 +117,7 @@ class _Ends(asyncio.SubprocessProtocol):
         if fd == _ERRORS:
             self.errors += data
             self._take_report()
-            del self.errors[:-_MOST_SAID]
+            del self.errors[:-_MAX_STDERR_BYTES]
             return
         self.received += len(data)
         if self.received <= LIMIT:

@@ -39,7 +39,7 @@ from symphony_doctor.changes.access import endpoints_of
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
-from symphony_doctor.changes.session import Declined, Frame, Outdated
+from symphony_doctor.changes.session import ChangeSession, Declined, Outdated
 from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedFile, SavedStream
@@ -81,7 +81,9 @@ def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
         raise BadBackupError(f"{backup.folder / path} is damaged: {why}.{more} Nothing was changed")
 
 
-def select_or_offer(backup: Backup, selection: Selection, frame: Frame) -> tuple[list[str], list[SavedStream]]:
+def select_or_offer(
+    backup: Backup, selection: Selection, session: ChangeSession
+) -> tuple[list[str], list[SavedStream]]:
     """Return the selected accounts and streams. Raises ``UsageError``, with a command if another backup has them."""
     try:
         return select(backup.manifest, selection)
@@ -93,33 +95,33 @@ def select_or_offer(backup: Backup, selection: Selection, frame: Frame) -> tuple
             except UsageError:
                 continue
             if not own >= {*keys, *(each.key for each in streams)}:
-                command = retyped(frame.options.typed, backup, other.folder)
+                command = retyped(session.options.typed, backup, other.folder)
                 raise UsageError(f"{error}. Another backup has it:\n  {command}") from None
         raise
 
 
-async def restore(backup: Backup, selection: Selection, frame: Frame) -> int:
+async def restore(backup: Backup, selection: Selection, session: ChangeSession) -> int:
     """Restore accounts and streams into a running cluster, and return the exit status."""
-    keys, streams = select_or_offer(backup, selection, frame)
+    keys, streams = select_or_offer(backup, selection, session)
     accounts = [each for each in backup.manifest.accounts if each.id in set(keys) and each.jwt is not None]
     files = [*(each.jwt for each in accounts if each.jwt), *(file for each in streams for file in each.files)]
     if (size := sum(each.size for each in files)) > 2**30:
-        frame.dialogue.warn(f"Verifying {size_words(size)} of the backup")
-    _, cluster = await asyncio.gather(asyncio.to_thread(require_intact, backup, files), frame.observe())
+        session.dialogue.warn(f"Verifying {size_words(size)} of the backup")
+    _, cluster = await asyncio.gather(asyncio.to_thread(require_intact, backup, files), session.observe())
     jwts = {each.id: read_jwt(backup, each.jwt) for each in accounts if each.jwt}
     if not any(node.is_up for node in cluster.nodes):
         raise InputError(
             f"no node is up. Start Symphony. On new hosts, run {doctor_command('backup restore-node')} first"
         )
     require_same_installation(backup.manifest, cluster)
-    propose_keys(frame)
+    propose_keys(session)
     try:
         then = f"Then restore up to {plural(len(streams), 'stream')} and their accounts from {backup.folder}."
-        await get_system_account(frame, then, [each.account for each in streams])
-        has_waited = await _wait_until_formed(frame)
-        if await frame.remove_left_keys() or has_waited:
-            await frame.observe()
-        return await _restore(backup, jwts, selection, frame)
+        await get_system_account(session, then, [each.account for each in streams])
+        has_waited = await _wait_until_formed(session)
+        if await session.remove_left_keys() or has_waited:
+            await session.observe()
+        return await _restore(backup, jwts, selection, session)
     except RepairRefused as error:
         raise InputError(str(error)) from None
 
@@ -133,33 +135,33 @@ def read_jwt(backup: Backup, file: SavedFile) -> Jwt:
 
 
 @asynccontextmanager
-async def _system(frame: Frame) -> AsyncIterator[JetStream]:
-    access, cluster = frame.access, frame.cluster
+async def _system(session: ChangeSession) -> AsyncIterator[JetStream]:
+    access, cluster = session.access, session.cluster
     async with connect(
-        endpoints_of(cluster, access), await system_user(access, cluster), frame.request.seconds
+        endpoints_of(cluster, access), await system_user(access, cluster), session.request.seconds
     ) as system:
         yield system
 
 
-async def _wait_until_formed(frame: Frame) -> bool:
+async def _wait_until_formed(session: ChangeSession) -> bool:
     """Wait until the meta leader knows every node that is up; tell whether that took time. Raises ``RequestFailed``."""
-    names = [node.peer_name for node in frame.cluster.nodes if node.is_up]
-    async with _system(frame) as system:
+    names = [node.peer_name for node in session.cluster.nodes if node.is_up]
+    async with _system(session) as system:
         async for attempt in poll(timing.ELECTION, 0.5):
             states = [each for each in await asyncio.gather(*(read_state(system, name) for name in names)) if each]
             reached = ({each.name, *each.peers} for each in states if each.leader == each.name or not each.is_clustered)
             if any(each >= set(names) for each in reached):
                 return attempt.count > 1
             if attempt.count == 1:
-                frame.dialogue.warn("Waiting for the meta group to form")
+                session.dialogue.warn("Waiting for the meta group to form")
     raise RequestFailed(
         "the meta group has no leader that reaches every running node. Nothing was changed. "
         f"Run {doctor_command('run')} to find the cause"
     )
 
 
-async def _situation(backup: Backup, jwts: dict[str, Jwt], frame: Frame) -> Situation:
-    access, cluster = frame.access, frame.cluster
+async def _situation(backup: Backup, jwts: dict[str, Jwt], session: ChangeSession) -> Situation:
+    access, cluster = session.access, session.cluster
 
     def obstacle(account: str, future: Cluster) -> str:
         if access.can(account, future):
@@ -167,26 +169,29 @@ async def _situation(backup: Backup, jwts: dict[str, Jwt], frame: Frame) -> Situ
         keys = "--temporary-keys, or " if has_seed(trusted_signers(future), future) else ""
         return f"No credentials for its account. Use {keys}--repair-creds FILE"
 
-    async with _system(frame) as system:
+    async with _system(session) as system:
         streams = await read_all_streams(system, [node.peer_name for node in cluster.nodes if node.is_up])
-    history = History.read(frame.journal.entries(), backup_id(backup.manifest))
+    history = History.read(session.journal.entries(), backup_id(backup.manifest))
     live, deleted = {each.key: each for each in streams}, frozenset(deleted_accounts(cluster))
     lacks = {it.key: lacks_messages(backup, it, live[it.key]) for it in backup.manifest.streams if it.key in live}
     situation = Situation(backup.manifest, jwts, cluster, live, history, deleted, obstacle, lacks)
-    async with _system(frame) as system:
+    async with _system(session) as system:
         return replace(situation, index=await read_imports(system, situation))
 
 
-async def _compare_keys(backup: Backup, plan: RestorePlan, frame: Frame) -> dict[Key, bool | None]:
+async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSession) -> dict[Key, bool | None]:
     """Tell which small buckets in doubt lack saved keys. In the counts, a deletion looks like a new value."""
     found: dict[Key, bool | None] = {}
     unsure = (each.saved for each in plan.streams if each.may_lack and not each.action.changes)
     small = [each for each in unsure if each.is_bucket and each.messages <= _KEYS and each.bytes <= _BYTES]
-    accounts = {each.account for each in small if frame.access.can(each.account, frame.cluster)}
+    accounts = {each.account for each in small if session.access.can(each.account, session.cluster)}
     # a temporary key is not confirmed yet
-    accounts -= set() if frame.options.yes and not frame.options.dry_run else needing_keys(frame, accounts)
-    frame.dialogue.show(pushes := keys_lines(frame, accounts))
-    async with frame.locks.held() if pushes else nullcontext(), frame.keys.clients(frame.cluster, LOGIN_LASTS) as every:
+    accounts -= set() if session.options.yes and not session.options.dry_run else needing_keys(session, accounts)
+    session.dialogue.show(pushes := keys_lines(session, accounts))
+    async with (
+        session.locks.held() if pushes else nullcontext(),
+        session.keys.clients(session.cluster, LOGIN_LASTS) as every,
+    ):
         for account in accounts:
             with suppress(*FAILURES):
                 async with every.client(Access(account, _READING)) as client:
@@ -197,17 +202,17 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, frame: Frame) -> dict
 
 
 def _show_and_ask(
-    backup: Backup, situation: Situation, selection: Selection, frame: Frame
+    backup: Backup, situation: Situation, selection: Selection, session: ChangeSession
 ) -> tuple[RestorePlan, Selection, bool]:
     """Show the plan, and ask for existing streams. Also tell whether one word has yet to confirm them all."""
-    dialogue, typed = frame.dialogue, frame.options.typed
+    dialogue, typed = session.dialogue, session.options.typed
     plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
     skipped = {each.word for each in plan.streams if each.action is Action.UNCONFIRMED}
-    if skipped and not frame.options.temporary_keys:
+    if skipped and not session.options.temporary_keys:
         # the offered replacement must reach the mirrors in other accounts
         offered = whole_plan(situation, replace(selection, confirmed=selection.confirmed | skipped))
-        typed += ("--temporary-keys",) if needing_keys(frame, (key[0] for key in offered.mirrors)) else ()
-    can_ask = not frame.options.dry_run and dialogue.can_ask
+        typed += ("--temporary-keys",) if needing_keys(session, (key[0] for key in offered.mirrors)) else ()
+    can_ask = not session.options.dry_run and dialogue.can_ask
     # after the loss of all nodes, one word confirms the whole plan
     is_one = can_ask and skipped == {RECREATED}
     dialogue.show(() if is_one else plan_lines(backup, plan, typed))
@@ -218,57 +223,57 @@ def _show_and_ask(
     return plan, selection, is_one
 
 
-async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, frame: Frame) -> int:
-    dialogue, is_dry, result = frame.dialogue, frame.options.dry_run, None
-    situation, recorder = await _situation(backup, jwts, frame), Recorder(frame.journal, backup_id(backup.manifest))
-    compared = await _compare_keys(backup, whole_plan(situation, selection), frame)
+async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, session: ChangeSession) -> int:
+    dialogue, is_dry, result = session.dialogue, session.options.dry_run, None
+    situation, recorder = await _situation(backup, jwts, session), Recorder(session.journal, backup_id(backup.manifest))
+    compared = await _compare_keys(backup, whole_plan(situation, selection), session)
     gaps = find_gaps(backup, select(backup.manifest, selection)[1])
     situation = replace(situation, lacks={**situation.lacks, **compared}, gaps=gaps)
-    plan, selection, is_one = _show_and_ask(backup, situation, selection, frame)
-    async with _system(frame) as system:
-        readers = await client_notes(system, situation, plan, [*frame.request.options, *ssh_option(frame)])
+    plan, selection, is_one = _show_and_ask(backup, situation, selection, session)
+    async with _system(session) as system:
+        readers = await client_notes(system, situation, plan, [*session.request.options, *ssh_option(session)])
     dialogue.show([*readers[:6], "  (--dry-run lists all)", *readers[-2:]] if readers[9:] and not is_dry else readers)
     plan = replace(plan, notes=(*plan.notes, *readers))
     pushed = {each.key: each.jwt for each in plan.accounts if each.action.changes and each.jwt}
     used = {each.saved.account for each in plan.streams if each.action.changes}
-    dialogue.show(keys_lines(frame, used - {key for key, jwt in pushed.items() if jwt.key_salt}, pushed))
+    dialogue.show(keys_lines(session, used - {key for key, jwt in pushed.items() if jwt.key_salt}, pushed))
     if is_one and not dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
         raise Declined("nothing was changed. To restore only the other streams, add --yes")
     is_plain = plan.is_complete and not plan.others and all(each.action is not Action.REPLACE for each in plan.accounts)
-    frame.is_confirmed = is_one or (frame.is_confirmed and is_plain and not gaps)
+    session.is_confirmed = is_one or (session.is_confirmed and is_plain and not gaps)
     if not plan.changes:
         # the streams can be those of a restore that still runs
-        async with nullcontext() if is_dry else frame.locks.held((), frame.shells.values()):
+        async with nullcontext() if is_dry else session.locks.held((), session.shells.values()):
             is_sure = is_plain and not any(each.may_lack for each in plan.streams)
             dialogue.show(["Nothing to restore." if is_sure else "Nothing was restored."])
             if situation.history.unfinished and plan.is_complete and not is_dry:
                 recorder.write(restore_history.RESTORE, f"Restore the backup {backup.folder.name}")
     elif not is_dry:
         try:
-            async with frame.change(nodes=()):
-                situation = replace(await _situation(backup, jwts, frame), lacks=situation.lacks, gaps=gaps)
+            async with session.change(nodes=()):
+                situation = replace(await _situation(backup, jwts, session), lacks=situation.lacks, gaps=gaps)
                 plan = _confirmed_part(plan, whole_plan(situation, selection), dialogue)
                 sizes = [upload_size(each.saved) for each in plan.streams if each.action.changes]
                 progress = Progress(len(sizes), sum(sizes), tell=dialogue.warn)
-                future = with_pushed(frame.cluster, plan.accounts)
-                async with _system(frame) as system, frame.keys.clients(future, LOGIN_LASTS) as clients:
+                future = with_pushed(session.cluster, plan.accounts)
+                async with _system(session) as system, session.keys.clients(future, LOGIN_LASTS) as clients:
                     run = Restore(backup, plan, future, clients, system, recorder, progress, situation.history)
                     result = await run.carry_out()
             result.notes += readers if result.restored else ()
-            dialogue.show(result_lines(backup, plan, result, frame.options.typed))
+            dialogue.show(result_lines(backup, plan, result, session.options.typed))
         except asyncio.CancelledError:
             dialogue.tell("A stream can be closed or missing now. Run the same command again to finish the restore.")
             raise
         except (Declined, Outdated) as error:
             dialogue.tell(f"{error}.")
     refused = (each.saved.account for each in plan.streams if each.action is Action.REFUSE)
-    more = ["--temporary-keys"] if not frame.options.temporary_keys and needing_keys(frame, refused) else []
+    more = ["--temporary-keys"] if not session.options.temporary_keys and needing_keys(session, refused) else []
     stale = (it for it in plan.streams if it.action is Action.UNCONFIRMED and it.saved.key in plan.mirrors)
     if more := more + [f"--yes-destructive={each.word}" for each in stale if result]:
-        dialogue.tell(offer(frame, more))
+        dialogue.tell(offer(session, more))
     content = document(backup, plan, result)
     if dialogue.is_json:
-        write_json(content, dialogue.known)
+        write_json(content, dialogue.secrets)
     return 0 if content["complete"] or (is_dry and plan.is_complete) else 1
 
 
@@ -300,10 +305,10 @@ def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
     return frozenset(confirmed)
 
 
-async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShell, frame: Frame) -> int:
+async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShell, session: ChangeSession) -> int:
     """Write the configuration of the node of a shell to its directory, and return the exit status."""
-    manifest, options, dialogue = backup.manifest, frame.options, frame.dialogue
-    frame.journal.cluster = manifest.cluster
+    manifest, options, dialogue = backup.manifest, session.options, session.dialogue
+    session.journal.cluster = manifest.cluster
     every = (each for each in chain([backup], other_backups(backup)) if each.manifest.identity)
     best = next((each for each in every for it in each.manifest.nodes if it.name == shell.name and it.files), backup)
     if best is not backup or manifest.identity is None:
@@ -322,9 +327,9 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     if not is_allowed:
         dialogue.show([f"Nothing was changed. To replace the existing files, add {confirmation(node.name)}"])
     elif is_needed and not options.dry_run and dialogue.agrees():
-        async with frame.change("", nodes=[shell] if await shell.exists(shell.directory) else []):
+        async with session.change("", nodes=[shell] if await shell.exists(shell.directory) else []):
             await write_files(steps, shell, suffix)
-            Recorder(frame.journal, backup_id(manifest)).write(
+            Recorder(session.journal, backup_id(manifest)).write(
                 restore_history.NODE, f"Restore the configuration of {node.name}", words=f"in {shell.directory}"
             )
         is_applied = True
@@ -335,7 +340,7 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     files = [{"path": shell.path(each.path), "origin": each.origin, "existing": each.state.value} for each in steps]
     if dialogue.is_json:
         write_json(
-            {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}, dialogue.known
+            {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}, dialogue.secrets
         )
     return 0 if is_applied or not is_needed or (options.dry_run and is_allowed) else 1
 

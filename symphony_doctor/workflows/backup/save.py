@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from pathlib import Path
+from secrets import token_hex
 from typing import Any, Final
 
 import click
@@ -30,7 +30,7 @@ from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes import lasting_keys
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY
-from symphony_doctor.changes.session import Declined, Frame
+from symphony_doctor.changes.session import ChangeSession, Declined
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.console.output import is_screen
@@ -79,35 +79,37 @@ class _Prepared(Struct, frozen=True):
     removal: Removal
 
 
-async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
+async def save(wanted: SaveRequest, session: ChangeSession) -> dict[str, Any]:
     """Back up a cluster, and return the JSON document of the result. Raises ``DoctorError``."""
-    frame.request = replace(frame.request, read_logs=False)
-    directory, is_dry, given = wanted.directory, frame.options.dry_run, frame.options
+    session.request = replace(session.request, read_logs=False)
+    directory, is_dry, given = wanted.directory, session.options.dry_run, session.options
     try:
         if (directory / MANIFEST).exists():
             raise UsageError(f"{directory} is a backup. Specify the directory that contains it")
         if directory.exists() and not directory.is_dir():
             raise UsageError(f"{directory} is not a directory")
         started_at = datetime.now(UTC)
-        await _get_access(wanted, frame)
-        _require_cluster(frame.cluster)
+        await _get_access(wanted, session)
+        _require_cluster(session.cluster)
         if not is_dry:
             make_directory(directory)
         # the plan reads the earlier backups
-        async with nullcontext() if is_dry else frame.locks.held([directory]):
-            prepared = await _prepare(wanted, frame)
-            free = _show_plan(wanted, prepared, frame)
+        async with nullcontext() if is_dry else session.locks.held([directory]):
+            prepared = await _prepare(wanted, session)
+            free = _show_plan(wanted, prepared, session)
             if is_dry:
                 document = plan_document(prepared.plan, directory, free, lasts=given.lasting_keys)
                 return document | removal_document(prepared.removal)
-            frame.options = frame.options if prepared.plan.temporary_keys else given  # only confirmed keys
+            session.options = session.options if prepared.plan.temporary_keys else given  # only confirmed keys
             # the confirmation of the access did not name these backups
-            frame.is_confirmed = frame.is_confirmed and not prepared.removal.folders
+            session.is_confirmed = session.is_confirmed and not prepared.removal.folders
             # a backup must not keep the doctors of other hosts from a repair
-            async with frame.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
+            async with session.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
                 if given.lasting_keys:
-                    frame.dialogue.tell(f"To remove the keys: {doctor_line('fix undo', lasting_keys.record(frame))}")
-                backup = await _recorded(wanted, prepared, frame, started_at)
+                    session.dialogue.tell(
+                        f"To remove the keys: {doctor_line('fix undo', lasting_keys.record(session))}"
+                    )
+                backup = await _recorded(wanted, prepared, session, started_at)
             removal = settle_removal(prepared.removal, wanted.keep, backup) if wanted.keep else Removal()
             remove_backups(directory, removal.folders)
     except Declined:
@@ -116,22 +118,22 @@ async def save(wanted: SaveRequest, frame: Frame) -> dict[str, Any]:
         raise NotDoneError(f"cannot write the backup to {directory}: {reason_of(error)}") from None
     except RepairRefused as error:
         raise NoEvidenceError(f"cannot back up the cluster: {error}") from None
-    if not frame.options.temporary_keys and needing_keys(frame, (each.account for each in prepared.plan.missing)):
-        frame.dialogue.tell(offer(frame, ["--temporary-keys"], purpose="include these accounts"))
-    frame.dialogue.tell("\n".join(saved_lines(backup, removal_result_lines(removal))))
+    if not session.options.temporary_keys and needing_keys(session, (each.account for each in prepared.plan.missing)):
+        session.dialogue.tell(offer(session, ["--temporary-keys"], purpose="include these accounts"))
+    session.dialogue.tell("\n".join(saved_lines(backup, removal_result_lines(removal))))
     return summary(backup) | removal_document(removal)
 
 
-async def _get_access(wanted: SaveRequest, frame: Frame) -> None:
-    propose_keys(frame)
-    cluster, access = await frame.observe(), frame.access
+async def _get_access(wanted: SaveRequest, session: ChangeSession) -> None:
+    propose_keys(session)
+    cluster, access = await session.observe(), session.access
     if not any(each.is_up for each in cluster.nodes):
         raise RepairRefused("no node is running. A backup needs a running cluster")
     _require_outside(wanted.directory, cluster, access)
     if lacks_system_account(cluster, access):
         locked = [each.account for each in plan_save(cluster, access, {}, wanted.exclude).missing]
         removal = f", and remove {wanted.keep}" if wanted.keep else ""
-        await get_system_account(frame, f"Then back up all streams to {wanted.directory}{removal}.", locked)
+        await get_system_account(session, f"Then back up all streams to {wanted.directory}{removal}.", locked)
 
 
 def _require_cluster(cluster: Cluster) -> None:
@@ -157,8 +159,8 @@ def _operators(cluster: Cluster) -> tuple[str, ...]:
     return tuple(sorted({each.subject for each in operators_of(cluster)}))
 
 
-async def _prepare(wanted: SaveRequest, frame: Frame) -> _Prepared:
-    cluster, access, shells = frame.cluster, frame.access, frame.shells
+async def _prepare(wanted: SaveRequest, session: ChangeSession) -> _Prepared:
+    cluster, access, shells = session.cluster, session.access, session.shells
     backups, interrupted = folders.latest_backups(wanted.directory), folders.interrupted_in(wanted.directory)
     for each in backups[:1]:
         if each.manifest.operators and not {*each.manifest.operators} & {*_operators(cluster)}:
@@ -168,10 +170,10 @@ async def _prepare(wanted: SaveRequest, frame: Frame) -> _Prepared:
     plan = plan_save(cluster, access, earlier, wanted.exclude)
     plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(nodes, wanted.encryption)))
     doubtful = {each.account for backup in backups[:1] for each in backup.manifest.missing if each.stream}
-    doubtful.update(plan.temporary_keys if frame.options.lasting_keys else ())
+    doubtful.update(plan.temporary_keys if session.options.lasting_keys else ())
     if earlier and plan.sees_all:
         with suppress(*FAILURES):
-            async with frame.keys.clients(cluster) as clients:
+            async with session.keys.clients(cluster) as clients:
                 system = await clients.system(("$SYS.REQ.SERVER.*.JSZ",))
                 reported = await read_all_streams(system, (each.peer_name for each in cluster.nodes))
             plan = replace(plan, unchanged=dict(unchanged_accounts(plan, reported, earlier, doubtful)))
@@ -194,21 +196,21 @@ def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None
         yield f"Cannot read {first_few(each.unread, 3)} on {each.node.name}"
 
 
-def _show_plan(wanted: SaveRequest, prepared: _Prepared, frame: Frame) -> int:
+def _show_plan(wanted: SaveRequest, prepared: _Prepared, session: ChangeSession) -> int:
     """Show the plan, and return the available bytes. Raises ``NoSpaceError``."""
     plan, free = prepared.plan, usable_space(wanted.directory)
     lines = [*plan_lines(plan, wanted.directory, free, {each.key: each.name for each in prepared.cluster.accounts})]
-    keys = keys_lines(frame, {*plan.temporary_keys} - {*plan.unchanged})
-    if keys and not frame.options.lasting_keys:
-        keys += offer(frame, ["--lasting-keys"], "--temporary-keys", "add the keys only once").splitlines()
+    keys = keys_lines(session, {*plan.temporary_keys} - {*plan.unchanged})
+    if keys and not session.options.lasting_keys:
+        keys += offer(session, ["--lasting-keys"], "--temporary-keys", "add the keys only once").splitlines()
     if idle := len({*plan.temporary_keys} & {*plan.unchanged}):
         keys += [f"Unchanged, so no key unless a saved copy is damaged: {plural(idle, 'account')}"]
     lines += [f"  {each}" for each in keys]
     lines += [f"  Continue the interrupted backup {prepared.interrupted.name}"] if prepared.interrupted else []
     if wanted.keep:
         lines += removal_plan_lines(wanted.keep, prepared.removal)
-    lines += [*warning_lines(plan.warnings), "Dry run: nothing was changed."] if frame.options.dry_run else []
-    frame.dialogue.tell("\n".join(lines))
+    lines += [*warning_lines(plan.warnings), "Dry run: nothing was changed."] if session.options.dry_run else []
+    session.dialogue.tell("\n".join(lines))
     if plan.space > free:
         raise NoSpaceError(
             f"{wanted.directory} has {size_words(free)} available; the backup needs about {size_words(plan.space)}. "
@@ -217,14 +219,14 @@ def _show_plan(wanted: SaveRequest, prepared: _Prepared, frame: Frame) -> int:
     return free
 
 
-async def _recorded(wanted: SaveRequest, prepared: _Prepared, frame: Frame, started_at: datetime) -> Backup:
-    step, place = f"backup-{secrets.token_hex(3)}", str(wanted.directory)
-    record = frame.journal.step(step, ACTION, f"Back up the cluster to {place}", place, directory=place)
+async def _recorded(wanted: SaveRequest, prepared: _Prepared, session: ChangeSession, started_at: datetime) -> Backup:
+    step, place = f"backup-{token_hex(3)}", str(wanted.directory)
+    record = session.journal.step(step, ACTION, f"Back up the cluster to {place}", place, directory=place)
     record.write(journals.PLANNED)
     try:
-        backup = await _write(wanted, prepared, frame.keys, started_at, frame.dialogue.known)
+        backup = await _write(wanted, prepared, session.keys, started_at, session.dialogue.secrets)
     except asyncio.CancelledError:
-        frame.dialogue.tell("Run the same command again to continue the backup.")
+        session.dialogue.tell("Run the same command again to continue the backup.")
         raise
     except (DoctorError, OSError, RepairRefused) as error:
         with suppress(DoctorError):
@@ -235,7 +237,7 @@ async def _recorded(wanted: SaveRequest, prepared: _Prepared, frame: Frame, star
 
 
 async def _write(
-    wanted: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, known: Secrets
+    wanted: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, secrets: Secrets
 ) -> Backup:
     cluster, plan = prepared.cluster, prepared.plan
     folder = folders.OpenFolder(wanted.directory, prepared.interrupted, started_at)
@@ -267,7 +269,7 @@ async def _write(
         identity=identity,
         missing=(*plan.missing, *jwts.missing.values(), *(saver.missing[key] for key in sorted(saver.missing))),
         warnings=tuple(warnings),
-        nodes=tuple(save_node(folder.path, each, known.redact) for each in prepared.nodes),
+        nodes=tuple(save_node(folder.path, each, secrets.redact) for each in prepared.nodes),
         accounts=tuple(jwts.write(folder.path)),
         streams=tuple(saver.saved[key] for key in sorted(saver.saved)),
         limits=server_limits(cluster.nodes),

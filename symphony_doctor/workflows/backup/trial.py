@@ -44,11 +44,11 @@ from symphony_doctor.sources.backups import Backup
 from symphony_doctor.sources.nats.credentials import Credentials
 
 _STARTS: Final = 120.0
-_MOST_SERVERS: Final = 5
+_MAX_SERVERS: Final = 5
 _SYSTEM: Final = "SYS"
 _SMALL: Final = 16 * 1024 * 1024
 _UNLIMITED: Final = 2**60
-_MOST_PAYLOAD: Final = 64 * 1024 * 1024
+_MAX_PAYLOAD: Final = 64 * 1024 * 1024
 _OF_ACCOUNTS: Final = ("max_ack_pending", "max_bytes_required", "mem_max_stream_bytes", "disk_max_stream_bytes")
 
 
@@ -95,7 +95,7 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
     streams = {f"A{at}": each for at, each in enumerate(manifest.streams) if each.archive is not None}
     accounts = {key: _account(account_limits(backup, each.account), each) for key, each in streams.items()}
     # a consumer can demand replicas, and with them more than one server
-    count = min(_MOST_SERVERS, max((1, *map(consumer_replicas, streams.values()))))
+    count = min(_MAX_SERVERS, max((1, *map(consumer_replicas, streams.values()))))
     with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as name:
         _require_space(Path(name), [*streams.values()])
         async with _servers(Path(name), count, manifest.limits, accounts) as log_in, log_in(user=_SYSTEM) as system:
@@ -211,7 +211,7 @@ def _config(store: Path, at: int, ports: Sequence[int], password: str, limits: d
     return {
         "server_name": f"restore-test-{at}",
         "listen": f"{HOST}:{ports[at]}",
-        "max_payload": min(limits.get("max_payload", _MOST_PAYLOAD), _MOST_PAYLOAD),
+        "max_payload": min(limits.get("max_payload", _MAX_PAYLOAD), _MAX_PAYLOAD),
         "jetstream": {"store_dir": str(store), **stores, "limits": more},
         "system_account": _SYSTEM,
         **({"cluster": cluster} if len(routes) > 1 else {}),

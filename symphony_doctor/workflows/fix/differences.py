@@ -15,7 +15,7 @@ from symphony_doctor.model.steps import DeriveConfiguration
 from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.workflows.fix.planner import WholePlan
 
-_MOST_LINES: Final = 40
+_MAX_LINES: Final = 40
 
 
 async def with_differences(whole: WholePlan, shells: Mapping[str, NodeShell]) -> WholePlan:
@@ -46,6 +46,6 @@ async def _difference(planned: PlannedStep, shells: Mapping[str, NodeShell]) -> 
 
 def _lines(file: DerivedFile) -> Iterator[str]:
     yield f"{file.path}:"
-    yield from (f"  {line}" for line in file.difference[:_MOST_LINES] or ("only its syntax or encoding changes",))
-    if len(file.difference) > _MOST_LINES:
-        yield f"  and {len(file.difference) - _MOST_LINES} more"
+    yield from (f"  {line}" for line in file.difference[:_MAX_LINES] or ("only its syntax or encoding changes",))
+    if len(file.difference) > _MAX_LINES:
+        yield f"  and {len(file.difference) - _MAX_LINES} more"

@@ -29,7 +29,7 @@ from symphony_doctor.workflows.fix.planner import Planner, WholePlan, permits_of
 _ALIKE: Final = 3
 """From so many root findings of one check on, they share one command, as they share one place on the screen."""
 
-_MOST_PLANNED: Final = 20
+_MAX_PLANNED: Final = 20
 """Findings of one check that are planned. Further ones get the command of these."""
 
 _PLANNED_STREAMS: Final = 20_000
@@ -57,7 +57,7 @@ def with_fix_commands(
     planner = Planner(cluster, request, given, load_actions([BUILT_IN_ACTIONS]).actions, services)
     lost = (word for name in given.lost for word in ("--lost", name))
     options = (*_verified(cluster, request), *given.service_options, *lost, *options)
-    most = max(_ALIKE, min(_MOST_PLANNED, _PLANNED_STREAMS // max(1, len(cluster.streams))))
+    most = max(_ALIKE, min(_MAX_PLANNED, _PLANNED_STREAMS // max(1, len(cluster.streams))))
     offered: dict[str, ReportedFinding] = {}
     usual_plans: list[WholePlan] = []
     for selection, findings in _selections(report, most):

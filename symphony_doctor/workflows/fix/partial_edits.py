@@ -97,7 +97,7 @@ async def roll_back_partial_edits(executor: Executor, outcomes: Iterable[Outcome
     if not partial:
         return tuple(results.values())
     wanted = {outcome.planned.id for outcome in partial}
-    made = (past for past in history(executor.frame.journal.entries()) if past.last.step in wanted)
+    made = (past for past in history(executor.session.journal.entries()) if past.last.step in wanted)
     for past in sorted(made, key=lambda past: past.position, reverse=True):
         if past.before is None:
             continue
@@ -106,5 +106,5 @@ async def roll_back_partial_edits(executor: Executor, outcomes: Iterable[Outcome
         words = f"it works only together with a step that was not applied; {undone.words}"
         results[undone.step] = Outcome(results[undone.step].planned, verdict, words)
         executor.tell_outcome(results[undone.step])
-    await executor.frame.diagnose()
+    await executor.session.diagnose()
     return tuple(results.values())

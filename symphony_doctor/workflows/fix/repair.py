@@ -15,7 +15,7 @@ from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restarter import RestartFailed
-from symphony_doctor.changes.session import Change, Frame, GateRefused, Outdated
+from symphony_doctor.changes.session import Change, ChangeSession, GateRefused, Outdated
 from symphony_doctor.changes.system_access import KeyFailed, adding_key
 from symphony_doctor.derivation.node_files import compose_files
 from symphony_doctor.engine.gating import Gating
@@ -73,7 +73,7 @@ def all_actions(providers: Iterable[Provider], notify: Callable[[str], None]) ->
 
 def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Action]) -> Executor:
     """Return the executor of plans and undos. It runs every check, whichever were selected."""
-    tell = change.frame.dialogue.tell
+    tell = change.session.dialogue.tell
     return Executor(
         change, actions, access, lambda each: tell(outcome_text(each)), join=join_for_fix, compose=compose_files
     )
@@ -91,7 +91,7 @@ class Repaired(Struct, frozen=True):
 
 
 async def diagnose_and_repair(
-    frame: Frame,
+    session: ChangeSession,
     chosen: Sequence[Check],
     providers: Sequence[Provider] = (),
     wait: float = 0.0,
@@ -102,27 +102,29 @@ async def diagnose_and_repair(
 
     ``shown`` are the checks of the report that follows the messages on the same screen, if one does.
     """
-    tell, request = frame.dialogue.tell, frame.request
-    report, _ = await frame.diagnose(chosen, wait)
-    if await frame.remove_left_keys():
-        report, _ = await frame.diagnose(chosen, 0.0)
-    repair, is_stopped = Repair(frame, providers), False
+    tell, request = session.dialogue.tell, session.request
+    report, _ = await session.diagnose(chosen, wait)
+    if await session.remove_left_keys():
+        report, _ = await session.diagnose(chosen, 0.0)
+    repair, is_stopped = Repair(session, providers), False
     try:
         with repair.work.recorded({check.code for check in chosen}):
             report = await repair.in_rounds(report, chosen)
     except (Outdated, GateRefused, KeyFailed, RestartFailed) as error:
         tell(f"{error}.")
-        (report, _), is_stopped = await frame.diagnose(chosen), True
+        (report, _), is_stopped = await session.diagnose(chosen), True
     report = whole = repair.for_people(report)
     has_failed = is_stopped or _has_failed(repair.outcomes, report) or bool(repair.restarts and report.pending_restart)
     if shown and not repair.has_changed:
         diagnosis = report.next_command if report.next_reads_nodes else ("symphony-doctor", "run", *request.options)
         # the next command keeps the user's selection
-        tell(next_text(replace(report, is_narrowed=len(chosen) < len(frame.checks)), shell_line(*diagnosis)))
+        tell(next_text(replace(report, is_narrowed=len(chosen) < len(session.checks)), shell_line(*diagnosis)))
         return Repaired(report, None, has_failed)
     if len(shown) > len(chosen):
-        await frame.wait_for(repair.has_settled, SETTLE, shown)
-        whole = repair.for_people(frame.report if frame.report.is_healthy else (await frame.diagnose(shown, 0.0))[0])
+        await session.wait_for(repair.has_settled, SETTLE, shown)
+        whole = repair.for_people(
+            session.report if session.report.is_healthy else (await session.diagnose(shown, 0.0))[0]
+        )
         if report.is_healthy and not whole.is_healthy:
             tell("The selected checks pass, and decide the exit status. The whole cluster:")
     if repair.outcomes or repair.restarts:
@@ -133,14 +135,14 @@ async def diagnose_and_repair(
 class Repair:
     """The repairs of one call. A person at a terminal is offered every permit; otherwise the options decide."""
 
-    def __init__(self, frame: Frame, providers: Sequence[Provider] = ()) -> None:
-        self.restarts = frame.options.restart and not frame.options.dry_run
+    def __init__(self, session: ChangeSession, providers: Sequence[Provider] = ()) -> None:
+        self.restarts = session.options.restart and not session.options.dry_run
         self.outcomes: list[Outcome] = []
         self.has_changed = False
-        self.work = FixWork(frame)
-        self._frame, self._actions = frame, all_actions(providers, frame.dialogue.tell)
-        self._permits = frozenset(Permit) if frame.dialogue.can_ask else permits_of(frame.options)
-        self._agreement = Agreement(frame.dialogue, frame.options.confirmed)
+        self.work = FixWork(session)
+        self._session, self._actions = session, all_actions(providers, session.dialogue.tell)
+        self._permits = frozenset(Permit) if session.dialogue.can_ask else permits_of(session.options)
+        self._agreement = Agreement(session.dialogue, session.options.confirmed)
         self._tried: set[tuple[str, str]] = set()
         self._attempted: set[str] = set()
         self._used: set[Permit] = set()
@@ -156,16 +158,16 @@ class Repair:
 
     def for_people(self, report: Report) -> Report:
         """Return a report with what only this repair knows, and with the next commands."""
-        frame, command = self._frame, tuple[str, ...]()
+        session, command = self._session, tuple[str, ...]()
         if pending := self._pending_nodes():
             planner = self._planner()
             needed = {it for name in pending for it in planner.restart(name, Operation.RESTART, [*Permit]).permits}
-            flags = (*Permit.options(needed - {Permit.RESTART}), *frame.options.service_options)
-            command = ("symphony-doctor", "restart", *pending, *flags, *frame.request.options)
+            flags = (*Permit.options(needed - {Permit.RESTART}), *session.options.service_options)
+            command = ("symphony-doctor", "restart", *pending, *flags, *session.request.options)
         differences = tuple(dict.fromkeys(text for each in self.outcomes for text in each.differences))
         report = replace(report, differences=differences, pending_restart=command)
         return for_people(
-            report, frame.cluster, frame.request, with_permits(frame.options, self._used), self._attempted
+            report, session.cluster, session.request, with_permits(session.options, self._used), self._attempted
         )
 
     async def in_rounds(self, report: Report, chosen: Sequence[Check]) -> Report:
@@ -174,31 +176,31 @@ class Repair:
         With restarts or new access, repeat while there is progress. Both can reveal further faults, and a refused step
         can become possible.
         """
-        frame = self._frame
+        session = self._session
         for _ in range(_ROUNDS):
-            cluster = frame.cluster
-            goes_on = await self.once(report, {each.code for each in frame.checks} - {each.code for each in chosen})
-            if frame.cluster is cluster:
+            cluster = session.cluster
+            goes_on = await self.once(report, {each.code for each in session.checks} - {each.code for each in chosen})
+            if session.cluster is cluster:
                 break
             # the executor has run all checks after the last step that it calls fixed
-            is_fresh = {it.verdict for it in self.outcomes} == {Verdict.FIXED} and len(chosen) == len(frame.checks)
-            if self.restarts or self._has_restarted or not (is_fresh and frame.report.is_healthy):
-                await frame.wait_for(self.has_settled, SETTLE, chosen)
-            report = frame.report
+            is_fresh = {it.verdict for it in self.outcomes} == {Verdict.FIXED} and len(chosen) == len(session.checks)
+            if self.restarts or self._has_restarted or not (is_fresh and session.report.is_healthy):
+                await session.wait_for(self.has_settled, SETTLE, chosen)
+            report = session.report
             if not goes_on or not any(it.severity > Severity.INFO or it.id in self._attempted for it in report.roots):
                 break
         return report
 
     async def once(self, report: Report, unchosen: Collection[str] = ()) -> bool:
         """Plan the repairs of a report, show them, and apply those that are confirmed. Tell whether to plan again."""
-        frame, planner, name = self._frame, self._planner(), secrets.token_hex(3)
+        session, planner, name = self._session, self._planner(), secrets.token_hex(3)
         if unchosen:
             # a restart depends on more than the selected checks
-            frame.report = judge(frame.request, frame.checks, frame.cluster)
-        self._known |= {found.id for found in (*report.findings, *frame.report.findings)}
-        whole = await with_differences(self._plan(planner, name, report), frame.shells)
+            session.report = judge(session.request, session.checks, session.cluster)
+        self._known |= {found.id for found in (*report.findings, *session.report.findings)}
+        whole = await with_differences(self._plan(planner, name, report), session.shells)
         self._show(whole)
-        if frame.options.dry_run:
+        if session.options.dry_run:
             return False
         whole = self._agreement.confirm(whole)
         if not whole.has_work:
@@ -208,29 +210,32 @@ class Repair:
         self._used |= whole.permits
         self.work.add(whole)
         async with AsyncExitStack() as stack:
-            if self.restarts and (request := _keeping_names(frame.request, frame.cluster, whole)) != frame.request:
-                stack.callback(setattr, frame, "request", frame.request)
-                frame.request = request
+            if (
+                self.restarts
+                and (request := _keeping_names(session.request, session.cluster, whole)) != session.request
+            ):
+                stack.callback(setattr, session, "request", session.request)
+                session.request = request
             if whole.key is not None:
                 self._permits -= {Permit.SYSTEM_KEY}
                 self.has_changed |= whole.key.is_extra
                 self._has_restarted = True
                 await stack.enter_async_context(
-                    adding_key(await stack.enter_async_context(frame.change("")), whole.key)
+                    adding_key(await stack.enter_async_context(session.change("")), whole.key)
                 )
                 if whole.key.is_extra:
                     return True
-            fresh = await self._apply(whole, planner.access(whole.permits | permits_of(frame.options)))
+            fresh = await self._apply(whole, planner.access(whole.permits | permits_of(session.options)))
             # a restart can make a replica that lacks messages the leader
             if any(each.differences for each in fresh):
                 return False
             restarted = frozenset[str]()
             if self.restarts:
-                ignored = {*unchosen, *frame.options.others(frame.report)}
+                ignored = {*unchosen, *session.options.others(session.report)}
                 self._confirmed_restarts += whole.restarts
                 edits = (*self._edits_without_restart(), *fresh)
-                restarted = await restart_nodes(frame, edits, self._tried, ignored, self._confirmed_restarts)
-            if whole.key is not None and whole.key.node in frame.key_starts:
+                restarted = await restart_nodes(session, edits, self._tried, ignored, self._confirmed_restarts)
+            if whole.key is not None and whole.key.node in session.key_starts:
                 # its node did not start after all, so another start must bring the key
                 self._permits |= {Permit.SYSTEM_KEY}
         self._has_restarted |= bool(restarted)
@@ -244,7 +249,7 @@ class Repair:
 
     def _pending_nodes(self) -> list[str]:
         """Return the nodes that still run with files which this repair has replaced."""
-        cluster = self._frame.cluster
+        cluster = self._session.cluster
         return sorted(name for name, server in self._former_servers.items() if still_runs(cluster, name, server))
 
     def _edits_without_restart(self) -> list[Outcome]:
@@ -254,12 +259,12 @@ class Repair:
         return [outcome for outcome in waiting if with_new_files([outcome.planned]) <= pending]
 
     def _planner(self) -> Planner:
-        cluster, request = self._frame.cluster, self._frame.request
-        return Planner(cluster, request, self._frame.options, self._actions, services_in(cluster, request))
+        cluster, request = self._session.cluster, self._session.request
+        return Planner(cluster, request, self._session.options, self._actions, services_in(cluster, request))
 
     def _plan(self, planner: Planner, name: str, report: Report) -> WholePlan:
         """Plan the selected findings, with the true reason for each that another command would repair."""
-        frame, options, further = self._frame, self._frame.options, tuple[DeclinedStep, ...]()
+        session, options, further = self._session, self._session.options, tuple[DeclinedStep, ...]()
         if options.saved is not None:
             report, further = limit_to_saved(report, read_saved(options.saved))
         others = options.others(report)
@@ -267,11 +272,11 @@ class Repair:
             each
             for each in report.findings
             if each.id not in others and not options.chooses(each) and is_choice(each)
-            if not frame.dialogue.can_ask or each.severity <= Severity.INFO or _has_two_directions(each)
+            if not session.dialogue.can_ask or each.severity <= Severity.INFO or _has_two_directions(each)
         ]
         others |= {each.id for each in choices}
         report = replace(report, findings=tuple(each for each in report.findings if each.id not in others))
-        causes = {each.id: each.cause for each in frame.report.findings if each.cause is not None}
+        causes = {each.id: each.cause for each in session.report.findings if each.cause is not None}
         roots = [each for each in report.roots if each.id not in causes]
         plan = partial(planner.plan, name, restarting=roots, tried=self._tried)
         whole = plan(report, self._permits)
@@ -293,41 +298,41 @@ class Repair:
         return replace(whole, plan=replace(whole.plan, declined=(*whole.plan.declined, *further)))
 
     def _show(self, whole: WholePlan) -> None:
-        frame = self._frame
-        restarts = frame.options.restart or any(each.command for each in whole.restarts)
+        session = self._session
+        restarts = session.options.restart or any(each.command for each in whole.restarts)
         shown = plan_text(
             whole.plan,
-            render=_printer(frame.cluster, frame.request),
+            render=_printer(session.cluster, session.request),
             restarts=restarts,
             before=access_text(whole.key.lines, whole.deferred) if whole.key else "",
             after=restarts_text(whole.restarts) if restarts else "",
         )
         if whole.has_work or (shown not in self._shown and (whole.plan.declined or not self.has_changed)):
-            frame.dialogue.tell(shown)
+            session.dialogue.tell(shown)
         self._shown.add(shown)
 
     async def _apply(self, whole: WholePlan, access: RepairAccess) -> tuple[Outcome, ...]:
         """Apply the steps that do not wait for the system account. Raises ``Outdated``."""
-        frame, cluster = self._frame, self._frame.cluster
+        session, cluster = self._session, self._session.cluster
         plan = replace(whole.plan, steps=tuple(each for each in whole.plan.steps if each.id not in whole.waiting))
         if not plan.steps:
             return ()
         edited = {dict(each.step.parameters).get("node") for each in plan.steps if each.step.access is None}
         edited |= {each.step.rebuilds for each in plan.steps if each.step.rebuilds}
         nodes: list[NodeShell | Path] = [*access.directories.values(), *access.remote.values()] if edited else []
-        async with frame.change("", nodes=nodes) as change, AsyncExitStack() as stack:
+        async with session.change("", nodes=nodes) as change, AsyncExitStack() as stack:
             for shell in (each for each in access.remote.values() if each.name in edited):
                 await stack.enter_async_context(shell.mounted())
             # a join takes its consent from the options
-            stack.callback(setattr, frame, "options", frame.options)
-            frame.options = with_permits(frame.options, whole.permits)
+            stack.callback(setattr, session, "options", session.options)
+            session.options = with_permits(session.options, whole.permits)
             executor = executor_of(change, access, self._actions)
             outcomes = await roll_back_partial_edits(executor, await executor.carry_out(plan))
         self.outcomes += outcomes
         self.has_changed |= any(each.verdict not in _UNTOUCHED for each in outcomes)
         self._former_servers |= {name: server_id(cluster, name) for name in with_new_files(applied(outcomes))}
         if not self.restarts:
-            frame.dialogue.tell(afterwards_text(outcomes, _printer(cluster, frame.request)))
+            session.dialogue.tell(afterwards_text(outcomes, _printer(cluster, session.request)))
         return outcomes
 
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection, Iterable
 
 from symphony_doctor.changes.restarter import Restarter, RestartFailed
-from symphony_doctor.changes.session import Frame, GateRefused
+from symphony_doctor.changes.session import ChangeSession, GateRefused
 from symphony_doctor.model import timing
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Severity
@@ -84,54 +84,54 @@ def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
 
 
 async def restart_nodes(
-    frame: Frame,
+    session: ChangeSession,
     outcomes: tuple[Outcome, ...],
     failed_restarts: Collection[tuple[str, str]] = (),
     ignored: Collection[str] = (),
     confirmed: Collection[PlannedRestart] = (),
 ) -> frozenset[str]:
-    """Start or restart the nodes that the frame's diagnosis shows to need it, and return them. Raises ``Outdated``.
+    """Start or restart the nodes that the session's diagnosis shows to need it, and return them. Raises ``Outdated``.
 
     After each node the cluster is diagnosed again: it must be healthy before the next one, and may not need it then.
     A node that is not among the ``confirmed`` needs ``--restart`` and a further confirmation.
     """
-    shells, tell = frame.shells, frame.dialogue.tell
-    wanted = due(frame.report, outcomes, failed_restarts, ignored)
+    shells, tell = session.shells, session.dialogue.tell
+    wanted = due(session.report, outcomes, failed_restarts, ignored)
     agreed = {each.node for each in confirmed if each.command}
-    left = [name for name in wanted if name in shells and (name in agreed or frame.options.restart)]
+    left = [name for name in wanted if name in shells and (name in agreed or session.options.restart)]
     if missing := [name for name in wanted if name not in shells]:
-        is_unknown = any(node.directory is None for node in frame.cluster.nodes if node.name in missing)
+        is_unknown = any(node.directory is None for node in session.cluster.nodes if node.name in missing)
         tell(f"Restart {listing(missing)} by hand{', or use --ssh or --node' if is_unknown else ''}")
     further = [name for name in left if name not in agreed]
-    if further and not frame.dialogue.agrees(f"Restart Symphony on {listing(further)}, one node at a time?"):
+    if further and not session.dialogue.agrees(f"Restart Symphony on {listing(further)}, one node at a time?"):
         left = [name for name in left if name in agreed]
     if not left:
         return frozenset()
     restarted: set[str] = set()
 
     def is_revival(name: str, operation: Operation) -> bool:
-        node = frame.cluster.node(name)
+        node = session.cluster.node(name)
         # a server that hangs needs a restart, not a start
         return operation is Operation.START or (node is not None and node.is_down)
 
     def still_due() -> dict[str, Operation]:
         # after the first start, another check reports the nodes that are still down
-        every = due(frame.report, (), failed_restarts)
+        every = due(session.report, (), failed_restarts)
         revivals = {name: operation for name, operation in every.items() if is_revival(name, operation)}
-        return revivals | due(frame.report, outcomes, failed_restarts, ignored)
+        return revivals | due(session.report, outcomes, failed_restarts, ignored)
 
     # a lock that cannot be written must not keep a node down
-    async with frame.change("", nodes=None if Operation.RESTART in wanted.values() else ()) as change:
+    async with session.change("", nodes=None if Operation.RESTART in wanted.values() else ()) as change:
         while turns := [each for each in still_due().items() if each[0] in left]:
             # the restart of any other node needs the quorum that these restore
-            gate = Gate(frame.cluster)
+            gate = Gate(session.cluster)
             # an empty node would vote for a peer that is behind, so those with data elect their leaders first
-            empty = {node.name for node in frame.cluster.nodes if node.is_down and has_lost_store(node)}
+            empty = {node.name for node in session.cluster.nodes if node.is_down and has_lost_store(node)}
             name, operation = min(turns, key=lambda turn: (turn[0] in empty, gate.serves((turn[0],))))
             left.remove(name)
-            if name in empty and not await _peers_have_voted(frame, name, after_changes=bool(restarted or outcomes)):
+            if name in empty and not await _peers_have_voted(session, name, after_changes=bool(restarted or outcomes)):
                 continue
-            pauses = frame.options.allow_pause or any(each.costs for each in confirmed if each.node == name)
+            pauses = session.options.allow_pause or any(each.costs for each in confirmed if each.node == name)
             restarter = Restarter(change, Consent(pauses=pauses))
             was_down = is_revival(name, operation)
             try:
@@ -148,9 +148,9 @@ async def restart_nodes(
     return frozenset(restarted)
 
 
-async def _peers_have_voted(frame: Frame, name: str, *, after_changes: bool) -> bool:
+async def _peers_have_voted(session: ChangeSession, name: str, *, after_changes: bool) -> bool:
     """Wait for the elections of the peers of an empty node. Return false if a peer that they need is down."""
-    cluster, tell = frame.cluster, frame.dialogue.tell
+    cluster, tell = session.cluster, session.dialogue.tell
     node = cluster.node(name)
     if node is not None and (stopped := peers_to_start_first(cluster, node)):
         tell(f"{name} was not started: it has no data, and could outvote {listing(stopped)}")

@@ -12,7 +12,7 @@ from symphony_doctor.backup.keys import writing as key_writing
 from symphony_doctor.changes import lasting_keys, system_key
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.node_shell import shell_of
-from symphony_doctor.changes.session import Frame
+from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model.action import Action, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.command import doctor_command
@@ -32,14 +32,14 @@ from symphony_doctor.workflows.fix.repair import all_actions, executor_of
 from symphony_doctor.workflows.sessions import with_absolute_paths
 
 
-async def undo(frame: Frame, wanted: str | None, request_of: Callable[[], Request]) -> None:
+async def undo(session: ChangeSession, wanted: str | None, request_of: Callable[[], Request]) -> None:
     """Undo the ``wanted`` step or plan, else the last plan. Raises ``NotDoneError`` for the steps that are left.
 
     ``request_of`` is called only if servers are needed, and after the confirmation.
     """
-    dialogue = frame.dialogue
+    dialogue = session.dialogue
     actions = all_actions(providers(()), dialogue.warn)
-    steps = _confirmed_steps(frame, wanted, actions)
+    steps = _confirmed_steps(session, wanted, actions)
 
     def group_of(past: PastStep) -> object:
         action = actions.get(past.last.action)
@@ -50,7 +50,7 @@ async def undo(frame: Frame, wanted: str | None, request_of: Callable[[], Reques
     while groups:
         group = groups.pop(0)
         try:
-            results = await _undo_group(group, frame, request_of, actions)
+            results = await _undo_group(group, session, request_of, actions)
         except (RepairRefused, RepairFailed, RepairUncertain) as error:
             results = [
                 Undone(each.last.step, f"{each.last.step} was not undone: {error}", has_failed=True) for each in group
@@ -71,9 +71,9 @@ async def undo(frame: Frame, wanted: str | None, request_of: Callable[[], Reques
         raise NotDoneError("\n".join(left))
 
 
-def _confirmed_steps(frame: Frame, wanted: str | None, actions: Mapping[str, Action]) -> list[PastStep]:
-    dialogue, final = frame.dialogue, frozenset(name for name, action in actions.items() if action.undo is None)
-    steps = choose_steps_to_undo(history(frame.journal.entries()), wanted, final)
+def _confirmed_steps(session: ChangeSession, wanted: str | None, actions: Mapping[str, Action]) -> list[PastStep]:
+    dialogue, final = session.dialogue, frozenset(name for name, action in actions.items() if action.undo is None)
+    steps = choose_steps_to_undo(history(session.journal.entries()), wanted, final)
     if len(steps) > 1:
         staying = (each.last for each in steps if each.last.action in final)
         dialogue.show(f"{each.step} stays, {each.title}: {actions[each.action].why_no_undo}" for each in staying)
@@ -92,7 +92,7 @@ def _confirmed_steps(frame: Frame, wanted: str | None, actions: Mapping[str, Act
 
 
 async def _undo_group(
-    steps: Sequence[PastStep], frame: Frame, request_of: Callable[[], Request], actions: Mapping[str, Action]
+    steps: Sequence[PastStep], session: ChangeSession, request_of: Callable[[], Request], actions: Mapping[str, Action]
 ) -> list[Undone]:
     """Put back one step, or several that scaled streams of one account."""
     entries = [(each.last, each.before) for each in steps if each.before is not None]
@@ -102,20 +102,20 @@ async def _undo_group(
     folders, remote = folders_of(before), remote_folders_of(before)
     if folders or remote:
         # files are put back by the journal alone: no server is asked
-        shells = {each.place: shell_of(each.place, each, frame.request.environment, "") for each in remote}
+        shells = {each.place: shell_of(each.place, each, session.request.environment, "") for each in remote}
         access = RepairAccess({}, {str(folder): folder for folder in folders}, remote=shells)
-        async with frame.change("", nodes=[*folders, *shells.values()]) as change:
+        async with session.change("", nodes=[*folders, *shells.values()]) as change:
             return await executor_of(change, access, actions).undo(entries)
     # the search for other hosts runs its own event loop
-    frame = frame.at(with_absolute_paths(await asyncio.to_thread(request_of)))
-    frame.checks = load_checks(None, frame.request.judging).checks
-    await frame.observe()
-    async with frame.change("", nodes=()) as change:
+    session = session.at(with_absolute_paths(await asyncio.to_thread(request_of)))
+    session.checks = load_checks(None, session.request.judging).checks
+    await session.observe()
+    async with session.change("", nodes=()) as change:
         if last.action == key_writing.ACTION:
-            return [Undone(last.step, await backup_keys.undo(frame, last))]
+            return [Undone(last.step, await backup_keys.undo(session, last))]
         if last.action == lasting_keys.ACTION:
-            return [Undone(last.step, await lasting_keys.remove(last, frame))]
+            return [Undone(last.step, await lasting_keys.remove(last, session))]
         if last.action != system_key.ACTION:
-            return await executor_of(change, frame.access, actions).undo(entries)
-        key = await system_key.find(frame.access, frame.cluster, frame.request.seconds, last.parameters["node"])
-        return [Undone(last.step, await key.remove(last, frame.journal))]
+            return await executor_of(change, session.access, actions).undo(entries)
+        key = await system_key.find(session.access, session.cluster, session.request.seconds, last.parameters["node"])
+        return [Undone(last.step, await key.remove(last, session.journal))]

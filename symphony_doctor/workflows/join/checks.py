@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.session import Frame
+from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.errors import InputError
@@ -61,7 +61,7 @@ class _PlannedHosts(NodeHosts):
         return _PlannedFiles(super().files(node), self._planned.get(node.place, {}))
 
 
-async def check_plan(plan: JoinPlan, frame: Frame, *, stops: bool) -> None:
+async def check_plan(plan: JoinPlan, session: ChangeSession, *, stops: bool) -> None:
     """Raise ``InputError`` if the planned files have new errors. If it ``stops`` nodes, also ``check_stops``."""
     for node in plan.nodes:
         # replace the identity and the data only of nodes that the user has specified
@@ -71,8 +71,8 @@ async def check_plan(plan: JoinPlan, frame: Frame, *, stops: bool) -> None:
                 "without --ssh"
             )
     checks = choose(load_checks(()), _FAMILIES, ())
-    planned = await _read(plan.nodes, frame, is_planned=True)
-    before, after = diagnose(checks, await _read(plan.nodes, frame, is_planned=False)), diagnose(checks, planned)
+    planned = await _read(plan.nodes, session, is_planned=True)
+    before, after = diagnose(checks, await _read(plan.nodes, session, is_planned=False)), diagnose(checks, planned)
     present = {(each.code, each.finding.title) for each in before.findings}
     found = [
         f"{each.code} {each.finding.title}"
@@ -82,14 +82,14 @@ async def check_plan(plan: JoinPlan, frame: Frame, *, stops: bool) -> None:
     if found:
         raise InputError(f"the planned configuration has errors: {'; '.join(found)}. Nothing was changed")
     if stops:
-        await check_stops(plan.nodes, frame, grows=plan.grows, planned=planned)
+        await check_stops(plan.nodes, session, grows=plan.grows, planned=planned)
 
 
 async def check_stops(
-    nodes: Sequence[PlannedNode], frame: Frame, *, grows: bool, planned: Cluster | None = None
+    nodes: Sequence[PlannedNode], session: ChangeSession, *, grows: bool, planned: Cluster | None = None
 ) -> None:
     """Raise ``InputError`` if a node could not come back, or if another cluster needs it for its quorum."""
-    planned = planned or await _read(nodes, frame, is_planned=True)
+    planned = planned or await _read(nodes, session, is_planned=True)
     # the members of a cluster that grows keep running
     if found := cannot_return(planned, [each.name for each in nodes if not (grows and each.is_member)]):
         reasons = "; ".join(each.text for each in found)
@@ -101,24 +101,24 @@ async def check_stops(
             request = Request(
                 directories=(node.shell.place,),
                 environment=node.shell.environment,
-                tls=frame.request.tls,
+                tls=session.request.tls,
                 read_logs=False,
                 uses_seeds=False,
             )
-            if others := stranded(await frame.at(request).observe(), config, joining):
+            if others := stranded(await session.at(request).observe(), config, joining):
                 raise InputError(
                     f"{node.name} is in another cluster with {join_names(others)}, which would lose its quorum. "
                     "Nothing was changed. Remove the node from that cluster first, or stop that cluster"
                 )
 
 
-async def _read(nodes: Sequence[PlannedNode], frame: Frame, *, is_planned: bool) -> Cluster:
+async def _read(nodes: Sequence[PlannedNode], session: ChangeSession, *, is_planned: bool) -> Cluster:
     """Return the cluster that the files of the nodes describe, now or as planned."""
     places = tuple(replace(each.shell.place, name=each.name) for each in nodes)
     environment = nodes[0].shell.environment
     request = Request(directories=places, network=False, environment=environment, read_logs=False)
     hosts = _PlannedHosts(nodes, environment) if is_planned else NodeHosts(environment)
     try:
-        return cluster_of(await gather(frame.with_retries(request), frame.dialogue.known, hosts))
+        return cluster_of(await gather(session.with_retries(request), session.dialogue.secrets, hosts))
     finally:
         await hosts.close()

@@ -8,9 +8,9 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore.plan import Selection
-from symphony_doctor.changes.session import Frame
+from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.errors import DoctorError
-from symphony_doctor.join.context import Site
+from symphony_doctor.join.context import JoinContext
 from symphony_doctor.join.record import LostStream
 from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.backups import StreamBackup
@@ -31,15 +31,15 @@ _ASSIGNED = 30.0
 
 
 async def with_backups(
-    streams: Sequence[LostStream], directories: Sequence[Path], frame: Frame
+    streams: Sequence[LostStream], directories: Sequence[Path], session: ChangeSession
 ) -> tuple[LostStream, ...]:
     """Return the streams, each with its newest backup in the ``directories``. Ask for one if some have none."""
     found = await _search(streams, directories)
-    while frame.dialogue.can_ask and not frame.options.dry_run:
+    while session.dialogue.can_ask and not session.options.dry_run:
         names = [stream.name for stream in found if not stream.backup]
         if not names:
             break
-        answer = frame.dialogue.ask(f"No backup has {first_few(names, 3)}. Type its directory, or nothing if none:  ")
+        answer = session.dialogue.ask(f"No backup has {first_few(names, 3)}. Type its directory, or nothing if none:  ")
         if not answer:
             break
         directories = (*directories, Path(answer))
@@ -47,9 +47,9 @@ async def with_backups(
     return found
 
 
-def saved_directories(frame: Frame) -> list[Path]:
+def saved_directories(session: ChangeSession) -> list[Path]:
     """Return the directories to which `backup save` has written, by the journal."""
-    entries = (entry for entry in frame.journal.entries() if entry.action == backup_save.ACTION)
+    entries = (entry for entry in session.journal.entries() if entry.action == backup_save.ACTION)
     return list(dict.fromkeys(Path(entry.where) for entry in entries))
 
 
@@ -73,42 +73,42 @@ def restore_lines(streams: Iterable[LostStream]) -> Iterator[str]:
             yield from wrapped(f"{stream.name} will be empty: no known backup has it. If one does, use --backup DIR.")
 
 
-async def restore_streams(site: Site) -> None:
+async def restore_streams(context: JoinContext) -> None:
     """Restore the lost streams that have a backup, and record each success. A failure does not stop the join."""
-    record = site.record
+    record = context.record
     for index, stream in enumerate(record.lost_streams):
         if stream.backup and not stream.is_restored:
-            is_empty = await _is_empty(site, stream)
+            is_empty = await _is_empty(context, stream)
             try:
-                is_restored = await _restore(stream, site.frame, is_empty=is_empty)
+                is_restored = await _restore(stream, context.session, is_empty=is_empty)
             except DoctorError as error:
-                site.tell(f"Cannot restore {stream.name}: {error}")
+                context.tell(f"Cannot restore {stream.name}: {error}")
             else:
                 record.lost_streams[index] = replace(stream, is_restored=is_restored)
-                site.save()
+                context.save()
 
 
-async def _is_empty(site: Site, lost: LostStream) -> bool:
+async def _is_empty(context: JoinContext, lost: LostStream) -> bool:
     """Wait until a node serves a lost stream again, and tell whether it has no messages."""
-    async with site.system() as system:
+    async with context.system() as system:
         async for _ in poll(_ASSIGNED, 0.5):
-            for stream in await site.streams(system):
+            for stream in await context.streams(system):
                 if stream.key == lost.key and stream.leader:
                     return not stream.messages
     return True
 
 
-async def _restore(stream: LostStream, outer: Frame, *, is_empty: bool) -> bool:
+async def _restore(stream: LostStream, outer: ChangeSession, *, is_empty: bool) -> bool:
     """Restore a stream if it is empty. A bucket that clients have written to since gets only its missing keys."""
     backup, selection = read_backup(Path(stream.backup)), Selection((stream.account,), (stream.name,))
-    frame = outer.at(outer.request)
+    session = outer.at(outer.request)
     # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
-    frame.options = replace(outer.options, yes=True, confirmed=frozenset(), typed=_arguments(stream))
-    frame.dialogue = replace(outer.dialogue, yes=True)
+    session.options = replace(outer.options, yes=True, confirmed=frozenset(), typed=_arguments(stream))
+    session.dialogue = replace(outer.dialogue, yes=True)
     is_bucket = any(saved.key == stream.key and saved.is_bucket for saved in backup.manifest.streams)
-    if (is_empty or not is_bucket) and await backup_restore.restore(backup, selection, frame) == 0:
+    if (is_empty or not is_bucket) and await backup_restore.restore(backup, selection, session) == 0:
         return True
-    return is_bucket and await KeyCommand(frame, backup, (), only_missing=True).run(selection) == 0
+    return is_bucket and await KeyCommand(session, backup, (), only_missing=True).run(selection) == 0
 
 
 def _arguments(stream: LostStream) -> tuple[str, ...]:

@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
-from symphony_doctor.changes.session import Change, Declined, Frame, Outdated
+from symphony_doctor.changes.session import Change, ChangeSession, Declined, Outdated
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.derivation.node_files import NATS, plan_nodes, read_nodes
 from symphony_doctor.errors import DoctorError, InputError, UsageError
-from symphony_doctor.join.context import JoinFailed, Site, find_endpoint, request_for, require_tested
+from symphony_doctor.join.context import JoinContext, JoinFailed, find_endpoint, request_for, require_tested
 from symphony_doctor.join.fence import fenced
 from symphony_doctor.join.memory import NamedLoss, refilled
 from symphony_doctor.join.plan import JoinPlan, on_disk, plan_join
@@ -91,30 +91,30 @@ class JoinRequest(Struct, frozen=True):
         return tuple(each.place.identity for each in self.shells)
 
 
-async def join(request: JoinRequest, frame: Frame) -> int:
+async def join(request: JoinRequest, session: ChangeSession) -> int:
     """Join the nodes and return the exit status. Raises ``DoctorError`` where nothing was changed, or a step failed."""
-    file = RecordFile(frame.journal.directory, request.places[0])
+    file = RecordFile(session.journal.directory, request.places[0])
     record = file.load()
     if request.mode is Mode.UNDO:
-        return await _undo(request, record, file, frame)
+        return await _undo(request, record, file, session)
     if record is not None and record.phase not in {Phase.COMPLETE, Phase.CONFIGURED_ONLY}:
-        return await _resume(request, record, file, frame)
-    if record is not None and _is_done(record, request) and await _are_up(request, frame):
+        return await _resume(request, record, file, session)
+    if record is not None and _is_done(record, request) and await _are_up(request, session):
         request = replace(request, replaced=())  # these nodes are replaced already
-    return await _begin(request, record, file, frame)
+    return await _begin(request, record, file, session)
 
 
 async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
     """Make a cluster of nodes that keeps the data of the first one, as a confirmed step of `fix`."""
-    outer, (primary, *others) = change.frame, shells
+    outer, (primary, *others) = change.session, shells
     # the identities differ, and the cluster gets that of the first node
     alone = replace(outer.cluster, nodes=tuple(each for each in outer.cluster.nodes if each.name == primary.name))
     system = outer.request.credentials
     if system is None and not outer.options.system_key:
         system = await system_user(outer.access, alone)
-    frame = outer.at(replace(outer.request, credentials=system, tls=outer.access.tls))
-    frame.options = replace(outer.options, credentials=tuple(outer.access.given.values()))
-    frame.dialogue, frame.checks = replace(outer.dialogue, yes=True, out=outer.dialogue.err), ()
+    session = outer.at(replace(outer.request, credentials=system, tls=outer.access.tls))
+    session.options = replace(outer.options, credentials=tuple(outer.access.given.values()))
+    session.dialogue, session.checks = replace(outer.dialogue, yes=True, out=outer.dialogue.err), ()
     named = tuple(replace(each, place=replace(each.place, is_presumed=False)) for each in shells)
     # a clustered server without a quorum serves nothing, so its restart for the key costs nothing
     is_clustered = any(isinstance(each.greeting, Seen) and each.greeting.value.cluster for each in alone.nodes)
@@ -124,10 +124,10 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
         if restarts or not any(each.is_up for each in alone.nodes):
             # alone it has no quorum, and deletes nothing
             await change.stop([*others, primary] if restarts else others, OUTAGE)
-            await (start_with_key(primary, frame) if system is None else change.start(primary))
+            await (start_with_key(primary, session) if system is None else change.start(primary))
         if system is None:
-            frame.request = replace(frame.request, credentials=await system_user_of(primary, frame))
-        status = await join(JoinRequest(named, {}), frame)
+            session.request = replace(session.request, credentials=await system_user_of(primary, session))
+        status = await join(JoinRequest(named, {}), session)
     except Declined:
         status = 1
     except DoctorError as error:
@@ -143,88 +143,89 @@ def _is_done(record: JoinRecord, request: JoinRequest) -> bool:
     return is_same and record.phase is Phase.COMPLETE and bool(record.kept)
 
 
-async def _are_up(request: JoinRequest, frame: Frame) -> bool:
+async def _are_up(request: JoinRequest, session: ChangeSession) -> bool:
     """Tell whether all nodes respond. Otherwise, a machine with the same address may be lost again."""
     nodes = await read_nodes(request.shells, request.addresses)
-    found = await asyncio.gather(*(find_endpoint(node.client, frame.request) for node in nodes))
+    found = await asyncio.gather(*(find_endpoint(node.client, session.request) for node in nodes))
     return all(isinstance(endpoint, tuple) for endpoint in found)
 
 
-async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile, frame: Frame) -> int:
+async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile, session: ChangeSession) -> int:
     """Plan a new join, and do as much of it as is wanted. It takes over the keys that the ``last`` one has left."""
     mark = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
-    is_offline = request.mode is Mode.CONFIG_ONLY and frame.request.credentials is None
+    is_offline = request.mode is Mode.CONFIG_ONLY and session.request.credentials is None
     replaced = () if is_offline else request.replaced
-    plan = await plan_join(request.shells, request.addresses, frame, replaced, mark)
+    plan = await plan_join(request.shells, request.addresses, session, replaced, mark)
     record = JoinRecord(mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams, version=VERSION)
     record.replaced, record.inherits = request.replaced, plan.inherits
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
     record.keys = last.keys if last is not None else {}
-    propose_keys(frame)
-    frame.is_confirmed &= not (plan.held or plan.limited)
-    site = Site(plan.nodes, record, file, frame)
-    site.tell("\n".join((*plan_lines(plan, mark), *keys_lines(frame, plan.accounts))))
+    propose_keys(session)
+    session.is_confirmed &= not (plan.held or plan.limited)
+    context = JoinContext(plan.nodes, record, file, session)
+    context.tell("\n".join((*plan_lines(plan, mark), *keys_lines(session, plan.accounts))))
     stops = plan.state is not None and request.mode is not Mode.CONFIG_ONLY and not plan.is_complete
-    await check_plan(plan, frame, stops=stops)
+    await check_plan(plan, session, stops=stops)
     if plan.replacement is not None and stops:
-        await _prepare_replacement(request, plan.replacement, site)
+        await _prepare_replacement(request, plan.replacement, context)
 
     async def plan_again() -> None:
-        now = await plan_join(request.shells, request.addresses, frame, replaced, mark)
+        now = await plan_join(request.shells, request.addresses, session, replaced, mark)
         if difference := plan.difference(now):
             raise Outdated(difference)
         record.streams, record.server_version = now.streams, now.state.version if now.state else ""
         record.refilled = tuple(each.key for each in now.streams if each.refills)
 
     if request.mode is Mode.DRY_RUN:
-        site.tell("\n".join((*file_lines(plan), "", "Nothing was changed.")))
-        return int(stops and await _lacks_options(plan, site))
+        context.tell("\n".join((*file_lines(plan), "", "Nothing was changed.")))
+        return int(stops and await _lacks_options(plan, context))
     if plan.is_complete:
         await _tidy(
-            Site(plan.nodes, last or record, file, frame), removes_keys=bool(last) and request.mode is Mode.JOIN
+            JoinContext(plan.nodes, last or record, file, session),
+            removes_keys=bool(last) and request.mode is Mode.JOIN,
         )
         return 0
     if request.mode is Mode.CONFIG_ONLY:
-        async with site.change("Write this configuration?", plan_again), site.all_directories():
-            await _write_only(site)
+        async with context.change("Write this configuration?", plan_again), context.all_directories():
+            await _write_only(context)
         return 0
-    if await _lacks_options(plan, site):
+    if await _lacks_options(plan, context):
         raise Declined("Nothing was changed")
-    _confirm_losses(plan.losses, site)
-    async with site.change(APPLY, plan_again), site.all_directories():
-        gate = partial(check_stops, plan.nodes, frame, grows=plan.grows)
+    _confirm_losses(plan.losses, context)
+    async with context.change(APPLY, plan_again), context.all_directories():
+        gate = partial(check_stops, plan.nodes, session, grows=plan.grows)
         # the logins can take minutes, so the gate comes after them. A replacement does not wait for them
-        await (gate() if replaced else site.enter_accounts(gate))
-        site.complete(Phase.RECORDED)
-        return await _carry_out(site)
+        await (gate() if replaced else context.enter_accounts(gate))
+        context.complete(Phase.RECORDED)
+        return await _carry_out(context)
 
 
-async def _prepare_replacement(request: JoinRequest, replacement: Replacement, site: Site) -> None:
+async def _prepare_replacement(request: JoinRequest, replacement: Replacement, context: JoinContext) -> None:
     """Find the backups of the lost streams, and complete the record and the plan."""
-    record = site.record
+    record = context.record
     record.former_hosts, record.is_unstarted = replacement.former_hosts, record.grows
     if replacement.lost_streams:
-        directories = (*request.backups, *saved_directories(site.frame))
-        record.lost_streams = [*await with_backups(replacement.lost_streams, directories, site.frame)]
-    site.tell("\n".join(restore_lines(record.lost_streams)))
+        directories = (*request.backups, *saved_directories(context.session))
+        record.lost_streams = [*await with_backups(replacement.lost_streams, directories, context.session)]
+    context.tell("\n".join(restore_lines(record.lost_streams)))
 
 
-async def _lacks_options(plan: JoinPlan, site: Site) -> bool:
+async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
     """Name the access and the confirmations that a join lacks. For a replacement, one command has them all."""
-    frame, options, replacement = site.frame, site.frame.options, plan.replacement
-    if replacement is not None and not frame.dialogue.can_ask:
+    session, options, replacement = context.session, context.session.options, plan.replacement
+    if replacement is not None and not session.dialogue.can_ask:
         needed = ["--system-key"] if replacement.key_node and not options.system_key else []
-        needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(frame, plan.accounts) else []
+        needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(session, plan.accounts) else []
         if names := dict.fromkeys(loss.name for loss in plan.losses if loss.name not in options.confirmed):
-            site.tell(f"To confirm the loss, use {' '.join(map(confirmation, names))}")
+            context.tell(f"To confirm the loss, use {' '.join(map(confirmation, names))}")
         needed += (f"--yes-destructive={name}" for name in names)
         if needed:
-            site.tell(offer(frame, needed, without="--dry-run", purpose="apply this plan"))
+            context.tell(offer(session, needed, without="--dry-run", purpose="apply this plan"))
             return True
-    return frame.request.credentials is not None and await _is_blocked(site)
+    return session.request.credentials is not None and await _is_blocked(context)
 
 
-async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, frame: Frame) -> int:
+async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, session: ChangeSession) -> int:
     """Continue an interrupted join, whose plan was confirmed."""
     if record.places != request.places and record.replaced:
         names = (f"--replace={name}" for name in record.replaced)
@@ -239,110 +240,117 @@ async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, fr
         raise UsageError("an undo of the last join is not complete. Run it again with --undo")
     if request.mode is not Mode.JOIN:
         raise UsageError(f"a join of these nodes is not complete ({record.phase}). Run it again to continue it")
-    given, site = frame.options, await _recorded_site(request, record, file, frame)
-    site.confirmed = frame.options.confirmed
-    site.tell(f"Continuing the join at: {record.phase}")
+    given, context = session.options, await _recorded_context(request, record, file, session)
+    context.confirmed = session.options.confirmed
+    context.tell(f"Continuing the join at: {record.phase}")
 
     async def verify() -> None:
-        if not record.grows and Join(site).is_before_start:
-            record.server_version = await require_tested(site.nodes, frame.request, record.server_version)
+        if not record.grows and Join(context).is_before_start:
+            record.server_version = await require_tested(context.nodes, session.request, record.server_version)
             if not record.server_version:
                 raise InputError(
-                    f"the NATS version of {site.primary.name} is unknown, because it is down. Nothing was changed. "
+                    f"the NATS version of {context.primary.name} is unknown, because it is down. Nothing was changed. "
                     "Run this command with --undo, which starts it, and then join again"
                 )
         if record.phase is Phase.RECORDED:
             # files can have changed since the plan, and the nodes may still run
-            await check_stops(site.nodes, frame, grows=record.grows)
+            await check_stops(context.nodes, session, grows=record.grows)
 
-    async with site.change("Continue?" if frame.options is not given else "", verify), site.all_directories():
-        return await _carry_out(site)
+    async with context.change("Continue?" if session.options is not given else "", verify), context.all_directories():
+        return await _carry_out(context)
 
 
-async def _recorded_site(request: JoinRequest, record: JoinRecord, file: RecordFile, frame: Frame) -> Site:
-    if frame.dialogue.can_ask and not frame.options.temporary_keys:
-        propose_keys(frame)
-        frame.dialogue.tell("Accounts without credentials get a temporary signing key, which is removed again.")
-        frame.dialogue.tell("That drops the open replies of services that they export.")
+async def _recorded_context(
+    request: JoinRequest, record: JoinRecord, file: RecordFile, session: ChangeSession
+) -> JoinContext:
+    if session.dialogue.can_ask and not session.options.temporary_keys:
+        propose_keys(session)
+        session.dialogue.tell("Accounts without credentials get a temporary signing key, which is removed again.")
+        session.dialogue.tell("That drops the open replies of services that they export.")
     files = await read_nodes(request.shells, request.addresses)
     if record.inherits:
-        return Site(fenced(plan_nodes(files, inherited=record.replaced), record.mark), record, file, frame)
+        return JoinContext(fenced(plan_nodes(files, inherited=record.replaced), record.mark), record, file, session)
     nodes = plan_nodes(files, members=frozenset(record.members), former=frozenset(record.replaced))
-    return Site(nodes, record, file, frame)
+    return JoinContext(nodes, record, file, session)
 
 
-async def _tidy(site: Site, *, removes_keys: bool) -> None:
+async def _tidy(context: JoinContext, *, removes_keys: bool) -> None:
     """Report that nothing is left to join, and remove the keys that the last join has left."""
     done = "These nodes are one cluster already, and all streams have their replicas."
-    if not removes_keys or not (site.record.keys or await site.left_keys()):
-        site.tell(f"{done} Nothing was changed.")
+    if not removes_keys or not (context.record.keys or await context.left_keys()):
+        context.tell(f"{done} Nothing was changed.")
         return
-    site.tell(f"{done} Removing the temporary signing keys of the last join.")
-    async with site.change(""), site.system() as system:
-        site.save()
-        await site.remove_keys(system, len(site.nodes))
+    context.tell(f"{done} Removing the temporary signing keys of the last join.")
+    async with context.change(""), context.system() as system:
+        context.save()
+        await context.remove_keys(system, len(context.nodes))
 
 
-def _say(site: Site, paragraph: str) -> None:
-    site.tell("\n".join(wrapped(paragraph)))
+def _say(context: JoinContext, paragraph: str) -> None:
+    context.tell("\n".join(wrapped(paragraph)))
 
 
-def _confirm_losses(losses: Sequence[NamedLoss], site: Site) -> None:
+def _confirm_losses(losses: Sequence[NamedLoss], context: JoinContext) -> None:
     """Ask once for each name that loses something, and record the streams that do. Raises ``Declined``."""
-    names = by_key((each.name, each.text) for each in losses if each.name not in site.frame.options.confirmed)
-    if lacking := [it for it, texts in names.items() if not site.frame.dialogue.agrees_to_loss(". ".join(texts), it)]:
-        site.tell(f"To confirm the loss, use {' '.join(map(confirmation, lacking))}")
+    names = by_key((each.name, each.text) for each in losses if each.name not in context.session.options.confirmed)
+    if lacking := [
+        it for it, texts in names.items() if not context.session.dialogue.agrees_to_loss(". ".join(texts), it)
+    ]:
+        context.tell(f"To confirm the loss, use {' '.join(map(confirmation, lacking))}")
         raise Declined("Nothing was changed")
-    site.record.confirmed += tuple(dict.fromkeys(each.key for each in losses if each.account))
+    context.record.confirmed += tuple(dict.fromkeys(each.key for each in losses if each.account))
 
 
-async def _is_blocked(site: Site) -> bool:
+async def _is_blocked(context: JoinContext) -> bool:
     """Name the accounts with streams that nobody can log in to."""
-    async with site.system() as system:
-        blocked = await site.blocked_accounts(system, site.record.streams)
+    async with context.system() as system:
+        blocked = await context.blocked_accounts(system, context.record.streams)
     if not blocked:
         return False
     account, why = next(iter(blocked.items()))
     _say(
-        site, f"No credentials for {len(blocked)} accounts with streams: {first_few(blocked, 3)}. For {account}, {why}."
+        context,
+        f"No credentials for {len(blocked)} accounts with streams: {first_few(blocked, 3)}. For {account}, {why}.",
     )
-    helps = not site.frame.options.temporary_keys and needing_keys(site.frame, blocked)
-    site.tell(offer(site.frame, ["--temporary-keys"]) if helps else "Use --repair-creds FILE for each.")
+    helps = not context.session.options.temporary_keys and needing_keys(context.session, blocked)
+    context.tell(offer(context.session, ["--temporary-keys"]) if helps else "Use --repair-creds FILE for each.")
     return True
 
 
-async def _carry_out(site: Site) -> int:
-    work = Join(site)
+async def _carry_out(context: JoinContext) -> int:
+    work = Join(context)
     try:
         await work.connect()
-        await restore_streams(site)
+        await restore_streams(context)
         await work.run()
     except DoctorError as error:
-        raise JoinFailed(f"{error}. {await _after_failure(site)}") from None
+        raise JoinFailed(f"{error}. {await _after_failure(context)}") from None
     except asyncio.CancelledError:
-        site.tell(_unfinished(site.record))
+        context.tell(_unfinished(context.record))
         raise
-    site.tell("\n")
+    context.tell("\n")
     limited = work.replication.limited
     for reason, names in limited.items():
-        _say(site, f"Too few replicas for {first_few(names, 3)}: {reason}.")
-    _must_have_all(site, "join")
-    for paragraph in _summary(site, work.replication.compared):
-        _say(site, paragraph)
-    if site.record.replaced:
-        site.tell("\n".join(machine_lines(site.nodes, site.record)))
+        _say(context, f"Too few replicas for {first_few(names, 3)}: {reason}.")
+    _must_have_all(context, "join")
+    for paragraph in _summary(context, work.replication.compared):
+        _say(context, paragraph)
+    if context.record.replaced:
+        context.tell("\n".join(machine_lines(context.nodes, context.record)))
     # replicas that were left out do not come by themselves
-    await site.frame.wait_for(lambda it: not _errors(it), 0 if limited else _HEALTHY_WITHIN, load_checks(()).checks)
-    for each in (found := _errors(site.frame.report)):
-        site.tell(f"{each.severity.name} {each.code} {each.finding.title}")
+    await context.session.wait_for(
+        lambda it: not _errors(it), 0 if limited else _HEALTHY_WITHIN, load_checks(()).checks
+    )
+    for each in (found := _errors(context.session.report)):
+        context.tell(f"{each.severity.name} {each.code} {each.finding.title}")
     if found:
-        site.tell(f"{doctor_command('run')} explains each finding.")
+        context.tell(f"{doctor_command('run')} explains each finding.")
     if work.outdated:
-        _say(site, f"The new routes of {join_names(work.outdated)} take effect with the next restart.")
-    site.tell("\n".join(result_lines(site.record.lost_streams)))
-    if found or limited or not all(stream.is_restored for stream in site.record.lost_streams):
+        _say(context, f"The new routes of {join_names(work.outdated)} take effect with the next restart.")
+    context.tell("\n".join(result_lines(context.record.lost_streams)))
+    if found or limited or not all(stream.is_restored for stream in context.record.lost_streams):
         return 1
-    site.tell("" if work.outdated else "Healthy.")
+    context.tell("" if work.outdated else "Healthy.")
     return 0
 
 
@@ -363,63 +371,65 @@ def _is_final(record: JoinRecord) -> bool:
     return record.phase not in REVERSIBLE and (record.grows or record.inherits)
 
 
-async def _after_failure(site: Site) -> str:
+async def _after_failure(context: JoinContext) -> str:
     """Let a single instance run as before if its cluster did not come up; say how things stand."""
-    record = site.record
+    record = context.record
     if not (record.grows or record.inherits):
         try:
-            if await stop_unused_nodes(site):
-                site.tell("The join failed. Restoring the old configuration")
-                await _put_back(site, restarts=True)
+            if await stop_unused_nodes(context):
+                context.tell("The join failed. Restoring the old configuration")
+                await _put_back(context, restarts=True)
                 lost = "".join(f". {each}" for each in record.lost[:_SHOWN])
-                return f"The join was undone, and {site.primary.name} runs as before{lost}"
+                return f"The join was undone, and {context.primary.name} runs as before{lost}"
         except DoctorError as error:
-            site.tell(f"Cannot restore the old configuration: {error}")
+            context.tell(f"Cannot restore the old configuration: {error}")
     return _unfinished(record)
 
 
-def _must_have_all(site: Site, change: str) -> None:
+def _must_have_all(context: JoinContext, change: str) -> None:
     """Raise ``JoinFailed`` if the ledger has found a difference."""
-    record = site.record
+    record = context.record
     if record.lost:
         for line in record.lost[:_SHOWN]:
-            site.tell(f"  {line}")
+            context.tell(f"  {line}")
         saved = f" A copy of the storage from before the join is in {record.saved}" if record.saved else ""
         raise JoinFailed(f"{len(record.lost)} streams or consumers differ from before the {change}.{saved}")
 
 
-def _summary(site: Site, compared: Collection[tuple[str, str]]) -> Iterable[str]:
-    record = site.record
+def _summary(context: JoinContext, compared: Collection[tuple[str, str]]) -> Iterable[str]:
+    record = context.record
     streams = [each for each in record.streams if each.key in compared and each.key not in record.confirmed]
     messages = sum(each.messages for each in streams)
     consumers = sum(each.is_durable for stream in streams for each in stream.consumers)
     yield (
-        f"{', '.join(each.name for each in site.nodes)} are now one cluster of {len(site.nodes)} nodes. All replicas "
-        f"of {len(streams)} streams were compared. They had {messages:,} messages and {consumers} consumers before."
+        f"{', '.join(each.name for each in context.nodes)} are now one cluster of {len(context.nodes)} nodes. "
+        f"All replicas of {len(streams)} streams were compared. "
+        f"They had {messages:,} messages and {consumers} consumers before."
     )
     reported = {stream.key for stream in record.lost_streams}
     if confirmed := [key for key in record.confirmed if key not in reported]:
         names = ", ".join(f"{name} (account {account})" for account, name in confirmed)
         yield (f"As confirmed, these streams lost messages or positions: {names}")
     if record.saved:
-        yield (f"A copy of the old storage stays on {site.primary.name} until you remove it: {record.saved}")
+        yield (f"A copy of the old storage stays on {context.primary.name} until you remove it: {record.saved}")
 
 
-async def _write_only(site: Site) -> None:
-    site.save()
-    await Join(site).write_files()
-    site.tell("\n")
-    if not site.record.grows and await on_disk(site.primary):
+async def _write_only(context: JoinContext) -> None:
+    context.save()
+    await Join(context).write_files()
+    context.tell("\n")
+    if not context.record.grows and await on_disk(context.primary):
         _say(
-            site,
-            f"WARNING: do not start or restart these nodes yet. {site.primary.name} has streams, and a cluster deletes "
-            "streams that it does not know. Run the same command without --config-only to keep them.",
+            context,
+            f"WARNING: do not start or restart these nodes yet. {context.primary.name} has streams, "
+            "and a cluster deletes streams that it does not know. "
+            "Run the same command without --config-only to keep them.",
         )
     else:
-        site.tell("The configuration is written. Start the new nodes one at a time.")
+        context.tell("The configuration is written. Start the new nodes one at a time.")
 
 
-async def _undo(request: JoinRequest, record: JoinRecord | None, file: RecordFile, frame: Frame) -> int:
+async def _undo(request: JoinRequest, record: JoinRecord | None, file: RecordFile, session: ChangeSession) -> int:
     """Let the primary run as before the join, with all that is new, and put all files back."""
     if record is None or (not record.kept and record.phase in {Phase.COMPLETE, Phase.CONFIGURED_ONLY}):
         raise UsageError("nothing to undo: no join of this primary is recorded")
@@ -427,89 +437,98 @@ async def _undo(request: JoinRequest, record: JoinRecord | None, file: RecordFil
         raise UsageError(f"the last join had other nodes: {' '.join(record.places)}")
     if _is_final(record):
         raise UsageError(_why_final(record, request.shells[0].name))
-    site, is_running = await _recorded_site(request, record, file, frame), record.phase is not Phase.CONFIGURED_ONLY
-    losses = await _plan_undo(site) if is_running else []
-    site.tell("\n".join(loss_lines(losses)))
-    question = f"Restore the old configuration of {len(site.nodes)} nodes?"
+    context, is_running = (
+        await _recorded_context(request, record, file, session),
+        record.phase is not Phase.CONFIGURED_ONLY,
+    )
+    losses = await _plan_undo(context) if is_running else []
+    context.tell("\n".join(loss_lines(losses)))
+    question = f"Restore the old configuration of {len(context.nodes)} nodes?"
     if record.phase not in REVERSIBLE:
-        question = f"Move all streams to {site.primary.name}, stop the other nodes, and restore the old configuration?"
+        question = (
+            f"Move all streams to {context.primary.name}, stop the other nodes, and restore the old configuration?"
+        )
         record.confirmed = ()
-    _confirm_losses(losses, site)
+    _confirm_losses(losses, context)
 
     async def plan_again() -> None:
-        for each in await _plan_undo(site) if is_running else ():
+        for each in await _plan_undo(context) if is_running else ():
             if each.key not in record.confirmed:
                 raise Outdated(each.text)
 
-    async with site.change(question, plan_again):
-        await _take_back(site, is_running=is_running)
-    _must_have_all(site, "undo")
+    async with context.change(question, plan_again):
+        await _take_back(context, is_running=is_running)
+    _must_have_all(context, "undo")
     return 0
 
 
-async def _take_back(site: Site, *, is_running: bool) -> None:
-    record = site.record
+async def _take_back(context: JoinContext, *, is_running: bool) -> None:
+    record = context.record
     if record.phase is Phase.COMPLETE:
         record.lost.clear()
     if record.is_unstarted:
-        await site.stop(node for node in site.others if is_running and not node.is_member)
+        await context.stop(node for node in context.others if is_running and not node.is_member)
     elif record.grows and is_running:
-        await release(site)
-    elif is_running and not await stop_unused_nodes(site):
-        await Join(site).connect()
-        await withdraw(site)
-    await _put_back(site, restarts=is_running and not record.grows)
+        await release(context)
+    elif is_running and not await stop_unused_nodes(context):
+        await Join(context).connect()
+        await withdraw(context)
+    await _put_back(context, restarts=is_running and not record.grows)
 
 
-async def _plan_undo(site: Site) -> list[NamedLoss]:
+async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
     """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``."""
-    frame, record, moves_streams = site.frame, site.record, site.record.phase not in REVERSIBLE
+    session, record, moves_streams = context.session, context.record, context.record.phase not in REVERSIBLE
     if record.is_unstarted:
-        await _must_be_unstarted(site)
+        await _must_be_unstarted(context)
         return []
     has_cluster = moves_streams or record.grows or record.phase is Phase.PREPARED
-    if frame.request.credentials is None and (has_cluster or record.is_held or record.keys or await site.left_keys()):
+    if session.request.credentials is None and (
+        has_cluster or record.is_held or record.keys or await context.left_keys()
+    ):
         raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
     if moves_streams or record.grows:
-        frame.request = request_for(frame.request, [each for each in site.nodes if moves_streams or each.is_member])
-        record.refilled = refilled(await frame.observe())
+        session.request = request_for(
+            session.request, [each for each in context.nodes if moves_streams or each.is_member]
+        )
+        record.refilled = refilled(await session.observe())
     if moves_streams:
         # any other undo only puts the server's own files back, and is the way out of a refusal
-        await require_tested(site.nodes, frame.request)
-    return [] if record.grows or record.inherits or record.phase is Phase.WITHDRAWN else await losses_of_undo(site)
+        await require_tested(context.nodes, session.request)
+    return [] if record.grows or record.inherits or record.phase is Phase.WITHDRAWN else await losses_of_undo(context)
 
 
-async def _must_be_unstarted(site: Site) -> None:
+async def _must_be_unstarted(context: JoinContext) -> None:
     """Raise ``UsageError`` if a new node has run with its new files, as after a reboot. It is a peer then."""
-    for index, node in enumerate(site.nodes):
-        is_written = not node.is_member and site.record.is_noted(index, node.shell.path(NATS))
+    for index, node in enumerate(context.nodes):
+        is_written = not node.is_member and context.record.is_noted(index, node.shell.path(NATS))
         if is_written and await node.shell.exists(f"{node.after.store}/jetstream"):
-            raise UsageError(_why_final(site.record, site.primary.name))
+            raise UsageError(_why_final(context.record, context.primary.name))
 
 
-async def _put_back(site: Site, *, restarts: bool) -> None:
+async def _put_back(context: JoinContext, *, restarts: bool) -> None:
     """Put all files back. With ``restarts``, the other nodes are stopped, and the primary runs as before afterwards."""
-    first, record, tell = site.primary.shell, site.record, site.tell
+    first, record, tell = context.primary.shell, context.record, context.tell
     if restarts:
-        await stop_clustered_primary(site)
+        await stop_clustered_primary(context)
         # from here on the files of a cluster are incomplete, so only an undo may go on
         is_moved = record.phase is Phase.WITHDRAWN
         record.kept[:] = [each for each in record.kept if not (is_moved and each.is_sealed)]
-        site.complete(Phase.WITHDRAWN)
+        context.complete(Phase.WITHDRAWN)
     for each in reversed(record.kept):
-        await site.nodes[each.node].shell.put_back(each.path, each.kept, is_new=each.is_new)
-        tell(f"{site.nodes[each.node].shell.name}: {each.path}")
+        await context.nodes[each.node].shell.put_back(each.path, each.kept, is_new=each.is_new)
+        tell(f"{context.nodes[each.node].shell.name}: {each.path}")
     files = await read_nodes((first,), {})
     if restarts:
-        await site.start((site.primary,))
-        if site.frame.request.credentials is not None:
-            await leave(site)
+        await context.start((context.primary,))
+        if context.session.request.credentials is not None:
+            await leave(context)
     record.kept.clear()
-    site.complete(Phase.COMPLETE)
+    context.complete(Phase.COMPLETE)
     tell("The old configuration is restored." + (f" Only {first.name} was started." if restarts else ""))
     if restarts and files[0].config is not None and files[0].config.cluster is not None:
         _say(
-            site,
+            context,
             f"WARNING: do not start the other nodes. The old configuration of {first.name} has a cluster block, and a "
             "cluster deletes streams that it does not know.",
         )

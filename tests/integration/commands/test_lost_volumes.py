@@ -40,7 +40,7 @@ pytestmark = pytest.mark.cluster
 
 LOST = PODS[2]
 BUCKET = buckets.EXTENSION_BUCKETS[0]
-MOST_COMMANDS = 3
+MAX_COMMANDS = 3
 Install = Callable[[Path, str], Installation]
 
 
@@ -166,7 +166,7 @@ def type_command(site: Installation, command: str) -> Screen:
 def follow(site: Installation, first: str, until: str = "") -> list[Screen]:
     """Type what the screens offer, up to a repair. With ``until``, stop before an offer that begins with it."""
     screens = [type_command(site, first)]
-    while len(screens) < MOST_COMMANDS and not changes(screens[-1].command):
+    while len(screens) < MAX_COMMANDS and not changes(screens[-1].command):
         command = next_offer(screens)
         if command is None or not command.startswith(("run", "fix")) or (until and command.startswith(until)):
             break

@@ -30,7 +30,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import installed_checks
 from symphony_doctor.workflows.fix.repair import diagnose_and_repair
-from symphony_doctor.workflows.sessions import open_frame
+from symphony_doctor.workflows.sessions import open_session
 from tests.measure.remedies import faults
 from tests.support.fixing import Repairer, stream_config
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
@@ -338,9 +338,9 @@ def test_a_scaling_that_fills_the_account_is_rolled_back(
         credentials=creds_file(lab.system_credentials),
     )
     options = RepairOptions(yes=True, journal=doctor.journal, credentials=(creds_file(lab.credentials_of("alice")),))
-    frame, said = open_frame(request, options, installed_checks()), list[str]()
-    frame.dialogue = replace(frame.dialogue, out=said.append)
-    done = asyncio.run(diagnose_and_repair(frame, frame.checks))
+    session, said = open_session(request, options, installed_checks()), list[str]()
+    session.dialogue = replace(session.dialogue, out=said.append)
+    done = asyncio.run(diagnose_and_repair(session, session.checks))
     assert "rolled back: Scale stream DATA" in "".join(said)
     assert "the storage limit of the account is reached" in "".join(said)
     assert (done.has_failed, done.report.is_healthy, doctor.phases()[-1]) == (True, False, "undone")

@@ -38,7 +38,7 @@ class Watcher:
     def __init__(self, lab: Lab, session: Session, port: int = 0) -> None:
         self.configs = 0
         self._session = session
-        self._known = new_secrets()
+        self._secrets = new_secrets()
         self._request = Request(
             servers=(Address("127.0.0.1", port or port_of(lab)),),
             credentials=Credentials(lab.system_credentials),
@@ -53,7 +53,7 @@ class Watcher:
 
     async def take_snapshot(self) -> Cluster:
         self.configs = 0
-        cluster = await observe(self._request, self._known)
+        cluster = await observe(self._request, self._secrets)
         await self._session.tidy()
         return cluster
 

@@ -19,7 +19,7 @@ from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.nats.monitoring import Varz
 from tests.support.servers import OLDEST, server_of
-from tests.support.sessions import MadeFrame
+from tests.support.sessions import FakeSession
 
 pytestmark = pytest.mark.cluster
 
@@ -42,8 +42,8 @@ def test_only_the_server_that_was_meant_counts(start: Callable[..., Lab]) -> Non
                 )
                 assert name.get() == each.server_name
         async with lab.system_client() as system:
-            frame = MadeFrame(lab.root)
-            action_io = StepIO(JetStream(system), Change(frame), frame.access, frame.journal.step("", "", ""))
+            session = FakeSession(lab.root)
+            action_io = StepIO(JetStream(system), Change(session), session.access, session.journal.step("", "", ""))
             assert list(await asyncio.gather(*(meta._answers(action_io, each) for each in ("node", "node1")))) == [
                 False,
                 True,

@@ -22,14 +22,14 @@ from .losses import Loss, draw_losses, lost_nodes
 from .mistakes import Mistake, Mistakes
 from .screens import Line, Screen, changes, next_line, transcript_of
 from .symphony import Key, in_use, sample_buckets, stored
-from .trial import MOST_COMMANDS, paste
+from .trial import MAX_COMMANDS, paste
 from .workplaces import JUMP, Workplace, draw_workplace
 
 DONE, NOT_DONE, NO_EFFECT, HARM = "done", "not done", "no effect", "HARM"
 
 _NODES = ("node1", "node2", "node3")
 _SINGLE_COPY: Name = ("alice", "KV_legacy")
-_MOST_FILLERS = 50
+_MAX_FILLERS = 50
 _GIVES_UP_AFTER = 5
 _NOTICED_AFTER = 8.0
 _SETTLES_WITHIN = 45.0
@@ -136,7 +136,7 @@ async def _add_single_copy(site: Site, avoided: list[str]) -> str:
             if (holder := created["cluster"]["leader"]) not in avoided:
                 break
             await buckets.request(client, f"STREAM.DELETE.{stream}")
-            if len(fillers) == _MOST_FILLERS:
+            if len(fillers) == _MAX_FILLERS:
                 raise LabError(f"{stream} is always placed on one of {avoided}")
             # a new stream goes to the node with the most free space
             fillers.append(f"KV_filler{len(fillers)}")
@@ -220,7 +220,7 @@ def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.Node
     if not is_healthy:
         trial.left.append("the last screen is not healthy")
     trial.left += [f"the shell cannot run `{screen.line}`" for screen in trial.screens if not screen.has_started]
-    if len(trial.screens) > MOST_COMMANDS + trial.workplace.forgets_sudo:
+    if len(trial.screens) > MAX_COMMANDS + trial.workplace.forgets_sudo:
         trial.left.append(f"{len(trial.screens)} commands")
     trial.left += filter(None, (trouble, *files, *(f"{setting} differs" for setting in settings[:3])))
     # the stand-in ignores most of symphony.config, but Symphony does not

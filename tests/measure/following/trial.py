@@ -24,7 +24,7 @@ from tests.support.program import Done
 from .screens import Line, Screen, asked_confirmations, changes, next_line, transcript_of
 from .symphony import Key, in_use, sample_buckets, stored
 
-MOST_COMMANDS = 3
+MAX_COMMANDS = 3
 _GIVES_UP_AFTER = 6
 _SETTLES_WITHIN = 45.0
 """Seconds; a mirror takes up to 40 to find its origin after a restart."""
@@ -72,7 +72,7 @@ class Trial:
     @property
     def failures(self) -> list[str]:
         """Say what is wrong with the trial."""
-        is_long = self.fault not in INSTRUCTIONS and len(self.screens) > MOST_COMMANDS
+        is_long = self.fault not in INSTRUCTIONS and len(self.screens) > MAX_COMMANDS
         return [
             *(f"lost: {each}" for each in self.lost),
             *(f"left: {each}" for each in self.left if not self.is_instructed),

@@ -22,7 +22,7 @@ from tests.measure.remedies.scenarios import SCENARIOS
 
 from .trial import heal, heal_after_kills
 
-_MOST = 3
+_MAX_LISTED = 3
 _LONGEST = 60.0
 """Seconds from the first change until a repair is killed, at the latest: most take longer."""
 
@@ -52,12 +52,12 @@ def main() -> None:
             _print(f"| {name} | could not be tried: {error!r} | | | |")
             continue
         healed += outcome.is_healed
-        left, lost = ("; ".join(each[:_MOST]) or "nothing" for each in (outcome.left, outcome.lost))
+        left, lost = ("; ".join(each[:_MAX_LISTED]) or "nothing" for each in (outcome.left, outcome.lost))
         _print(f"| {name} | {'yes' if outcome.is_healed else 'NO'} | {outcome.seconds:.0f} | {left} | {lost} |")
         if asked.kills:
             _print(f"{outcome.killed} repairs were killed before")
         if outcome.not_undone:
-            _print(f"not undone: {'; '.join(outcome.not_undone[:_MOST])}")
+            _print(f"not undone: {'; '.join(outcome.not_undone[:_MAX_LISTED])}")
         if asked.logs:
             asked.logs.mkdir(exist_ok=True)
             (asked.logs / f"{name}.txt").write_text(outcome.output)

@@ -25,7 +25,7 @@ from tests.support.program import PROGRAM
 
 _SAME_WITHIN = 40.0
 _FIXED_WITHIN = 900
-_MOST_STEPS = 20
+_MAX_STEPS = 20
 _POLL = 0.05
 _HERE = Path(__file__).parents[3]
 
@@ -117,7 +117,7 @@ def _fix_command() -> tuple[str, ...]:
 def undo(lab: Lab) -> str:
     """Put back all steps, the last one first, and return what the doctor writes."""
     written = ""
-    for _ in range(_MOST_STEPS):
+    for _ in range(_MAX_STEPS):
         status, output = _call(lab, "fix", "undo")
         written += output
         if status:

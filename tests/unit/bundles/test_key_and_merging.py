@@ -124,11 +124,11 @@ SECRET = "Tr0ub4dor&3-horse"
     ],
 )
 def test_a_secret_that_got_past_the_redaction_is_masked_in_its_file(name: str, content: str, shown: str) -> None:
-    known = Secrets(bytes(range(32)))
-    mark = known.fingerprint(SECRET)
+    secrets = Secrets(bytes(range(32)))
+    mark = secrets.fingerprint(SECRET)
     spelt = SECRET.replace("&", "&amp;") if name.endswith("html") else SECRET
     other = BundleFile("a.txt", b"another")
-    files, left_out = clean([BundleFile(name, content.format(spelt).encode(), f"/opt/{SECRET}"), other], known)
+    files, left_out = clean([BundleFile(name, content.format(spelt).encode(), f"/opt/{SECRET}"), other], secrets)
     assert files == [BundleFile(name, shown.format(mark).encode(), f"/opt/{mark}"), other]
     assert left_out == ()
 
@@ -140,23 +140,23 @@ def test_a_file_in_which_a_secret_cannot_be_masked_is_left_out_alone() -> None:
         def clean(self, document: str, form: Form = Form.PLAIN) -> tuple[str, int]:  # noqa: ARG002 - the signature
             return document, document.count(SECRET)
 
-    known = Stubborn(bytes(range(32)))
-    known.fingerprint(SECRET)
+    secrets = Stubborn(bytes(range(32)))
+    secrets.fingerprint(SECRET)
     snapshot, other = (BundleFile(name, b"1") for name in ("snapshot.json", "a.txt"))
-    files, left_out = clean([snapshot, BundleFile("b.txt", f"x {SECRET}".encode()), other], known)
+    files, left_out = clean([snapshot, BundleFile("b.txt", f"x {SECRET}".encode()), other], secrets)
     assert files == [snapshot, other]
     assert [(each.name, each.why) for each in left_out] == [("b.txt", "it contained a secret that could not be masked")]
 
 
 def test_a_secret_in_the_name_of_a_file_and_in_the_manifest_is_masked(tmp_path: Path) -> None:
-    known = Secrets(bytes(range(32)))
-    known.fingerprint("Tr0ub4dor-3-horse")
+    secrets = Secrets(bytes(range(32)))
+    secrets.fingerprint("Tr0ub4dor-3-horse")
     given = [BundleFile(f"nodes/{name}/log.txt", b"x") for name in ("Tr0ub4dor-3-horse", "other-Tr0ub4dor-3-horse")]
-    files, _ = clean(given, known)
+    files, _ = clean(given, secrets)
     names = [each.name for each in files]
     assert len(set(names)) == len(names)
     assert all(map(is_safe_name, names))
-    manifest = write_bundle(tmp_path / "b", replace(MANIFEST, nodes=("Tr0ub4dor-3-horse",)), files, known)
+    manifest = write_bundle(tmp_path / "b", replace(MANIFEST, nodes=("Tr0ub4dor-3-horse",)), files, secrets)
     assert "Tr0ub4dor" not in repr(manifest)
     assert [each.name for each in manifest.files] == names
 

@@ -1,4 +1,4 @@
-"""The frame of a change, on clusters that are made by hand: its locks, and the gate at the moment of a stop."""
+"""The session of a change, on clusters that are made by hand: its locks, and the gate at the moment of a stop."""
 
 import re
 from pathlib import Path
@@ -15,7 +15,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import healthy
-from tests.support.sessions import NO_FINDINGS, MadeFrame, without
+from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.support.virtual_time import run
 from tests.unit.held_streams import NODES, holding, stream
 
@@ -33,18 +33,18 @@ def controlled(monkeypatch):
     return calls
 
 
-def frame_of(folder, *states):
-    """Return a frame that has planned with the first state, and then sees the others; the last one for ever."""
+def session_of(folder, *states):
+    """Return a session that has planned with the first state, and then sees the others; the last one for ever."""
     for name in NODES:
         (folder / name).mkdir()
     first, *later = [(NO_FINDINGS, each) for each in states]
     shells, looks = [NodeShell(name, NodeDirectory(folder / name), {}, "") for name in NODES], iter(later)
-    return MadeFrame(folder, first, lambda: next(looks, (NO_FINDINGS, states[-1])), shells=shells)
+    return FakeSession(folder, first, lambda: next(looks, (NO_FINDINGS, states[-1])), shells=shells)
 
 
-async def stop(frame, name="node2"):
-    async with frame.change() as change:
-        await change.stop([frame.shells[name]], Consent(pauses=True, unknown=True))
+async def stop(session, name="node2"):
+    async with session.change() as change:
+        await change.stop([session.shells[name]], Consent(pauses=True, unknown=True))
 
 
 @pytest.mark.parametrize(
@@ -54,38 +54,38 @@ async def stop(frame, name="node2"):
 )
 def test_no_node_stops_after_another_one_has_failed(tmp_path, controlled, states, error):
     with pytest.raises(error):
-        run(stop(frame_of(tmp_path, *states)))
+        run(stop(session_of(tmp_path, *states)))
     assert controlled == []
 
 
 def test_one_missed_response_is_not_a_lost_node(tmp_path, controlled):
-    run(stop(frame_of(tmp_path, WHOLE, WEAK, WHOLE)))
+    run(stop(session_of(tmp_path, WHOLE, WEAK, WHOLE)))
     assert controlled == ["stop node2"]
 
 
 def test_a_change_inside_another_keeps_all_locks_until_the_outer_one_ends(tmp_path):
-    frame, folders = frame_of(tmp_path, WHOLE), [tmp_path, *(tmp_path / each for each in NODES)]
+    session, folders = session_of(tmp_path, WHOLE), [tmp_path, *(tmp_path / each for each in NODES)]
 
     async def nested():
-        async with frame.change():
-            await stop(frame)
+        async with session.change():
+            await stop(session)
             for folder in folders:
                 with pytest.raises(LockedError), locked([folder]):
                     pass
 
     run(nested())
     with locked(folders), pytest.raises(LockedError) as refused:
-        run(stop(frame))
+        run(stop(session))
     assert "Nothing was changed" not in str(refused.value)
 
 
 def test_only_a_node_that_is_down_may_stay_without_a_lock(tmp_path, controlled):
-    frame = frame_of(tmp_path, WHOLE, WEAK)
+    session = session_of(tmp_path, WHOLE, WEAK)
     (tmp_path / "node3").rmdir()
     with pytest.raises(UsageError, match=r"cannot lock .*node3.*Nothing was changed"):
-        run(stop(frame, "node3"))
-    frame.remember(WEAK)
-    run(stop(frame, "node3"))
+        run(stop(session, "node3"))
+    session.remember(WEAK)
+    run(stop(session, "node3"))
     assert controlled == ["stop node3"]
 
 
@@ -110,5 +110,5 @@ def test_a_step_of_fix_has_only_the_consent_of_its_plan(planned, now, names, is_
 def test_only_the_frame_makes_a_change():
     """The import contract protects the services; this protects the object that uses them."""
     sources = Path(symphony_doctor.__file__).parent.rglob("*.py")
-    users = (path for path in sources if path.name == "frame.py" or "changes.frame" in path.read_text())
-    assert [path.name for path in users if re.search(r"\bChange\(", path.read_text())] == ["frame.py"]
+    users = (path for path in sources if path.name == "session.py" or "changes.session" in path.read_text())
+    assert [path.name for path in users if re.search(r"\bChange\(", path.read_text())] == ["session.py"]

@@ -284,7 +284,7 @@ def test_what_a_check_prints_after_it_was_given_up_does_not_reach_the_report(
 
 
 def test_findings_without_end_are_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MOST_FINDINGS", 10)
+    monkeypatch.setattr(module, "MAX_FINDINGS", 10)
 
     def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         while True:
@@ -297,7 +297,7 @@ def test_findings_without_end_are_not_kept(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_as_many_findings_as_allowed_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MOST_FINDINGS", 10)
+    monkeypatch.setattr(module, "MAX_FINDINGS", 10)
 
     assert len(outcome(saying(*(finding(str(number)) for number in range(10)))).findings) == 10
 

@@ -27,10 +27,10 @@ KEY = nkey.public_of_seed(SEED)
 
 def nats(text: str) -> dict[str, Setting]:
     """Return the settings of a nats.config by their keys."""
-    known = Secrets(os.urandom(32))
+    secrets = Secrets(os.urandom(32))
 
     def show(path: tuple[str, ...], value: str, rule: Rule) -> tuple[str, bool]:
-        return shown(rule, value, known.fingerprint, names=path)
+        return shown(rule, value, secrets.fingerprint, names=path)
 
     def no_token(_: str) -> Flaw:
         return Flaw("unreadable", "not needed")
@@ -212,7 +212,7 @@ def test_variables_are_told_from_passwords_with_a_dollar_sign() -> None:
 
 def test_what_may_be_harmless_is_not_searched_for() -> None:
     """A host under an unknown key stands in every report as well: it must not be taken for a leak there."""
-    known = Secrets(os.urandom(32))
+    secrets = Secrets(os.urandom(32))
     values = {
         "a": "node1.example.com",
         "b": True,
@@ -220,16 +220,16 @@ def test_what_may_be_harmless_is_not_searched_for() -> None:
         "d": "/opt/symphony/storage",
         "e": "symphony-7f9c6b5d4-x2x7k",
     }
-    config = symphony_config.parse(json.dumps(values).encode(), "f", known.fingerprint)
+    config = symphony_config.parse(json.dumps(values).encode(), "f", secrets.fingerprint)
     assert all(each.secret for each in config.settings)
-    assert known.leaks("\n".join(f"password: {value} {value}" for value in values.values())) == ()
-    assert known.kind_of(config.settings[0].display) == "value that is not known to be harmless"
+    assert secrets.leaks("\n".join(f"password: {value} {value}" for value in values.values())) == ()
+    assert secrets.kind_of(config.settings[0].display) == "value that is not known to be harmless"
 
 
 def test_a_number_and_its_text_are_not_the_same() -> None:
-    known = Secrets(os.urandom(32))
+    secrets = Secrets(os.urandom(32))
     one, two, three = (
-        symphony_config.parse(text, "f", known.fingerprint).settings[0].display
+        symphony_config.parse(text, "f", secrets.fingerprint).settings[0].display
         for text in (b'{"x": 1}', b'{"x": "1"}', b'{"x": 1}')
     )
     assert one == three != two
@@ -238,8 +238,8 @@ def test_a_number_and_its_text_are_not_the_same() -> None:
 def test_ten_thousand_settings_are_classified() -> None:
     values = {f"group{one}": {f"key{two}": f"value {one} of {two}" for two in range(100)} for one in range(50)}
     values |= {"naming": {f"k{at}": "x" * 300 for at in range(5000)}}
-    known = Secrets(os.urandom(32))
-    config = symphony_config.parse(json.dumps(values).encode(), "f", known.fingerprint)
+    secrets = Secrets(os.urandom(32))
+    config = symphony_config.parse(json.dumps(values).encode(), "f", secrets.fingerprint)
     assert len(config.settings) == 10_000
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.proxies.nginx import parse
-from symphony_doctor.formats.proxies.nginx_tree import MOST_DIRECTIVES, parse_tree
+from symphony_doctor.formats.proxies.nginx_tree import MAX_DIRECTIVES, parse_tree
 from symphony_doctor.formats.proxies.nginx_variables import Maps, is_of_the_client
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.load_balancer import Balancing, Layer
@@ -125,7 +125,7 @@ def test_an_include_of_itself_is_refused() -> None:
 
 def test_includes_that_multiply_are_bounded() -> None:
     files = {str(at): f"include {at + 1};" * 10 for at in range(10)} | {"10": "x;"}
-    with pytest.raises(FormatError, match=f"at most {MOST_DIRECTIVES:,} directives"):
+    with pytest.raises(FormatError, match=f"at most {MAX_DIRECTIVES:,} directives"):
         parse_tree(b"include 0;", "nginx.conf", lambda name: [(name, files[name].encode())])
 
 

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from symphony_doctor.formats.symphony_info import MOST_ADDRESSES, host_names, nats_addresses, version
+from symphony_doctor.formats.symphony_info import MAX_ADDRESSES, host_names, nats_addresses, version
 
 
 def body(document: object) -> bytes:
@@ -54,7 +54,7 @@ def test_nats_addresses(document: object, expected: list[tuple[str, int]]) -> No
 
 
 def test_a_response_cannot_name_many_addresses() -> None:
-    assert len(nats_addresses(body([f"nats://a:{port}" for port in range(1, 1000)]))) == MOST_ADDRESSES
+    assert len(nats_addresses(body([f"nats://a:{port}" for port in range(1, 1000)]))) == MAX_ADDRESSES
 
 
 @pytest.mark.parametrize(

@@ -32,13 +32,13 @@ from symphony_doctor.testing.parts import NOW, OPERATOR, SYSTEM, USER, stream_st
 from symphony_doctor.workflows.backup.restore import restore
 from tests.support import virtual_time
 from tests.support.fake_jetstream import CONFIG, NAME, READER, FakeServers, read_archive
-from tests.support.sessions import NO_FINDINGS, MadeFrame
+from tests.support.sessions import NO_FINDINGS, FakeSession
 
 SAVED = ["saved1", "saved2", "saved3"]
 LOSSES = ("request", "response", "all later requests")
 
 
-class Frame(MadeFrame):
+class ChangeSession(FakeSession):
     access = RepairAccess(
         {key: temporary_user(Access(key, ("a",)), nkey.create_seed(nkey.Kind.ACCOUNT), NOW) for key in (SYSTEM, USER)},
         {},
@@ -86,11 +86,11 @@ async def fix(servers, folder):
     )
     finding = Finding(NAME, "", Subject("stream", NAME), (), (), (remedy,))
     report = replace(NO_FINDINGS, findings=(ReportedFinding(NAME, "JS001", "x", Severity.ERROR, finding, None, ""),))
-    frame = Frame(folder, look=lambda: (NO_FINDINGS if len(servers.stream.members) == 3 else report, cluster))
-    plan = make_plan("p", report, cluster, [set_replicas], frame.access)
+    session = ChangeSession(folder, look=lambda: (NO_FINDINGS if len(servers.stream.members) == 3 else report, cluster))
+    plan = make_plan("p", report, cluster, [set_replicas], session.access)
     assert plan.steps, plan
-    async with frame.change() as change:
-        executor = Executor(change, {set_replicas.name: set_replicas}, frame.access)
+    async with session.change() as change:
+        executor = Executor(change, {set_replicas.name: set_replicas}, session.access)
         (outcome,) = await executor.carry_out(plan)
     return outcome
 
@@ -150,20 +150,20 @@ def test_a_restore(for_every_request, case, loss):
     existing = [] if case == "new" else ["old1", "old2"]
 
     async def scenario(servers, begin, folder):
-        backup, frame = await backup_of(servers, folder / "backup"), Frame(folder / "journal")
+        backup, session = await backup_of(servers, folder / "backup"), ChangeSession(folder / "journal")
         selection = Selection(confirmed=frozenset([NAME] if existing else ()))
         if existing:
             servers.create(existing, num_replicas=3)
         begin()
         servers.declares = "declares" in case
         try:
-            status = await restore(backup, selection, frame)
+            status = await restore(backup, selection, session)
         except RequestFailed as error:
             status = error.exit_code
         if status:
-            assert loss == LOSSES[2], frame.said
+            assert loss == LOSSES[2], session.said
             servers.lost = ()
-            assert await restore(backup, selection, frame) == 0, frame.said
+            assert await restore(backup, selection, session) == 0, session.said
         kept = set(replaced_messages(folder / "journal"))
         assert kept >= set(existing)
         assert servers.trial.stream is None

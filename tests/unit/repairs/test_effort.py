@@ -12,7 +12,7 @@ from symphony_doctor.repairs.executor import scaled_at_once
 from symphony_doctor.testing import healthy, installed_checks
 from symphony_doctor.workflows.fix.repair import Repair
 from tests.support import virtual_time
-from tests.support.sessions import NO_FINDINGS, MadeFrame
+from tests.support.sessions import NO_FINDINGS, FakeSession
 
 
 @pytest.mark.parametrize(
@@ -36,12 +36,12 @@ def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_pat
         return diagnoses[-1], replace(healthy())
 
     async def once(*_):
-        await frame.diagnose()
+        await session.diagnose()
         repair.outcomes.append(Outcome(None, Verdict.REFUSED if doubt == "refusal" else Verdict.FIXED, ""))
         repair.restarts = doubt == "restart"
 
-    frame = MadeFrame(tmp_path, look=look)
-    frame.checks, repair = installed_checks(), Repair(frame)
+    session = FakeSession(tmp_path, look=look)
+    session.checks, repair = installed_checks(), Repair(session)
     monkeypatch.setattr(repair, "once", once)
-    virtual_time.run(repair.in_rounds(warned, frame.checks[:1] if doubt == "selection" else frame.checks))
+    virtual_time.run(repair.in_rounds(warned, session.checks[:1] if doubt == "selection" else session.checks))
     assert len(diagnoses) == (2 if doubt else 1)

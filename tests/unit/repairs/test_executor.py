@@ -29,7 +29,7 @@ from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, S
 from symphony_doctor.repairs.executor import Executor, _uncovering
 from symphony_doctor.repairs.plan import make_plan
 from symphony_doctor.testing import USER, healthy
-from tests.support.sessions import MadeFrame
+from tests.support.sessions import FakeSession
 
 CLUSTER = healthy()
 EMPTY = diagnose((), CLUSTER)
@@ -64,10 +64,10 @@ def walk(
     plan = make_plan("p", reports[0], CLUSTER, [action], repair_access)
     left = reports[1:] or reports[:]
 
-    frame = MadeFrame(folder, look=lambda: (left.pop(0) if len(left) > 1 else left[0], CLUSTER))
+    session = FakeSession(folder, look=lambda: (left.pop(0) if len(left) > 1 else left[0], CLUSTER))
 
     async def carry_out():
-        async with frame.change() as change:
+        async with session.change() as change:
             return await Executor(change, {"x.repair": action}, repair_access, settle=0.1).carry_out(plan)
 
     return asyncio.run(carry_out())

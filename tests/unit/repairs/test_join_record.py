@@ -21,7 +21,7 @@ from symphony_doctor.changes.session import Outdated
 from symphony_doctor.changes.temporary_keys import KeyRecord
 from symphony_doctor.errors import InputError, LockedError
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
-from symphony_doctor.join.context import JoinFailed, Site
+from symphony_doctor.join.context import JoinContext, JoinFailed
 from symphony_doctor.join.memory import NamedLoss, restart_losses
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
@@ -29,7 +29,7 @@ from symphony_doctor.join.replicas import recorded, vanished
 from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.join import run as workflow
-from symphony_doctor.workflows.sessions import open_frame
+from symphony_doctor.workflows.sessions import open_session
 
 from .join_nodes import planned_nodes
 
@@ -46,15 +46,15 @@ class Joining:
         (folder / "node1" / "accounts" / "A.jwt").touch()
         self.plan = JoinPlan(nodes, state=_OLD)
         self.request = workflow.JoinRequest(tuple(each.shell for each in nodes), {})
-        self.frame = open_frame(Request(), RepairOptions(journal=folder))
-        self.keys = KeyRecord(self.frame.journal)
+        self.session = open_session(Request(), RepairOptions(journal=folder))
+        self.keys = KeyRecord(self.session.journal)
         self.file = RecordFile(folder, self.request.places[0])
         self.lines: list[str] = []
         self.removable: set[str] = set()
         self.later: tuple[StreamRecord, ...] = ()
         """streams that clients create after the plan"""
 
-        class Offline(Site):
+        class Offline(JoinContext):
             @asynccontextmanager
             async def system(self) -> AsyncIterator[Client]:
                 yield Client()
@@ -74,11 +74,11 @@ class Joining:
         async def remove_key(_logins: object, _system: object, _account: str, key: str, _servers: int) -> bool:
             return key in self.removable
 
-        async def steps(site: Site) -> int:
-            site.record.streams += self.later
-            await site.carry_out(Client(), "symphony", 1)
-            await site.remove_keys(Client(), 3)
-            site.complete(Phase.COMPLETE)
+        async def steps(context: JoinContext) -> int:
+            context.record.streams += self.later
+            await context.carry_out(Client(), "symphony", 1)
+            await context.remove_keys(Client(), 3)
+            context.complete(Phase.COMPLETE)
             return 0
 
         monkeypatch.setattr(workflow, "Site", Offline)
@@ -88,7 +88,7 @@ class Joining:
         monkeypatch.setattr(workflow, "_is_blocked", nothing)
         monkeypatch.setattr(workflow, "_carry_out", steps)
         monkeypatch.setattr("symphony_doctor.join.context.find_endpoint", down)
-        monkeypatch.setattr(Site, "enter_accounts", nothing)
+        monkeypatch.setattr(JoinContext, "enter_accounts", nothing)
         monkeypatch.setattr(AccountLogins, "remove_key", remove_key)
 
     def has(self, *streams: StreamRecord) -> None:
@@ -98,9 +98,9 @@ class Joining:
         self.file.save(JoinRecord("0", self.request.places, phase, streams=streams, keys=keys, server_version=version))
 
     def run(self, *confirmed: str) -> JoinRecord:
-        self.frame.options = replace(self.frame.options, confirmed=frozenset(confirmed))
-        self.frame.dialogue = replace(self.frame.dialogue, yes=True, out=self.lines.append)
-        assert asyncio.run(workflow.join(self.request, self.frame)) == 0
+        self.session.options = replace(self.session.options, confirmed=frozenset(confirmed))
+        self.session.dialogue = replace(self.session.dialogue, yes=True, out=self.lines.append)
+        assert asyncio.run(workflow.join(self.request, self.session)) == 0
         record = self.file.load()
         assert record is not None
         return record
@@ -228,7 +228,7 @@ def test_a_join_locks_the_journal_and_each_node(
 ) -> None:
     """The directory of node3 does not exist before the join."""
 
-    async def another_command(_site: Site) -> int:
+    async def another_command(_context: JoinContext) -> int:
         with locked([tmp_path / folder]):
             return 0
 

@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.join import context as sites
+from symphony_doctor.join import context as join_context
 from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows.sessions import open_frame
+from symphony_doctor.workflows.sessions import open_session
 
 from .join_nodes import planned_nodes
 
@@ -34,15 +34,17 @@ def test_a_node_that_does_not_respond(
     (log := tmp_path / "services").touch()
     shell = replace(late.shell, name="host2", service=f"echo {{action}} {{node}} >> {log}")
     late = replace(late, before=replace(late.before, shell=shell))
-    frame = open_frame(Request(), RepairOptions(journal=tmp_path))
-    frame.elections = 0
-    site = sites.Site((primary, late), JoinRecord("1", (), Phase.STARTED, grows), RecordFile(tmp_path, ""), frame)
-    monkeypatch.setattr(frame, "observe", lambda: asyncio.sleep(0, frame.remember(healthy(size))))
-    monkeypatch.setattr(sites, "read_state", lambda *_: asyncio.sleep(0))
+    session = open_session(Request(), RepairOptions(journal=tmp_path))
+    session.elections = 0
+    context = join_context.JoinContext(
+        (primary, late), JoinRecord("1", (), Phase.STARTED, grows), RecordFile(tmp_path, ""), session
+    )
+    monkeypatch.setattr(session, "observe", lambda: asyncio.sleep(0, session.remember(healthy(size))))
+    monkeypatch.setattr(join_context, "read_state", lambda *_: asyncio.sleep(0))
 
     async def restart() -> bool:
-        async with site.change(""):
-            return await site.restart(None, late, "it is late")
+        async with context.change(""):
+            return await context.restart(None, late, "it is late")
 
     has_restarted = asyncio.run(restart())
     assert words in capsys.readouterr().out

@@ -14,7 +14,7 @@ from symphony_doctor.model.identity import Tier
 from symphony_doctor.safety.room import AccountRoom, Room
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
-from symphony_doctor.workflows.sessions import open_frame
+from symphony_doctor.workflows.sessions import open_session
 
 from .join_nodes import planned_nodes
 
@@ -45,7 +45,7 @@ def test_the_plan_counts_reservations_as_the_version_of_the_server_does(
     monkeypatch.setattr(join_plan, "refilled", lambda _: ())
     monkeypatch.setattr(Room, "of_cluster", lambda _: room)
     shells = [each.shell for each in planned_nodes(tmp_path)]
-    frame = open_frame(Request(credentials=Credentials()), RepairOptions(journal=tmp_path))
-    monkeypatch.setattr(frame, "observe", nothing)
-    plan = asyncio.run(join_plan.plan_join(shells, {}, frame))
+    session = open_session(Request(credentials=Credentials()), RepairOptions(journal=tmp_path))
+    monkeypatch.setattr(session, "observe", nothing)
+    plan = asyncio.run(join_plan.plan_join(shells, {}, session))
     assert {name for _, name in plan.limited} == limited

@@ -49,10 +49,10 @@ def test_half_a_line_costs_that_line_alone(journal: Journal) -> None:
 
 
 def test_a_secret_never_gets_in(tmp_path: Path) -> None:
-    known = Secrets(os.urandom(32))
+    secrets = Secrets(os.urandom(32))
     seed = create_seed(Kind.ACCOUNT)
-    known.fingerprint(seed)
-    journal = Journal(tmp_path, known.leaks)
+    secrets.fingerprint(seed)
+    journal = Journal(tmp_path, secrets.leaks)
     with pytest.raises(LeakError):
         journal.append(entry("p-1", journals.BEGAN, before={"value": seed}))
     with pytest.raises(LeakError):
@@ -109,9 +109,9 @@ def test_files_of_another_host_are_put_back_as_they_were_reached() -> None:
 
 
 def test_a_secret_in_a_title_is_masked_and_in_what_an_undoing_needs_it_stops_the_step(tmp_path: Path) -> None:
-    known = Secrets(os.urandom(32))
-    mark = known.fingerprint("Tr0ub4dor&3")
-    journal = open_journal(tmp_path, known)
+    secrets = Secrets(os.urandom(32))
+    mark = secrets.fingerprint("Tr0ub4dor&3")
+    journal = open_journal(tmp_path, secrets)
     said = replace(entry("p-1", journals.PLANNED), title="in /opt/Tr0ub4dor&3/nats.config")
     journal.append(said)
     assert journal.entries()[0].title == f"in /opt/{mark}/nats.config"

@@ -28,7 +28,7 @@ from symphony_doctor.reports.plan import plan_text
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps.earlier_commands import with_procedure
 from symphony_doctor.testing import healthy
-from tests.support.sessions import NO_FINDINGS, MadeFrame, without
+from tests.support.sessions import NO_FINDINGS, FakeSession, without
 
 NAMES = ("node1", "node2")
 
@@ -70,13 +70,13 @@ class Nodes:
             name: NodeShell(name, NodeDirectory(root / name), {"PATH": "/usr/bin:/bin"}, service) for name in NAMES
         }
         self.cluster = healthy()
-        self.frame = MadeFrame(root, look=lambda: (NO_FINDINGS, self.cluster))
-        record = self.frame.journal.step(mark, procedure.name, "")
-        self.step_io = StepIO(None, Change(self.frame), RepairAccess({}, {}, shells=shells), record)
+        self.session = FakeSession(root, look=lambda: (NO_FINDINGS, self.cluster))
+        record = self.session.journal.step(mark, procedure.name, "")
+        self.step_io = StepIO(None, Change(self.session), RepairAccess({}, {}, shells=shells), record)
 
     @property
     def before(self) -> Mapping[str, Any]:
-        return self.frame.journal.entries()[-1].before
+        return self.session.journal.entries()[-1].before
 
     def files(self) -> dict[str, str]:
         every = (path for name in NAMES for path in (self.root / name).rglob("*") if path.is_file())
@@ -221,12 +221,12 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
     finding = Finding("node2 is not a peer", "", Subject("node", "node2"), (), (), ())
     ill = replace(healthy_report, findings=(ReportedFinding("a", "JS018", "x", Severity.ERROR, finding, None, ""),))
     reports = [ill, healthy_report]
-    frame = MadeFrame(tmp_path, look=lambda: (reports.pop(0), healthy()))
-    action_io = StepIO(None, Change(frame), frame.access, frame.journal.step("s-1", procedure.name, ""))
+    session = FakeSession(tmp_path, look=lambda: (reports.pop(0), healthy()))
+    action_io = StepIO(None, Change(session), session.access, session.journal.step("s-1", procedure.name, ""))
     step = planned(Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m")))
     assert step.changes == ("wait up to 6m until JS018 finds no problem",)
     run(procedure.apply(step, action_io))
-    assert (reports, frame.journal.entries()) == ([], ())
+    assert (reports, session.journal.entries()) == ([], ())
 
 
 @pytest.mark.parametrize(

@@ -347,11 +347,11 @@ def test_many_commands_of_one_repair_have_one_button() -> None:
 
 def test_the_search_for_secrets_finds_one_in_the_page() -> None:
     secret = "s3cr<t&\"quoted'-0123456789"
-    known = Secrets(bytes(32))
-    known.fingerprint(secret)
+    secrets = Secrets(bytes(32))
+    secrets.fingerprint(secret)
 
-    assert known.leaks(to_html(builder.report(builder.found("XX001", "x", f"It is {secret}"))))
-    assert not known.leaks(to_html(builder.report(builder.found("XX001", "x", "It is not there"))))
+    assert secrets.leaks(to_html(builder.report(builder.found("XX001", "x", f"It is {secret}"))))
+    assert not secrets.leaks(to_html(builder.report(builder.found("XX001", "x", "It is not there"))))
 
 
 @pytest.mark.parametrize("report", EVERY)
@@ -396,7 +396,7 @@ def test_any_report_becomes_a_page_with_every_finding_and_no_control(report: Rep
 
 
 def test_very_many_findings_are_counted_and_not_all_listed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(findings, "_MOST_ITEMS", 500)
+    monkeypatch.setattr(findings, "_MAX_ITEMS", 500)
     names = [f"bucket{number}" for number in range(503)]
     read = page.read(builder.report(*scenes.one_replica(*names)))
 

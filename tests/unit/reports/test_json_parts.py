@@ -27,11 +27,11 @@ def test_the_parts_are_the_indented_document(count: int, parts: int) -> None:
 
 
 def test_secrets_are_masked_in_all_parts_and_counted_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    known, secret, path = Secrets(bytes(32)), "Tr0ub4dor-3-horse", tmp_path / "report.json"
-    mark = known.fingerprint(secret)
+    secrets, secret, path = Secrets(bytes(32)), "Tr0ub4dor-3-horse", tmp_path / "report.json"
+    mark = secrets.fingerprint(secret)
     items = [secret, *["x"] * ITEMS, secret]
 
-    write_clean(json_parts({"list": []}, "list", items, str), known, path, form=Form.QUOTED)
+    write_clean(json_parts({"list": []}, "list", items, str), secrets, path, form=Form.QUOTED)
 
     assert json.loads(path.read_text()) == {"list": [mark, *["x"] * ITEMS, mark]}
     assert capsys.readouterr().err == "symphony-doctor: masked secrets in 2 places of the report\n"

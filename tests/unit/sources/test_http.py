@@ -10,7 +10,7 @@ import pytest
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.services import Ui
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.http import MOST, ask
+from symphony_doctor.sources.http import MAX_BODY_BYTES, ask
 from symphony_doctor.sources.observation import Address
 
 
@@ -86,7 +86,7 @@ def test_a_port_that_hangs_costs_its_deadline_and_no_more() -> None:
 
 
 def test_an_endless_body_is_cut_off() -> None:
-    ui = asked(answer("503 No", b'"' + b"x" * (4 * MOST)))
+    ui = asked(answer("503 No", b'"' + b"x" * (4 * MAX_BODY_BYTES)))
     assert {(each.status, each.words) for each in ui.answers} == {(503, ())}
 
 

@@ -13,7 +13,7 @@ from symphony_doctor.lab.identity import create_identity, create_user_account
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Share, Token
 from symphony_doctor.model.jetstream import StreamState
-from symphony_doctor.sources.nats.in_effect import MOST_ACCOUNTS, MOST_SUBJECTS, Response, imports, unsubscribed
+from symphony_doctor.sources.nats.in_effect import MAX_ACCOUNTS, MAX_SUBJECTS, Response, imports, unsubscribed
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.testing import stream_state
 
@@ -41,21 +41,21 @@ def test_accounts_with_unusual_imports_or_clients_come_first() -> None:
     tokens[15] = replace(tokens[15], shares=(Share("service", "odd", "A"),))
     server = Server(ACCOUNTZ={"account_detail": {"expired": True}})
     assert asyncio.run(imports(server, tokens, {tokens[17].subject})) == {}
-    assert (server.accounts[:2], len(server.accounts)) == ([tokens[15].subject, tokens[17].subject], MOST_ACCOUNTS)
+    assert (server.accounts[:2], len(server.accounts)) == ([tokens[15].subject, tokens[17].subject], MAX_ACCOUNTS)
 
 
 def test_streams_come_before_buckets() -> None:
     led = {"one": [*(stream(f"A{number}") for number in range(300)), stream("Z", "ORDERS")]}
     found = asyncio.run(unsubscribed(Server(SUBSZ={}), "one", led, ()))
     assert isinstance(found, Seen)
-    assert (len(found.value), found.value[-1]) == (MOST_ACCOUNTS, ("Z", "ORDERS", "x.>"))
+    assert (len(found.value), found.value[-1]) == (MAX_ACCOUNTS, ("Z", "ORDERS", "x.>"))
 
 
 def test_lists_that_are_too_long_or_not_allowed_prove_nothing() -> None:
     led = {"one": [stream("A")], "two": [stream("B")]}
     server = Server(
-        SUBSZ={"subscriptions_list": [{"subject": "other"}] * MOST_SUBJECTS},
-        ROUTEZ={"routes": [{"remote_id": "two", "subscriptions": MOST_SUBJECTS + 1}]},
+        SUBSZ={"subscriptions_list": [{"subject": "other"}] * MAX_SUBJECTS},
+        ROUTEZ={"routes": [{"remote_id": "two", "subscriptions": MAX_SUBJECTS + 1}]},
     )
     assert asyncio.run(unsubscribed(server, "one", led, ())) == Seen((), "SUBSZ")
     assert asyncio.run(unsubscribed(Server(), "one", led, ())) == Missing.of(Reason.NOT_ALLOWED, "SUBSZ")

@@ -11,7 +11,7 @@ import pytest
 from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
 from symphony_doctor.model.load_balancer import Balancing
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.load_balancer import FILE_LIMIT, MOST_FILES, collect
+from symphony_doctor.sources.load_balancer import FILE_LIMIT, MAX_FILES, collect
 
 
 def read(path: Path, seconds: float = 20.0) -> Evidence[Balancing]:
@@ -128,9 +128,9 @@ def test_all_includes_together_are_bounded(tmp_path: Path) -> None:
 
 
 def test_too_many_includes_are_refused(tmp_path: Path) -> None:
-    for number in range(MOST_FILES + 1):
+    for number in range(MAX_FILES + 1):
         written(tmp_path / f"conf.d/{number}.conf", "")
-    assert f"more than {MOST_FILES:,} files" in missing(written(tmp_path / "nginx.conf", "include conf.d/*;")).why
+    assert f"more than {MAX_FILES:,} files" in missing(written(tmp_path / "nginx.conf", "include conf.d/*;")).why
 
 
 def test_a_file_that_is_not_there_or_empty(tmp_path: Path) -> None:

@@ -29,27 +29,27 @@ def snapshot(*streams: str, file: str = "A.jwt") -> Snapshot:
 
 @pytest.mark.parametrize("spelt", [str, str.lower, lambda seed: seed.encode().hex(), lambda seed: f"KV_{seed}"])
 def test_a_secret_in_a_name_is_masked_wherever_the_name_stands(spelt: Callable[[str], str]) -> None:
-    known, seed = Secrets(bytes(32)), create_seed(Kind.ACCOUNT)
-    known.fingerprint(seed)
+    secrets, seed = Secrets(bytes(32)), create_seed(Kind.ACCOUNT)
+    secrets.fingerprint(seed)
     name = spelt(seed)
     for seen in (snapshot("KV_a", name), snapshot("KV_a", file=f"{name}.jwt")):
-        shown = repr(without_secrets(seen, known.redact))
+        shown = repr(without_secrets(seen, secrets.redact))
         assert name not in shown
         assert "KV_a: no meta.inf" in shown
         assert "secret:" in shown
 
 
 def test_without_a_secret_it_is_the_same_value() -> None:
-    known = Secrets(bytes(32))
-    known.fingerprint("Tr0ub4dor&3")
+    secrets = Secrets(bytes(32))
+    secrets.fingerprint("Tr0ub4dor&3")
     seen = snapshot("KV_symphony_tokens", "password", base64.b64encode(bytes(60)).decode())
-    assert without_secrets(seen, known.redact) is seen
+    assert without_secrets(seen, secrets.redact) is seen
 
 
 def test_many_names_cost_little() -> None:
-    known = Secrets(bytes(32))
-    known.fingerprint("Tr0ub4dor&3")
+    secrets = Secrets(bytes(32))
+    secrets.fingerprint("Tr0ub4dor&3")
     seen = snapshot(*(f"KV_ext_{number:06}" for number in range(100_000)))
-    redact = mock.Mock(wraps=known.redact)
+    redact = mock.Mock(wraps=secrets.redact)
     assert without_secrets(seen, redact) is seen
     assert redact.call_count == 1

@@ -97,7 +97,7 @@ def test_the_layout_names_whole_groups_and_streams_without_blocks(store):
 
 def test_a_listing_that_is_cut_off_gives_no_layout(store, monkeypatch):
     for module in (tree, script):
-        monkeypatch.setattr(module, "MOST_IN_TREE", 6)
+        monkeypatch.setattr(module, "MAX_IN_TREE", 6)
     assert (layout_of(LOCAL.tree(store)), layout_of(remote_tree(store))) == (None, None)
 
 

@@ -108,7 +108,7 @@ class Flood:
 
 def test_a_server_that_sends_without_end_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whichever version of nats-py makes the connection, it has a bound, and its socket is closed."""
-    monkeypatch.setattr(system_account, "MOST", 1024 * 1024)
+    monkeypatch.setattr(system_account, "MAX_RECEIVED_BYTES", 1024 * 1024)
 
     async def ask() -> tuple[object, int]:
         flood = Flood()

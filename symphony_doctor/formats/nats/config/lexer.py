@@ -15,7 +15,7 @@ from symphony_doctor.formats.nats.config.cursor import BLANK, COMMENT, SPACE, WH
 from symphony_doctor.formats.nats.config.scalars import bare, block, double, number, single
 from symphony_doctor.formats.patterns import lazy_pattern
 
-MOST_LEVELS: Final = 200
+MAX_LEVELS: Final = 200
 """Levels of nesting that are followed; no server option nests deeper than ten."""
 
 # the server accepts a lone slash for a comma
@@ -53,8 +53,8 @@ class Source(Cursor):
         if not character:
             return False  # the server accepts the end of the file for the missing closing brace
         if character == "{":
-            if len(levels) >= MOST_LEVELS:
-                self.fail(f"at most {MOST_LEVELS} levels of nesting")
+            if len(levels) >= MAX_LEVELS:
+                self.fail(f"at most {MAX_LEVELS} levels of nesting")
             levels.append("braces")
             self.at += 1
             return True
@@ -205,8 +205,8 @@ class Source(Cursor):
         offset, character = self.at, self.peek()
         self._ended_value = character not in {"[", "{"}
         if character in {"[", "{"} and character:
-            if len(levels) >= MOST_LEVELS:
-                self.fail(f"at most {MOST_LEVELS} levels of nesting")
+            if len(levels) >= MAX_LEVELS:
+                self.fail(f"at most {MAX_LEVELS} levels of nesting")
             self.at += 1
             levels.append("array" if character == "[" else "map")
             yield self.token("ARRAY_START" if character == "[" else "MAP_START", character, offset)

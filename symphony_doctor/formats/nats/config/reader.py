@@ -23,7 +23,7 @@ from symphony_doctor.formats.secrets.harmless import is_variable_name
 ReadInclude: TypeAlias = Callable[[str], bytes]
 """Reads an included file, whose path is already joined to the including file's directory. Raises ``OSError``."""
 
-MOST_INCLUDES: Final = 64
+MAX_INCLUDES: Final = 64
 _UNITS: Final = {
     unit + suffix: base**power
     for power, unit in enumerate("kmgtpe", 1)
@@ -187,8 +187,8 @@ class _Reader:
 
     def _included(self, include: _Include, path: tuple[str, ...]) -> Map:
         self.includes += 1
-        if self.includes > MOST_INCLUDES:
-            raise FormatError(include.position, f"at most {MOST_INCLUDES} includes", "more; check for a loop")
+        if self.includes > MAX_INCLUDES:
+            raise FormatError(include.position, f"at most {MAX_INCLUDES} includes", "more; check for a loop")
         # the server treats even an absolute path as relative to the including file
         name = posixpath.normpath(f"{posixpath.dirname(path[-1]) or '.'}/{include.path}")
         try:

@@ -31,7 +31,7 @@ _GLOBAL, _DEFAULT_SYSTEM = "$G", "$SYS"
 
 _MAX_PAYLOAD, _MAX_PENDING = 1024**2, 64 * 1024**2
 _LAME_DUCK, _GRACE = 120.0, 10.0
-_MOST_THRESHOLDS: Final = 4
+_MAX_THRESHOLDS: Final = 4
 _COMPRESSION: Final = frozenset(
     {
         "on", "enabled", "true", "not supported", "not_supported", "disabled", "off", "false", "accept", "auto",
@@ -431,7 +431,7 @@ def _thresholds(value: Map, name: str) -> Iterator[Problem]:
         return
     used = [each for each in seconds if each]
     last = max((index for index, each in enumerate(seconds) if each), default=-1)
-    if used != sorted(used) or not used or last >= _MOST_THRESHOLDS:
+    if used != sorted(used) or not used or last >= _MAX_THRESHOLDS:
         yield Problem(found.position, f"{name}.compression: expected 1 to 4 thresholds in ascending order")
 
 
