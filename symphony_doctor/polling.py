@@ -22,7 +22,7 @@ class poll:  # noqa: N801 - used like a function, as `range` is
         self.every = every
         self.count = 0
         """the number of this attempt, from 1"""
-        self._continues = False
+        self._has_reserved_retry = False
         self._start = now()
         self._end = self._start + seconds
 
@@ -31,11 +31,13 @@ class poll:  # noqa: N801 - used like a function, as `range` is
         """Return the seconds since the start."""
         return now() - self._start
 
-    @property
-    def is_over(self) -> bool:
-        """Tell whether the time is up, so that no attempt follows. After a no, another one is certain."""
-        self._continues = now() < self._end
-        return not self._continues
+    def reserve_retry(self) -> bool:
+        """Reserve a further attempt if there is time left. Return ``False`` if this attempt is the last one.
+
+        A reserved attempt is made even if the time runs out first, so a body can leave its fallback to the last one.
+        """
+        self._has_reserved_retry = now() < self._end
+        return self._has_reserved_retry
 
     def extend(self, seconds: float) -> None:
         """Go on for at least ``seconds`` from now."""
@@ -48,8 +50,9 @@ class poll:  # noqa: N801 - used like a function, as `range` is
     async def __anext__(self) -> poll:
         """Pause, except before the first attempt."""
         if self.count:
-            if not self._continues and self.is_over:
+            if not self._has_reserved_retry and now() >= self._end:
                 raise StopAsyncIteration
             await asyncio.sleep(min(self.every, self._end - now()))
-        self.count, self._continues = self.count + 1, False
+        self.count += 1
+        self._has_reserved_retry = False
         return self

@@ -122,7 +122,7 @@ class SystemKey(Struct, frozen=True):
         """
         why, up = "", sum(each.is_up for each in self.cluster.nodes)
         async for attempt in poll(_SPREADS_WITHIN, every=0.5):
-            servers = min(up, self.cluster.majority) if attempt.is_over else up
+            servers = up if attempt.reserve_retry() else min(up, self.cluster.majority)
             try:
                 async with (
                     connect(through, self._user(), self.seconds) as client,

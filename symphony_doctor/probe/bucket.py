@@ -138,7 +138,7 @@ class Bucket:
                 self._creation = asyncio.create_task(self._create(client, config))
                 await asyncio.shield(self._creation)
                 failure = self.result.create.failure
-                if failure is None or failure.reason is not Reason.ACCOUNT_LIMIT or attempt.is_over:
+                if failure is None or failure.reason is not Reason.ACCOUNT_LIMIT or not attempt.reserve_retry():
                     return
                 # another probe may hold the last stream that the account allows, or have released it just now
                 was_shared, is_shared = is_shared, await self._sweep(client)

@@ -122,7 +122,7 @@ class Client:
         with self._inbox() as (inbox, replies):
             async for attempt in poll(self.seconds):
                 # the reply to a request at the deadline would be missed, and with it a bucket that was created
-                if attempt.is_over:
+                if not attempt.reserve_retry():
                     break
                 await self._publish(subject, body, inbox, headers)
                 reply = await self._next(replies, min(_RESEND, self.seconds - attempt.waited))

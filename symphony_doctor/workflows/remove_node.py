@@ -171,7 +171,7 @@ class NodeRemoval:
             found = plan_removal(
                 cluster, self._name, partial(self._session.access.can, cluster=cluster), self._addresses
             )
-            if isinstance(found, Removal) and (until(found) or attempt.is_over):
+            if isinstance(found, Removal) and (until(found) or not attempt.reserve_retry()):
                 self._addresses.update(found.addresses)
                 return replace(found, doubts=()) if self._book.progress.is_emptied else found
             if isinstance(found, Refusal):
@@ -378,7 +378,7 @@ class NodeRemoval:
                 # the response can get lost
                 if not (await self._replan()).is_peer:
                     return
-                if attempt.is_over:
+                if not attempt.reserve_retry():
                     raise
             else:
                 return

@@ -1,5 +1,7 @@
 """The moments at which `poll` makes its attempts, on a virtual clock."""
 
+import asyncio
+
 import pytest
 
 from symphony_doctor.polling import poll
@@ -22,3 +24,14 @@ def test_the_first_attempt_is_at_once_and_the_last_at_the_end(seconds, expected)
 @pytest.mark.parametrize(("more", "last"), [(6, 8), (1, 4)])
 def test_an_extension_never_shortens_the_time(more, last):
     assert run(moments(4, 2, lambda attempt: attempt.count == 2 and attempt.extend(more)))[-1] == last
+
+
+def test_a_reserved_retry_is_made_after_the_time_has_run_out():
+    async def reservations():
+        results = []
+        async for attempt in poll(4):
+            results.append(attempt.reserve_retry())
+            await asyncio.sleep(10)
+        return results
+
+    assert run(reservations()) == [True, False]
