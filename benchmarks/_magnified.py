@@ -42,7 +42,8 @@ class Accounts:
         self.tokens: dict[str, str] = {}
         operator = lab.keys.identity.operator_seed
         for number in range(count):
-            key, name = public_of_seed(create_seed(Kind.ACCOUNT)), f"user{number:06}"
+            key = public_of_seed(create_seed(Kind.ACCOUNT))
+            name = f"user{number:06}"
             claims = jwt_make.account_claims(key, name, jetstream=jwt_make.UNLIMITED_JETSTREAM)
             self.names[key] = name
             self.tokens[key] = jwt_make.encode(claims, operator, issued_at=int(time.time()) - 3600)
@@ -142,7 +143,8 @@ class Server:
 
     async def _page(self, subject: str, options: dict[str, Any]) -> bytes:
         """Return one page of JSZ; the first request with some options makes all pages."""
-        offset, limit = options.pop("offset", 0), options.pop("limit", _ALL_ACCOUNTS)
+        offset = options.pop("offset", 0)
+        limit = options.pop("limit", _ALL_ACCOUNTS)
         key = json.dumps([subject, options])
         if key not in self._responses:
             reply = await self._client.request(

@@ -117,8 +117,10 @@ def _commands(lab: Lab, accounts: Sequence[str], target: Path) -> dict[str, list
 
 async def _compare(lab: Lab, accounts: Sequence[str], rounds: int) -> dict[str, list[float]]:
     """Time each command in each round, print the medians, and return the seconds."""
-    target, messages = lab.root.with_name("backups"), await _count(lab, accounts)
-    seconds, megabytes = defaultdict[str, list[float]](list), defaultdict[str, float](float)
+    target = lab.root.with_name("backups")
+    messages = await _count(lab, accounts)
+    seconds = defaultdict[str, list[float]](list)
+    megabytes = defaultdict[str, float](float)
     for _ in range(rounds):
         shutil.rmtree(target, ignore_errors=True)
         for name, command in _commands(lab, accounts, target).items():
@@ -196,7 +198,9 @@ def _document(size: int) -> bytes:
 
 async def one_key(folder: Path, rounds: int, megabytes: int, kind: str) -> None:
     """Compare the restore of one key with that of its whole bucket, over the existing one and after its deletion."""
-    value, seconds, most = _document if kind == "JSON" else os.urandom, defaultdict[str, list[float]](list), 0.0
+    value = _document if kind == "JSON" else os.urandom
+    seconds = defaultdict[str, list[float]](list)
+    most = 0.0
     batches = max(1, megabytes * 1_000_000 // _MESSAGE // _TOGETHER)
     async with one_node(folder, megabytes) as lab, lab.client("bench") as client:
         bucket = await client.jetstream(timeout=_PATIENCE).create_key_value(bucket="large")

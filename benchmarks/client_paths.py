@@ -52,7 +52,8 @@ async def _relay(ports: dict[bytes, int], reader: asyncio.StreamReader, writer: 
 
 async def measure(root: Path, rounds: int) -> dict[str, dict[str, list[float]]]:
     """Return the seconds of each command, and its CPU seconds: other load changes those less."""
-    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority = trustme.CA()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("localhost").configure_cert(context)
     authority.cert_pem.write_to_path(root / "ca.pem")
     async with Lab.running(root / "lab", nodes=3) as lab:

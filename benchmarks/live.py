@@ -56,7 +56,8 @@ async def filled(root: Path, accounts: int, streams: int, *, nodes: int = NODES,
 def commands(lab: Lab, folder: Path) -> dict[str, Sequence[str]]:
     """Return what is timed, by name."""
     doctor = str(Path(sys.executable).with_name("symphony-doctor"))
-    credentials, servers = str(lab.system_credentials), ",".join(node.client_url for node in lab.nodes)
+    credentials = str(lab.system_credentials)
+    servers = ",".join(node.client_url for node in lab.nodes)
     found: dict[str, Sequence[str]] = {
         "round trip": [sys.executable, str(HERE / "_round_trip.py"), servers, credentials, str(NODES)],
         "run, NATS alone": [doctor, "run", "--server", servers, "--creds", credentials, "--timeout", "60s"],

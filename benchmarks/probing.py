@@ -23,7 +23,8 @@ async def main(rounds: int) -> None:
     """Start a cluster, and time both commands on it."""
     with tempfile.TemporaryDirectory(prefix="symphony-benchmark-") as name:
         async with Lab.running(Path(name) / "lab") as lab:
-            program, node = str(Path(sys.executable).with_name("symphony-doctor")), lab.nodes[0]
+            program = str(Path(sys.executable).with_name("symphony-doctor"))
+            node = lab.nodes[0]
             options = ["--node", str(node.directory), "--url", node.client_url]
             options += ["--url", f"ws://{node.host}:{node.websocket_port}"]
             commands = {"run": [program, "run", *options], "probe": [program, "probe", *options, "--ignore", "PR005"]}

@@ -43,7 +43,8 @@ PAUSE = 0.002
 
 async def _publish(stream: JetStreamContext, meanwhile: Coroutine[None, None, T]) -> tuple[list[float], T]:
     """Publish until some work is done; return how many seconds each record took, and the result of the work."""
-    took, work = [], asyncio.create_task(meanwhile)
+    took = []
+    work = asyncio.create_task(meanwhile)
     while not work.done():
         began = time.perf_counter()
         await stream.publish("$KV.ext_0.record", RECORD)
@@ -100,10 +101,12 @@ async def _measure(lab: Lab, rounds: int, seconds: float, *options: str) -> None
         await _publish(stream, asyncio.sleep(seconds))
         for _ in range(rounds):
             alone.append((await _publish(stream, asyncio.sleep(seconds)))[0])
-            began, before = time.perf_counter(), _processor_seconds()
+            began = time.perf_counter()
+            before = _processor_seconds()
             took, count = await _publish(stream, _diagnose(lab, began + seconds, options))
             diagnosed.append(took)
-            length, used = time.perf_counter() - began, _processor_seconds() - before
+            length = time.perf_counter() - began
+            used = _processor_seconds() - before
             durations += [length / count] * count
             burdened.append((await _publish(stream, _burn(time.perf_counter() + length, count, used)))[0])
     print(

@@ -53,7 +53,8 @@ async def main(version: str, nodes: int) -> None:
                     with contextlib.redirect_stdout(sys.stderr):
                         if (await commands.run(commands.remove_node(one, name))).status:
                             raise SystemExit("symphony-doctor remove-node failed")
-                began, ended = min(calls), time.monotonic()
+                began = min(calls)
+                ended = time.monotonic()
             print(f"{nodes} nodes to 3 on nats-server 2.{one.minor_version}; remove-node took {ended - began:.0f} s:")
             for kind in sorted(set(map(_kind, one.streams))):
                 longest = sorted(_pauses(one, kind, began, ended), reverse=True)[:_SHOWN]

@@ -85,7 +85,8 @@ async def _timed(streams: int, scale: Callable[[Lab, Client, int], Awaitable[Non
 
 async def main(rounds: int, streams: int) -> None:
     """Scale the streams of one account in both ways, in alternation, and print the ratio."""
-    bare, fix = [], []
+    bare = []
+    fix = []
     for _ in range(rounds):
         bare.append(await _timed(streams, _bare))
         fix.append(await _timed(streams, _fix))

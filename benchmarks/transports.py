@@ -21,7 +21,9 @@ from tests.support import containers, kubernetes, sshd
 from tests.support.images import IMAGE
 from tests.support.program import PROGRAM
 
-ROUNDS, ACCOUNTS, STREAMS = 7, 200, 1000
+ROUNDS = 7
+ACCOUNTS = 200
+STREAMS = 1000
 
 
 async def _make(root: Path) -> Path:

@@ -122,7 +122,8 @@ def main(rounds: int, users: int) -> None:
         lab.following(),
     ):
         lab.set_system_seed(is_there=True)
-        few, many = measure(lab, users // 10, rounds), measure(lab, users, rounds)
+        few = measure(lab, users // 10, rounds)
+        many = measure(lab, users, rounds)
     print("Growth with ten times the users:")
     for name in COMMANDS:
         for label, before, after in zip(("time", "CPU time", "memory"), few[name], many[name], strict=True):

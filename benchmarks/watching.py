@@ -35,7 +35,8 @@ def _percent(command: Sequence[str], seconds: float) -> float:
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
         assert process.stdout is not None
         process.stdout.readline()
-        before, began = _cpu_seconds(process.pid), time.perf_counter()
+        before = _cpu_seconds(process.pid)
+        began = time.perf_counter()
         time.sleep(seconds)
         used = (_cpu_seconds(process.pid) - before) / (time.perf_counter() - began)
         process.kill()

@@ -66,7 +66,8 @@ settings.load_profile("repeatable")
 @pytest.fixture
 def documented(request: pytest.FixtureRequest) -> Iterator[Documented]:
     """The commands of the documentation that this test must run: see how_to.py."""
-    commands, failed = Documented(request.node.nodeid), request.session.testsfailed
+    commands = Documented(request.node.nodeid)
+    failed = request.session.testsfailed
     yield commands
     assert not commands.left or request.session.testsfailed > failed, f"not run: {commands.left}"
 

@@ -40,13 +40,15 @@ def write_root(executable: Path, architecture: str, target: Path) -> None:
         _add(archive, "etc/passwd", USER)
         _add(archive, "etc/nsswitch.conf", b"hosts: files dns\n")
         temporary = tarfile.TarInfo("tmp")
-        temporary.type, temporary.mode = tarfile.DIRTYPE, 0o1777
+        temporary.type = tarfile.DIRTYPE
+        temporary.mode = 0o1777
         archive.addfile(temporary)
 
 
 def _add(archive: tarfile.TarFile, name: str, content: bytes, mode: int = 0o644) -> None:
     member = tarfile.TarInfo(name)
-    member.size, member.mode = len(content), mode
+    member.size = len(content)
+    member.mode = mode
     archive.addfile(member, io.BytesIO(content))
 
 

@@ -67,5 +67,6 @@ def _expected(tree: ast.Module, file: str) -> Iterator[Proof]:
             continue
         for key, call in zip(value.keys, value.values, strict=True):
             if isinstance(key, ast.Constant) and isinstance(call, ast.Call) and isinstance(call.args[0], ast.Constant):
-                fault, code = str(key.value), str(call.args[0].value)
+                fault = str(key.value)
+                code = str(call.args[0].value)
                 yield Proof(code, "fault", fault, FAULTS[fault].description.rstrip("."), file, real=True)

@@ -76,7 +76,8 @@ class Release:
 
     def _packages(self, program: Path, architecture: str) -> None:
         """Write the Debian and the RPM package."""
-        contents, recipe = self._work / architecture, self._source / "packaging" / "linux"
+        contents = self._work / architecture
+        recipe = self._source / "packaging" / "linux"
         (contents / "man").mkdir(parents=True)
         shutil.copy(program, contents / NAME)
         for page in (self._source / "docs" / "man").glob("*.1"):

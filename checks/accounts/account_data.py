@@ -365,12 +365,15 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
     values = yield from require(cluster, lambda node: node.server)
     for node in cluster.nodes:
         if seen := values.get(node.name):
-            since, where = seen.value.config_loaded_at - seen.value.started_at, seen.where
+            since = seen.value.config_loaded_at - seen.value.started_at
+            where = seen.where
             if since <= margin_seconds:
                 continue
-            expected, actual = "config_load_time equal to the start time", f"{since:,.0f} s after the start"
+            expected = "config_load_time equal to the start time"
+            actual = f"{since:,.0f} s after the start"
         elif node.is_up and (where := _reload_log(node)):
-            expected, actual = "no reload since the start", "Reloaded server configuration"
+            expected = "no reload since the start"
+            actual = "Reloaded server configuration"
         else:
             continue
         yield node_finding(

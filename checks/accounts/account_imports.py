@@ -117,7 +117,8 @@ def _reason(importer: str, share: Share, exporter: Token, now: float) -> _Reason
 def _not_in_effect(
     cluster: Cluster, key: str, holders: tuple[str, ...], share: Share, reason: _Reason | None, nodes: list[str]
 ) -> Finding:
-    name, exporter = account_words(cluster, key), cluster.account(share.account)
+    name = account_words(cluster, key)
+    exporter = cluster.account(share.account)
     onward = [it for it in exporter.token.shares or () if it.account and it.type == share.type] if exporter else []
     likely = (
         "The subject may lack this account's key at the export's account_token_position, or a JWT is outdated.",

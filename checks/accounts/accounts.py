@@ -296,7 +296,8 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     issuers = account_issuers(cluster)
     of_retired_keys = {account for accounts in retired_keys(cluster).values() for account in accounts}
     of_retired_keys |= {account for key in partly_listed_keys(cluster) for account in issuers[key]}
-    has_data, valid = _data_test(cluster), cache(lambda: _valid_files(cluster))
+    has_data = _data_test(cluster)
+    valid = cache(lambda: _valid_files(cluster))
     foreign = _foreign_accounts(cluster, issuers, has_data)
     for issuer, accounts in foreign.items():
         yield _of_another_operator(cluster, issuer, accounts)

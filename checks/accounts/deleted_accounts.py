@@ -64,8 +64,10 @@ def account_deleted_partly(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
-    key, name = deletion.token.subject, token_words(deletion.token)
-    origins, deleted = [node.name for node in deletion.origins], [node.name for node in deletion.deleted]
+    key = deletion.token.subject
+    name = token_words(deletion.token)
+    origins = [node.name for node in deletion.origins]
+    deleted = [node.name for node in deletion.deleted]
     has_spread = any(node in deletion.holders for node in deletion.deleted)
     is_certain = not has_spread or any(isinstance(node.account_files, Seen) for node in deletion.origins)
     if not has_spread:
@@ -125,7 +127,8 @@ def _delete(cluster: Cluster, deletion: Deletion) -> Remedy:
 
 
 def _keep(cluster: Cluster, deletion: Deletion) -> Remedy:
-    key, origin = deletion.token.subject, deletion.origins[0]
+    key = deletion.token.subject
+    origin = deletion.origins[0]
     running = [node.name for node in deletion.deleted if not node.is_down]
     marked = [node for node in deletion.deleted if deletion.signs[node.name].endswith(".deleted")]
     return Remedy(

@@ -110,7 +110,8 @@ def _partly_listed(cluster: Cluster, key: str, lacking: tuple[str, ...], model: 
     names = listing((account_words(cluster, each) for each in accounts), _MAX_LISTED)
     renewed = [node for node in lacking if _has_key_in_file(cluster, node, key)]
     outdated = [node for node in lacking if node not in renewed]
-    change, setting = f"set operator to the value of {model}", SettingChange("operator", "copy", model)
+    change = f"set operator to the value of {model}"
+    setting = SettingChange("operator", "copy", model)
     return node_finding(
         title=f"The operator JWT on {listing(lacking)} does not list the key {short_key(key)}, which signed "
         f"{plural(len(accounts), 'account')}",

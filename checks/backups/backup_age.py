@@ -52,7 +52,8 @@ def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Fi
 
     Verify: `symphony-doctor backup inspect` shows the time of the newest backup.
     """
-    backups, newest = cluster.backups.get(), cluster.newest_backup
+    backups = cluster.backups.get()
+    newest = cluster.newest_backup
     later = [each for each in backups.unusable if newest is None or each.started_at > newest.started_at]
     title = _fault(cluster, backups, newest, later, most_hours)
     if not title:

@@ -40,7 +40,8 @@ def nodes_of(chains: Iterable[IncompleteChain]) -> tuple[str, ...]:
 
 def chain_finding(cluster: Cluster, chains: list[IncompleteChain], consequence: str) -> Finding:
     """Report chains that lack the same CA certificate."""
-    nodes, issuer = nodes_of(chains), chains[0].chain.signers[-1].name
+    nodes = nodes_of(chains)
+    issuer = chains[0].chain.signers[-1].name
     is_certain = any(each.is_certain for each in chains)
     unloaded = [name for name in nodes if _is_file_corrected(cluster, name, chains)]
     if len(unloaded) == len(nodes):

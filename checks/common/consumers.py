@@ -109,5 +109,6 @@ def progress(now: Delivery | None, before: Delivery | None) -> tuple[int, int]:
     before = before or Delivery(0, count=0)
     if now is None or now.count is None or before.count is None:
         return 0, 0
-    delivered, passed = now.count - before.count, now.sequence - before.sequence
+    delivered = now.count - before.count
+    passed = now.sequence - before.sequence
     return (delivered, passed) if min(delivered, passed) >= 0 else (0, 0)

@@ -103,7 +103,8 @@ def _lifetime(every: list[ClientConnection], left: list[ClientConnection], least
         are_different = len(users) > 1 or len({each.program for each in group}) > 1
         is_unwanted = _reconnect(group, every) or (group[0].is_websocket and len(users) >= _MANY_USERS)
         if are_different and is_unwanted and _is_limit(group, every, _age):
-            age, silence = median(map(_age, group)), median(map(_silence, group))
+            age = median(map(_age, group))
+            silence = median(map(_silence, group))
             # if the connections were mostly idle, both limits fit
             is_idle = 2 * silence > age and abs(remainder(silence, _ROUND)) < abs(remainder(age, _ROUND))
             return Cut(Limit.IDLE, silence, tuple(group)) if is_idle else Cut(Limit.LIFETIME, age, tuple(group))
@@ -138,7 +139,8 @@ def _peaks(connections: list[ClientConnection], measure: _Measure, least: float)
     ordered = sorted(connections, key=measure)
     values = [measure(each) for each in ordered]
     ends = [bisect_right(values, value + 2 * _margin(value)) for value in values]
-    groups, taken = [], [False] * len(values)
+    groups = []
+    taken = [False] * len(values)
     for start in sorted(range(len(values)), key=lambda at: at - ends[at]):
         end = ends[start]
         if end - start < max(least, 2) or taken[start] or taken[end - 1]:

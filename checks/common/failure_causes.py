@@ -69,7 +69,8 @@ def _has_room_again(node: Node, error: str) -> bool:
     # df shows no quota, and the disk of a copied directory is another one
     if store is None or store.disk is None or QUOTA in error or not _is_on_its_host(node):
         return False
-    path, disk = failed_path(error), store.disk
+    path = failed_path(error)
+    disk = store.disk
     if (
         path.startswith("/")
         and not path.startswith(store.path.removesuffix("/jetstream"))

@@ -48,7 +48,8 @@ def started_at(node: Node) -> float | None:
 
 def is_written_since_start(cluster: Cluster, node: Node, file: str) -> bool | None:
     """Tell whether a file is newer than the running instance; ``None`` if the two times cannot be compared."""
-    written, started = written_at(node, file), started_at(node)
+    written = written_at(node, file)
+    started = started_at(node)
     if written is None or started is None:
         return None
     # a time in the future comes from another clock, such as that of a file server

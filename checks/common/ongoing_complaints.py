@@ -53,7 +53,8 @@ class Complaint(Struct, frozen=True):
     @property
     def words(self) -> str:
         """Say how often, for how long and since when."""
-        times, lasted = f"{self.event.count} times", self.event.lasted
+        times = f"{self.event.count} times"
+        lasted = self.event.lasted
         return times if lasted is None else f"{times} in {duration(lasted)}, still continuing"
 
     def entry(self, expected: str) -> EvidenceEntry:
@@ -130,7 +131,8 @@ def ongoing_complaints(
 
 def _precedes_start(complaint: Complaint, end: float | None, starts: Iterable[float]) -> bool:
     """Tell whether another node has started since the last line. If that was no repair, more lines follow."""
-    last_at, own_start = complaint.event.last_at, complaint.log.started_at or 0.0
+    last_at = complaint.event.last_at
+    own_start = complaint.log.started_at or 0.0
     if last_at is None or end is None:
         return False
     earliest = max(last_at - AFTER_START, own_start + AFTER_START)

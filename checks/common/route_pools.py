@@ -34,7 +34,8 @@ def route_ends(cluster: Cluster) -> Iterator[tuple[RouteEnd, RouteEnd]]:
     }
     servers = [node.server.value for node in cluster.nodes if isinstance(node.server, Seen)]
     for one, other in combinations(servers, 2):
-        there, back = ends.get((one.server_id, other.server_id)), ends.get((other.server_id, one.server_id))
+        there = ends.get((one.server_id, other.server_id))
+        back = ends.get((other.server_id, one.server_id))
         if there is not None and back is not None and one.system_account == other.system_account:
             yield there, back
 

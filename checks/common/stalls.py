@@ -22,7 +22,8 @@ def logged_stalls(cluster: Cluster, node: Node, seconds: float) -> tuple[list[fl
     found: list[tuple[list[float], bool]] = []
     for owner, history in ((each, log.history) for each in cluster.nodes for log in items_of(each.log) if log.history):
         closed = (each.at for each in history.entries if each.peer == node.peer_name)  # as by a restart
-        ends, is_long = [max(last_start(node), last_start(owner), *closed)], False
+        ends = [max(last_start(node), last_start(owner), *closed)]
+        is_long = False
         for loss in (each for each in history.entries if each.kind is EntryKind.STALLED):
             # whole seconds do not show who was first
             if loss.at < ends[-1] + timing.HEARTBEAT or abs(cluster.observed_at - loss.at) > seconds or not loss.at % 1:

@@ -112,7 +112,8 @@ def related_nodes(keys_of: dict[str, frozenset[str]]) -> list[tuple[str, ...]]:
     """Group nodes that share any key, directly or through another node."""
     related: list[tuple[set[str], set[str]]] = []
     for node, found in keys_of.items():
-        nodes, keys = {node}, set(found)
+        nodes = {node}
+        keys = set(found)
         for group in [group for group in related if group[1] & keys]:
             related.remove(group)
             nodes |= group[0]

@@ -137,7 +137,8 @@ def _advertised(node: Node) -> tuple[str, str] | None:
 
 def _interface(node: Node) -> _Address | None:
     """Return the address that a server advertises without the setting: that of its own interface."""
-    config, own = node.configured("client_advertise"), _advertised(node)
+    config = node.configured("client_advertise")
+    own = _advertised(node)
     is_default = isinstance(config, Seen) and setting_of(node, "client_advertise") is None
     return _split(own[0], _client_port(node)) if is_default and own is not None else None
 

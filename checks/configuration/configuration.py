@@ -295,7 +295,8 @@ def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: after a restart of that instance, `symphony-doctor run` shows no CF006.
     """
     for node in cluster.nodes:
-        symphony, nats = node.symphony_config, node.nats_config
+        symphony = node.symphony_config
+        nats = node.nats_config
         if gaps := gaps_in(node.name, symphony, nats):
             yield from gaps
             continue
@@ -377,10 +378,12 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         if node.is_down or terminating(node) is not None:
             continue
-        config, server = node.nats_config, node.server
+        config = node.nats_config
+        server = node.server
         refused = _refused_reload(node)
         if isinstance(config, Seen) and isinstance(server, Seen):
-            file, loaded = config.value.digest, server.value.config_digest
+            file = config.value.digest
+            loaded = server.value.config_digest
             if file and loaded:
                 entry = EvidenceEntry(node.name, server.where, f"config_digest {file[:19]}", loaded[:19])
                 if file != loaded and refused is not None:
@@ -401,7 +404,8 @@ def _refused_reload(node: Node) -> LogEvent | None:
 
 
 def _changed_since(cluster: Cluster, node: Node, entry: EvidenceEntry) -> Finding:
-    block, running = node.nats_config.get().cluster, node.route_tls
+    block = node.nats_config.get().cluster
+    running = node.route_tls
     is_changed = block is not None and isinstance(running, Seen) and block.has_tls != running.value
     first = read_first(cluster, Kind.NATS_CONFIG, "whether cluster.tls is the same there") if is_changed else ()
     return node_finding(

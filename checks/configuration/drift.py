@@ -168,7 +168,8 @@ def _running_drift(cluster: Cluster, compared: frozenset[tuple[str, ...]]) -> It
         if isinstance(node.server, Seen) and terminating(node) is None
     }
     for difference in differences(running, ignore=lambda path: path in compared):
-        key, odd = difference.key, difference.odd
+        key = difference.key
+        odd = difference.odd
         change = f"set {key} to {difference.usual}" if difference.model else f"set {key} to one value on all nodes"
         setting = SettingChange(key, "set", difference.usual) if difference.model else SettingChange(key)
         yield _differs(cluster, "nats.config", difference, {}, edit("nats.config", odd, change, setting=setting))
@@ -221,7 +222,8 @@ def _removes_key(cluster: Cluster, remedy: Remedy, settings: Settings) -> bool:
 
 
 def _differs(cluster: Cluster, file: str, difference: Difference, paths: Mapping[str, str], remedy: Remedy) -> Finding:
-    key, odd = difference.key, difference.odd
+    key = difference.key
+    odd = difference.odd
     kind = Kind.SYMPHONY_CONFIG if file == "symphony.config" else Kind.NATS_CONFIG if paths else Kind.SERVER
     may = "network.uiport" if file == "symphony.config" else "addresses, paths and the cluster block"
     return node_finding(
@@ -238,7 +240,9 @@ def _differs(cluster: Cluster, file: str, difference: Difference, paths: Mapping
 
 
 def _align(file: str, difference: Difference, settings: Settings) -> Remedy:
-    key, odd, model = difference.key, difference.odd, difference.model
+    key = difference.key
+    odd = difference.odd
+    model = difference.model
     if difference.path == _STORE_KEY:
         # a server cannot read an encrypted store without its key, but encrypts one when it gets a key
         encrypted = [node for node, (_, where) in sorted(difference.values.items()) if where]

@@ -210,13 +210,15 @@ def _with_directions(cluster: Cluster, limit: str, finding: Finding, sizes: _Siz
 
 def _fits(cluster: Cluster, limit: str, size: int, target: str, source: str) -> bool:
     """Tell whether the streams of the ``target`` are known to fit into the limit of the ``source``."""
-    node, model = node_of(cluster, target), node_of(cluster, source)
+    node = node_of(cluster, target)
+    model = node_of(cluster, source)
     if isinstance(node.jetstream, Seen):
         live = node.jetstream.value
         needs = (live.storage, live.reserved_storage) if limit == "max_file" else (live.memory, live.reserved_memory)
         return max(needs) <= size
     # without the servers' figures: the source runs with this limit, and has every stream on its disk too
-    own, other = node.stream_directories, model.stream_directories
+    own = node.stream_directories
+    other = model.stream_directories
     if limit != "max_file" or not isinstance(own, Seen) or not isinstance(other, Seen) or own.lacking is not None:
         return False
     held = {(stream.account, stream.name) for stream in other.value}

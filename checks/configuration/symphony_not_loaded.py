@@ -39,7 +39,8 @@ def symphony_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not isinstance(node.symphony_config, Seen):
             yield from gaps_in(node.name, node.symphony_config)
             continue
-        is_newer, outdated = is_written_since_start(cluster, node, _FILE), _outdated_issuer(node)
+        is_newer = is_written_since_start(cluster, node, _FILE)
+        outdated = _outdated_issuer(node)
         if outdated is not None and is_newer is None:
             yield Gap(node.name, _NO_START)
         elif outdated is not None and is_newer:

@@ -271,7 +271,8 @@ def _why_kept(cluster: Cluster, kept: tuple[str, ...], odd: tuple[str, ...], mod
         return (
             f"The doctor could not read the data of {listing(unknown)}. Do not replace an identity before you know it."
         )
-    held, others = weight(cluster, kept), weight(cluster, odd)
+    held = weight(cluster, kept)
+    others = weight(cluster, odd)
     if held[:2] == others[:2] and held > others:
         return f"Keep the identity of {model}, which has the most messages."
     if held > others:

@@ -49,7 +49,8 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     grouped = groups(values, _preloaded)
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
         return
-    odd, model = differing(grouped), model_of(grouped)
+    odd = differing(grouped)
+    model = model_of(grouped)
     change = f"copy resolver_preload from {model or 'the node with the newest JWTs'}"
     shown = {node: _preload_words(seen.value) for node, seen in values.items()}
     yield node_finding(

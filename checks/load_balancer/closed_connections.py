@@ -230,7 +230,8 @@ def _failing(
     counts = Counter(origin.nodes[each] for origin, failed in found for each in failed)
     has_tls = any((listener := servers[node].listener(Port.CLIENT)) and listener.tls for node in counts)
     if ending is Ending.TLS:
-        what, cause = "fail the TLS handshake", "adds a PROXY protocol header or ends TLS itself"
+        what = "fail the TLS handshake"
+        cause = "adds a PROXY protocol header or ends TLS itself"
     else:
         what = "send data that is not NATS"
         cause = f"adds a PROXY protocol header, or uses {'HTTP' if has_tls else 'TLS or HTTP'} toward the nodes"

@@ -126,7 +126,9 @@ def _compare(cluster: Cluster, service: Service, together: list[PoolInFile]) -> 
 def _node_missing(cluster: Cluster, service: Service, together: list[PoolInFile], found: _Comparison) -> Finding:
     first = together[0]
     name = first.pool.title if len(together) == 1 else f"The load balancer for the {service.value} port"
-    said, entries, todo = [], [], []
+    said = []
+    entries = []
+    todo = []
     for node in found.lacking:
         address = address_of(node_of(cluster, node), service)
         listed = ", ".join(server.address for each in together for server in each.pool.servers)

@@ -73,7 +73,8 @@ def lb_websocket_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
     pools, gaps = pools_of(cluster, Service.WEBSOCKET)
     yield from gaps
     for placed in pools:
-        pool, affinity = placed.pool, placed.pool.affinity
+        pool = placed.pool
+        affinity = placed.pool.affinity
         at_work = addresses(tuple(each for each in pool.servers if not (each.backup or each.unused)))
         if isinstance(affinity, Seen) or (len(at_work) < 2 and not pool.open_ended):  # noqa: PLR2004 - a choice of two
             continue

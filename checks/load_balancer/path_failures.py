@@ -8,7 +8,8 @@ from symphony_doctor.api import ClientPath, Missing, PathSource, Protocol, Reaso
 _OF_GATEWAY = frozenset({502, 503, 504})
 _OF_GATEKEEPER = frozenset({400, 401, 403, 405, 407, 429})
 _REDIRECTS = range(300, 400)
-_BAD_REQUEST, _FORBIDDEN = 400, 403
+_BAD_REQUEST = 400
+_FORBIDDEN = 403
 
 PORTS = {Protocol.HTTP: "UI", Protocol.WEBSOCKET: "WebSocket", Protocol.NATS: "client"}
 """The port of the nodes that each protocol must lead to."""

@@ -225,21 +225,30 @@ def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
     """Return the finding for a certificate that every client rejects, whichever CAs it trusts."""
     if isinstance(path.certificate, Missing) or path.is_foreign:
         return None
-    certificate, now = path.certificate.value, cluster.observed_at
+    certificate = path.certificate.value
+    now = cluster.observed_at
     owners = [
         node.name for node in cluster.nodes if any(each.digest == certificate.digest for each in _certificates(node))
     ]
     # a listener without a name is tried at an address that users may never type
     is_name_known = path.source is not PathSource.PROXY_FILE or not is_address(path.host)
     if is_name_known and not certificate.is_valid_for(path.host):
-        state, expected, actual = f"is not valid for {path.host}", path.host, listing(certificate.names or ("no name",))
+        state = f"is not valid for {path.host}"
+        expected = path.host
+        actual = listing(certificate.names or ("no name",))
     elif certificate.not_after < now and not owners:
         days = int((now - certificate.not_after) // _DAY)
-        state, expected, actual = "has expired", "a valid certificate", f"expired {days} d ago"
+        state = "has expired"
+        expected = "a valid certificate"
+        actual = f"expired {days} d ago"
     elif path.distrust is not None and not owners and (ended := _expired_issuers(certificate, now)):
-        state, expected, actual = "has an expired certificate in its chain", "a valid chain", listing(ended)
+        state = "has an expired certificate in its chain"
+        expected = "a valid chain"
+        actual = listing(ended)
     elif (certificate.not_before or 0) > now and not owners:
-        state, expected, actual = "is not valid yet", "a valid certificate", "valid only in the future"
+        state = "is not valid yet"
+        expected = "a valid certificate"
+        actual = "valid only in the future"
     else:
         return None
     place = "on all nodes, and restart them one at a time" if owners else "on the load balancer, and reload it"

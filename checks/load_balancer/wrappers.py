@@ -132,7 +132,8 @@ def _expects(node: Node, service: Service, wrapper: Wrapper) -> Evidence[bool]:
 
 
 def _begins_with_tls(node: Node) -> Evidence[bool]:
-    greeting, config = node.greeting, node.configured("tls")
+    greeting = node.greeting
+    config = node.configured("tls")
     if isinstance(greeting, Seen) and (greeting.value.tls_first or isinstance(config, Missing)):
         return Seen(greeting.value.tls_first, greeting.where)
     if isinstance(config, Missing):

@@ -77,7 +77,8 @@ def api_requests_refused(
         counted = [f"{errors:,} of {total:,} refused since the servers started"]
         if before is not None:
             errors_before, total_before, _ = before.get(account, (errors, total, node))
-            refused, requests = errors - errors_before, total - total_before
+            refused = errors - errors_before
+            requests = total - total_before
             if refused < _STILL_REFUSED or 100 * refused <= most_percent * requests:
                 continue
             counted.append(f"{refused:,} of {requests:,} refused in the last {seconds_between(cluster):.0f} s")

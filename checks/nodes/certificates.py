@@ -104,7 +104,8 @@ def _expired_issuers(
             certificate = entry.certificate.value if isinstance(entry.certificate, Seen) else None
             if certificate is None or certificate.chain is None:
                 continue
-            issuer, trusted = certificate.chain.signers[0], certificate.chain.trusted
+            issuer = certificate.chain.signers[0]
+            trusted = certificate.chain.trusted
             is_needed = issuer.is_root is False and not (trusted and trusted.matches(issuer))
             if is_needed and (issuer.not_after or 0.0) < certificate.not_after:
                 found.setdefault((issuer, False), {})[name] = entry.where

@@ -323,14 +323,17 @@ def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[F
     Verify: the column Slow of `nats server list` does not increase.
     """
     servers = yield from require(cluster, lambda node: node.server)
-    drops, expected = _drops(cluster), f"at most {most_per_day:g} a day"
+    drops = _drops(cluster)
+    expected = f"at most {most_per_day:g} a day"
     total = sum((own for _, own in drops.values()), Counter[str]())  # a client reconnects to any node
     frequent = {who for who, count in total.items() if count > most_per_day}
     for node, (where, own) in drops.items():
         evidence = [EvidenceEntry(node, where, expected, f"{count}: {who}") for who, count in own.most_common(10)]
-        what, routes = "slow consumers" if frequent & own.keys() else "", ""
+        what = "slow consumers" if frequent & own.keys() else ""
+        routes = ""
         if seen := servers.get(node):
-            count, slow = seen.value.slow_consumers, seen.value.slow_routes
+            count = seen.value.slow_consumers
+            slow = seen.value.slow_routes
             age = cluster.observed_at - seen.value.started_at
             if count > most_per_day * max(1.0, age / _DAY):
                 what = f"{plural(count, 'slow consumer')} in the {span_words(age)} since its start"
@@ -364,7 +367,8 @@ def _backlogs(cluster: Cluster, reported: set[str]) -> Iterator[Finding | Gap]:
     earlier = {(node, each.number): each for node, each in _loads(earlier_sample(cluster)) if each.pending_bytes}
     found = {}
     for node, now in _loads(cluster):
-        who, old = _who(cluster, now.host, now.account, now.name), earlier.get((node, now.number))
+        who = _who(cluster, now.host, now.account, now.name)
+        old = earlier.get((node, now.number))
         if now.pending_bytes and isinstance(cluster.earlier, Missing):
             yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"{who} has a backlog"))
         elif old and now.pending_bytes >= max(old.pending_bytes, now.sent_bytes - old.sent_bytes):
@@ -398,7 +402,8 @@ def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -
             yield Gap(node, Missing.of(Reason.UNKNOWN, detail="the number of subscriptions of each client"))
     programs = by_key(((it.account, it.name or it.host), (node, it)) for node, it in _loads(cluster))
     for (account, name), own in sorted(programs.items()):
-        count, hosts = sum(it.subscriptions for _, it in own), listing(sorted({it.host for _, it in own}), 3)
+        count = sum(it.subscriptions for _, it in own)
+        hosts = listing(sorted({it.host for _, it in own}), 3)
         if count > most_subscriptions * (10 * cluster.size if account == cluster.symphony_account else 1):
             yield node_finding(
                 title=f"The {_who(cluster, hosts, account, own[0][1].name)} has {count:,} subscriptions",

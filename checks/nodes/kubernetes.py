@@ -87,7 +87,8 @@ def pod_restarting(
     """
     pods = yield from require(cluster, lambda node: node.pod)
     for node, seen in pods.items():
-        pod, last = seen.value, seen.value.last_exit
+        pod = seen.value
+        last = seen.value.last_exit
         recent = last is not None and last.at is not None and cluster.observed_at - last.at <= recent_seconds
         killed = last is not None and last.out_of_memory and (recent or pod.waiting != "")
         if not pod.waiting and not killed and not (recent and pod.restarts >= most_restarts):
@@ -154,7 +155,8 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node, store in stores.items():
         if node not in pods:
             continue
-        pod, path = pods[node].value, store.value.real_path or store.value.path
+        pod = pods[node].value
+        path = store.value.real_path or store.value.path
         mount = pod.mount(path)
         if mount is not None and mount.is_persistent:
             continue
@@ -483,7 +485,8 @@ def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
             if (fault := _ingress_fault(node, route)) is not None:
                 found.setdefault((route, *fault), []).append(node.name)
     for (route, what, change), nodes in found.items():
-        namespace, backend = pods[nodes[0]].value.namespace, f"{route.service}:{route.service_port}"
+        namespace = pods[nodes[0]].value.namespace
+        backend = f"{route.service}:{route.service_port}"
         show = Inspect(("kubectl", "-n", namespace, "describe", "ingress", *container_name(route.ingress)))
         yield node_finding(
             title=f"Ingress {route.ingress} {what}",
@@ -504,7 +507,8 @@ def _ingress_fault(node: Node, route: IngressRoute) -> tuple[str, str] | None:
         return what, "Use a port of the Service in the Ingress, or correct the targetPort of the Service"
     if isinstance(node.listeners, Missing) or route.is_passthrough:
         return None
-    client, websocket = node.listeners.value.client, node.listeners.value.websocket
+    client = node.listeners.value.client
+    websocket = node.listeners.value.websocket
     if isinstance(client, Seen) and client.value == route.port:
         change = "Use the WebSocket port in this rule. For NATS clients, use a Service of type LoadBalancer"
         return "forwards HTTP to the NATS client port", change

@@ -153,7 +153,8 @@ def _find_refusal(refusal: str, bucket: str) -> tuple[str, AnyStep]:
 
     The reason is empty where the line contains no error that a retry cannot repair.
     """
-    streams, account = show("stream", "ls", "-a"), show("account", "info")
+    streams = show("stream", "ls", "-a")
+    account = show("account", "info")
     same_name = show("stream", "info", name=f"KV_{bucket}") if bucket else streams
     same_subjects = show(*streams.words, "--subject", f"$KV.{bucket}.>") if bucket else streams
     refusals = {

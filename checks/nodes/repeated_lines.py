@@ -50,7 +50,9 @@ _ROUTINE_SECONDS, _ROUTINE_LINES = 60.0, 10
 _BURST = 20
 """Lines that are a problem even within a moment."""
 
-_SHORTEST_PAUSE, _LONGEST_PAUSE, _MISSED = 10.0, 300.0, 3
+_SHORTEST_PAUSE = 10.0
+_LONGEST_PAUSE = 300.0
+_MISSED = 3
 _LONGEST_TITLE = 120
 _MAX_EVIDENCE = 10
 
@@ -200,7 +202,8 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
     if subject.account and cluster.stream(subject.account, subject.name) is not None:
         inspection = show("stream", "info", name=subject.name)
         remedies.append(Remedy(f"Check the stream, with credentials of account {account}", (inspection,)))
-    flaw, is_accepted = first.line.request_flaw, False
+    flaw = first.line.request_flaw
+    is_accepted = False
     if flaw:
         remedies = [Remedy("Update the client that sends this request, or its NATS library", ())]
     if flaw == "field" and not (is_accepted := all(_ignores_fields(it) for it in cluster.nodes if it.name in nodes)):

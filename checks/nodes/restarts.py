@@ -127,7 +127,8 @@ def _start_before(log: Log, restart: float) -> float:
 
 def _without_failed_starts(log: Log) -> list[float]:
     """Return the starts after crashes, but not those after a run that never got ready, if a later run did."""
-    ready, found = _times(log, EntryKind.READY), []
+    ready = _times(log, EntryKind.READY)
+    found = []
     for restart in log.crashes:
         began = _start_before(log, restart)
         next_ready = min((time for time in ready if time >= began), default=None)
@@ -148,7 +149,8 @@ def _goes_on(log: Log, crashes: list[float], now: float, *, is_running: bool) ->
 
 def _longest_fatal_run(log: Log, crashes: list[float]) -> float | None:
     """Return the most seconds from a start to its fatal line; ``None`` if a run has ended without such a line."""
-    fatal, lengths = _times(log, EntryKind.FATAL), []
+    fatal = _times(log, EntryKind.FATAL)
+    lengths = []
     # the first crash can be what did the damage, such as a power failure
     for restart in crashes[1:]:
         began = _start_before(log, restart)

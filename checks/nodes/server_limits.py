@@ -73,10 +73,12 @@ def server_limit(
     servers = yield from require(cluster, lambda node: node.server)
     logs = yield from require(cluster, lambda node: node.log)
     for node, seen in sorted(servers.items()):
-        used, limit = seen.value.connections, seen.value.max_connections
+        used = seen.value.connections
+        limit = seen.value.max_connections
         if limit > 0 and 100 * used >= most_percent * limit:
             yield _connections(node, seen)
-        used, limit = seen.value.ha_assets, seen.value.max_ha_assets
+        used = seen.value.ha_assets
+        limit = seen.value.max_ha_assets
         if limit > 0 and 100 * used >= most_percent * limit:
             yield _replicated(node, seen)
     for kind, finding in ((LogKind.FILES, _files), (LogKind.REQUESTS, _requests)):
@@ -87,7 +89,8 @@ def server_limit(
 
 
 def _connections(node: str, seen: Seen[Server]) -> Finding:
-    used, limit = seen.value.connections, seen.value.max_connections
+    used = seen.value.connections
+    limit = seen.value.max_connections
     is_full = used >= limit
     return node_finding(
         title=f"{node} has {used} of {limit} allowed client connections",
@@ -108,7 +111,8 @@ def _connections(node: str, seen: Seen[Server]) -> Finding:
 
 
 def _replicated(node: str, seen: Seen[Server]) -> Finding:
-    used, limit = seen.value.ha_assets, seen.value.max_ha_assets
+    used = seen.value.ha_assets
+    limit = seen.value.max_ha_assets
     return node_finding(
         title=f"{node} has {used} of {limit} allowed replicated streams and consumers",
         detail=("New" if used >= limit else "At the limit, new")
@@ -186,7 +190,8 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
     if not values:
         yield Gap(None, _NOT_HERE)
     for name, seen in sorted(values.items()):
-        waits, node = seen.value, cluster.node(name)
+        waits = seen.value
+        node = cluster.node(name)
         evidence = []
         if waits.waiting:
             expected = f"no thread that waits longer than {waits.seconds:g} s"
@@ -307,7 +312,8 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
     if not uses:
         yield Gap(None, _NOT_HERE)
     for name, seen in sorted(uses.items()):
-        node, use = cluster.node(name), seen.value
+        node = cluster.node(name)
+        use = seen.value
         if node is None or use.percent < most_percent:
             continue
         yield node_finding(
@@ -334,7 +340,8 @@ def _shown_limit(node: Node, setting: str) -> AnyStep:
 
 
 def _stalled(node: Node, signs: list[tuple[str, str]], throttled_percent: float, *, is_whole: bool) -> Finding:
-    name, limit = node.name, node.cpu_throttling
+    name = node.name
+    limit = node.cpu_throttling
     evidence = [EvidenceEntry(name, where, "messages that are processed at once", text) for where, text in signs]
     if not is_whole:
         title = f"{name} takes seconds for single requests"

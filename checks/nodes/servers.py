@@ -235,7 +235,8 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
         odd = tuple(clocks)
         title = f"The clock of {odd[0]} is {_ahead(reference, 'that of this machine')}: one of the two is wrong"
     else:
-        odd, severity = (), Severity.INFO
+        odd = ()
+        severity = Severity.INFO
         title = f"The clock of this machine is {_ahead(-reference, 'those of all servers')}"
         detail = "The doctor checks expiry dates by the clock of this machine."
     yield node_finding(

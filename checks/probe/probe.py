@@ -157,7 +157,8 @@ def probe_bucket(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not bucket.create.is_passed:
         yield Gap(None, bucket.create.failure or (Missing.of(Reason.INTERRUPTED) if clients else _NO_CLIENT))
         return
-    writes, reads = [(each, each.write) for each in clients], [(each, each.read) for each in clients]
+    writes = [(each, each.write) for each in clients]
+    reads = [(each, each.read) for each in clients]
     yield from _unknown(results, (*writes, *reads) if any(step.is_passed for _, step in writes) else writes)
     failed = {
         verb: found

@@ -51,7 +51,8 @@ def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str
     for group in grouped:
         if len(former) == 1 and former == {_system_account(cluster, name) for name in group}:
             return group  # its meta group is the one that knows the streams
-    largest, richest = grouped[0], max(grouped, key=lambda group: weight(cluster, group))
+    largest = grouped[0]
+    richest = max(grouped, key=lambda group: weight(cluster, group))
     was_one = held_by(cluster, *largest) & held_by(cluster, *richest) or not held_by(cluster, *richest)
     return largest if was_one and len(largest) > len(grouped[1]) else richest
 
@@ -170,7 +171,8 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     ``accounts/`` is replaced, or the discarded accounts would spread to all nodes. ``storage/`` is moved aside unless
     it belongs to the meta group that is kept. Streams that only the others have are backed up before and restored.
     """
-    source, targets = source_of(cluster, kept), tuple(others)
+    source = source_of(cluster, kept)
+    targets = tuple(others)
     unknown = has_unknown_data(cluster, (*kept, *targets))
     if unknown:
         return _read_stores(cluster, unknown)

@@ -52,7 +52,8 @@ def follow_moved_node(cluster: Cluster) -> tuple[Remedy, ...]:
     moved = [node for node in cluster.nodes if has_moved(cluster, node)]
     if len(moved) != 1 or not all(node.is_up and _is_on_host(node) for node in cluster.nodes):
         return ()
-    node, is_read = moved[0], isinstance(moved[0].nats_config, Seen)
+    node = moved[0]
+    is_read = isinstance(moved[0].nats_config, Seen)
     places = sorted((_place(other) for other in cluster.nodes if other is not node), key=lambda place: "://" in place)
     places.append(_place(node) if is_read else _on_host(_NEW_HOST, node))
     title = f"If {node.name} has moved to {'a new machine' if is_read else _NEW_HOST}, let the routes follow"

@@ -24,7 +24,8 @@ def recreate_consumer(cluster: Cluster, consumer: Consumer) -> tuple[AnyStep, ..
 
 def recreate_mirror(cluster: Cluster, mirror: Stream) -> tuple[AnyStep, ...]:
     """Return the steps after which a mirror copies its origin again. A mirror on disk is backed up first."""
-    file, key = _file(cluster, "mirror", mirror.account, mirror.name), StreamKey(mirror.account, mirror.name)
+    file = _file(cluster, "mirror", mirror.account, mirror.name)
+    key = StreamKey(mirror.account, mirror.name)
     info = Nats(("stream", "info"), mirror.name)
     add = keeping_settings(nats("stream", "add", name=mirror.name, options=("--config", file)), mirror.config)
     # a version that would drop a setting must fail before the mirror is deleted

@@ -18,7 +18,8 @@ _RESETS = 4
 
 def deliver_again(cluster: Cluster, reader: Reader, first: str = "") -> Iterator[Remedy]:
     """Yield alternative ways to deliver a stream from its first message. ``first`` is a sentence to put before each."""
-    consumer, policy = reader.consumer, retention.setting(reader.stream.config, "retention")
+    consumer = reader.consumer
+    policy = retention.setting(reader.stream.config, "retention")
     user = login(cluster, consumer.account)
     # a work queue does not keep acknowledged messages
     repeats = f" The client also gets the {'unfinished' if policy == 'workqueue' else 'acknowledged'} messages again."

@@ -110,7 +110,8 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remed
 
 def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep]:
     """Yield the commands that put the streams back which the source lacks, after the store was replaced."""
-    storage, holder = storage_of(node), cluster.node(source)
+    storage = storage_of(node)
+    holder = cluster.node(source)
     streams = tuple(sorted(held_streams(node) - held_streams(holder))) if holder is not None else ()
     for key in streams[:MAX_STREAMS]:
         yield from step(
@@ -171,7 +172,8 @@ def form_again(nodes: Iterable[Node]) -> Remedy:
     commands: list[AnyStep] = []
     for node in every:
         path = node.store.get().path
-        state, kept = f"{path}/{node.system_account.get()}/_js_", f"{beside_store(node, path)}/former-meta-group"
+        state = f"{path}/{node.system_account.get()}/_js_"
+        kept = f"{beside_store(node, path)}/former-meta-group"
         commands += step(
             "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
             open_file("nats.config"),

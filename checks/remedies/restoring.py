@@ -61,9 +61,11 @@ def _saved(cluster: Cluster, key: StreamKey) -> StreamBackup | None:
 def _restore(cluster: Cluster, key: StreamKey, saved: StreamBackup | None) -> Doctor:
     if saved is not None:
         # not the directory itself: a backup that is saved after the loss becomes its newest one
-        directory, name = path_argument(saved.folder), saved.account_name
+        directory = path_argument(saved.folder)
+        name = saved.account_name
     else:
         account = cluster.account(key.account)
-        directory, name = _ANY_DIRECTORY, account.name if account is not None else ""
+        directory = _ANY_DIRECTORY
+        name = account.name if account is not None else ""
     arguments = ("restore", directory, *option("--account", name or key.account), *option("--stream", key.name))
     return Doctor("backup", arguments, key.account)

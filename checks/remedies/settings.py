@@ -121,7 +121,8 @@ def raise_limit(cluster: Cluster, name: str, limit: str, used: int, how: str) ->
         for node in cluster.nodes
         if isinstance(node.nats_config, Seen) and (block := node.nats_config.value.jetstream) is not None
     }
-    key, largest = f"jetstream.{limit}", max(sizes.values(), default=0)
+    key = f"jetstream.{limit}"
+    largest = max(sizes.values(), default=0)
     if largest <= max(used, sizes.get(name, largest)):
         change = f"raise {limit} in the jetstream block {how}"
         return edit("nats.config", (name,), change, setting=SettingChange(key))

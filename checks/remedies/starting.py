@@ -158,7 +158,8 @@ def preparation(node: Node, fatal: FatalLine) -> _Step:
 
 
 def _store_preparation(node: Node, fatal: FatalLine) -> _Step:
-    name, store = node.name, _store(node)
+    name = node.name
+    store = _store(node)
     match fatal.reason:
         case FatalReason.READ_ONLY | FatalReason.DEVICE:
             state = "is read-only" if fatal.reason is FatalReason.READ_ONLY else "has errors"

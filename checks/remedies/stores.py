@@ -86,7 +86,8 @@ def replace_former_store(name: str, used: str, former: str, store_dir: str) -> R
 
 def use_former_store(cluster: Cluster, unused: Mapping[str, tuple[str, tuple[StreamKey, ...]]]) -> Remedy:
     """Bring back the streams of former stores where that is safe, and keep what was written since."""
-    names, prediction = tuple(sorted(unused)), Prediction(cluster)
+    names = tuple(sorted(unused))
+    prediction = Prediction(cluster)
     peers = {key: each.peers for key, each in (prediction.assignments or {}).items()}
     # beside newer stores, a server keeps its messages only in streams that are assigned to it alone
     would_lose = any(peers.get(key) != (prediction.peer(name),) for name in names for key in unused[name][1])
@@ -170,10 +171,12 @@ def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tup
     commands: list[AnyStep] = []
     for name in names:
         former, streams = unused[name]
-        node, moves = node_of(cluster, name), list[AnyStep]()
+        node = node_of(cluster, name)
+        moves = list[AnyStep]()
         for key in streams[:MAX_STREAMS]:
             below = f"/{key.account}/streams/{key.name}"
-            here, kept = f"{storage_of(node)}/jetstream{below}", replace(store_aside(node), below=below)
+            here = f"{storage_of(node)}/jetstream{below}"
+            kept = replace(store_aside(node), below=below)
             moves += (MoveAside(here, kept, discards=discard(node, (key,))), CopyFiles(former + below, name, here))
         commands += _in_turn(f"Put the streams of {name} back while it is stopped", name, *moves)
     return Remedy(

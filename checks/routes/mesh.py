@@ -82,7 +82,8 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _missing(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
     """Report a server that has no route to one other server, or to any."""
-    other, is_alone = others[0], len(others) > 1
+    other = others[0]
+    is_alone = len(others) > 1
     both = f"{node.name} and {'the other nodes' if is_alone else other.name}"
     ways = [*((node, each) for each in others), *((each, node) for each in others)]
     lines = [(way[0].name, line) for way in ways if (line := _failed_dial(cluster, *way))]
@@ -113,7 +114,8 @@ def _failed_dial(cluster: Cluster, node: Node, other: Node) -> LogEvent | None:
     """Return the last logged attempt to connect. It can be old: until one succeeds, a server logs only each 3600th."""
     routes = items_of(node.configured_routes)
     addresses = [each.address for each in routes if other.name in each.targets]
-    names, ports = {*addresses, *map(host_of, addresses)}, tuple(f":{each.rpartition(':')[2]}" for each in addresses)
+    names = {*addresses, *map(host_of, addresses)}
+    ports = tuple(f":{each.rpartition(':')[2]}" for each in addresses)
     # the log has the IP address of a name: it is that of this node if it cannot be another one's
     taken = {host_of(to.address) for to in routes} | {each.host for to in items_of(node.routes) for each in to.details}
     is_sure = all(each.is_up for each in cluster.nodes)

@@ -73,7 +73,8 @@ def _incomplete(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) -> Finding:
     route = min((end.route for end in pair), key=lambda each: each.connections)
     pinned, pool = expected_connections(cluster, pair)
     one, other = (end.node for end in pair)
-    expected, unrouted = pool + len(pinned), sorted(pinned.difference(route.accounts))
+    expected = pool + len(pinned)
+    unrouted = sorted(pinned.difference(route.accounts))
     if pair[0].server.system_account in unrouted:
         detail = "The connection of the system account is missing, so streams do not replicate between these nodes."
     elif unrouted:

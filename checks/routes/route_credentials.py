@@ -113,7 +113,8 @@ def _logged(cluster: Cluster) -> Iterator[Finding]:
     if not apart:
         return
     alone = tuple(node.name for node in cluster.nodes if node.name in apart and not is_connected(cluster, node))
-    nodes, names = alone or apart, unread(cluster, Kind.NATS_CONFIG)
+    nodes = alone or apart
+    names = unread(cluster, Kind.NATS_CONFIG)
     yield node_finding(
         title=f"The user or password for the routes of {listing(nodes)} is refused",
         detail=f"The log of {listing(logging)} reports failed logins.",

@@ -331,13 +331,18 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
     """Report a node whose route port is open to its own machine alone, though others have routes to it."""
-    config, server = node.nats_config, node.server
+    config = node.nats_config
+    server = node.server
     block = config.value.cluster if isinstance(config, Seen) else None
     listen = block.listen if block is not None else None
     if isinstance(server, Seen):
-        host, port, where = server.value.cluster_host, server.value.cluster_port, server.where
+        host = server.value.cluster_host
+        port = server.value.cluster_port
+        where = server.where
     elif listen is not None:
-        host, port, where = listen.host or "", listen.port, listen.where
+        host = listen.host or ""
+        port = listen.port
+        where = listen.where
     else:
         return None
     # a name may stand for another address there: Debian gives a machine's own name the address 127.0.1.1

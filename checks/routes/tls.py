@@ -257,7 +257,8 @@ def _wrong_host(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
     for address, found in sorted(refused.items()):
         _, first, certificate = found[0]
         dialling = tuple(sorted(node for node, _, _ in found))
-        targets, owner = first.targets, " or ".join(first.targets)
+        targets = first.targets
+        owner = " or ".join(first.targets)
         names = listing(certificate.names or ()) or "no host name"
         # a node without any route is affected too; its own certificate is not seen if the others were not read
         routeless = (each.name for each in cluster.nodes if isinstance(each.routes, Seen) and not each.routes.value)

@@ -213,7 +213,8 @@ def cluster_info_disagrees(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats req cirata.services.cluster.info ''` with the same credentials.
     """
-    replicas, wanted = cluster.cluster_info.get().replicas, replicas_wanted(cluster.size)
+    replicas = cluster.cluster_info.get().replicas
+    wanted = replicas_wanted(cluster.size)
     if replicas == wanted:
         return
     yield node_finding(

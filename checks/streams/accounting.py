@@ -93,7 +93,8 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
     readers = _by_stream(cluster)
     before = _by_stream(earlier_sample(cluster))
     for key, own in readers.items():
-        stream, state = own[0].stream, own[0].state
+        stream = own[0].stream
+        state = own[0].state
         # the hidden consumers of mirrors, and consumers without a leader, count too
         is_complete = not gaps and len(own) >= state.consumers
         stuck = _stuck(own, before.get(key, ()), reported_at(cluster)) if is_complete else 0
@@ -138,7 +139,8 @@ def _by_stream(cluster: Cluster) -> dict[tuple[str, str], list[Reader]]:
 
 def _given_up(reader: Reader) -> int:
     """Return the least number of messages in the stream that used up max_deliver."""
-    delivery, state = reader.delivery, reader.state
+    delivery = reader.delivery
+    state = reader.state
     passed = min(state.messages, delivery.sequence - state.first_sequence + 1)
     return max(0, min(delivery.redelivered - reader.consumer.unacknowledged, passed)) if delivery.max_deliver else 0
 
@@ -225,7 +227,8 @@ def _finding(
 
 def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck: int) -> Finding:
     worst = max(readers, key=_given_up)
-    stream, count = worst.stream, _given_up(worst) or stuck
+    stream = worst.stream
+    count = _given_up(worst) or stuck
     others = [each.consumer.name for each in readers if each is not worst]
     words = (
         f"The client did not acknowledge {verb(count, 'it', 'them')} in "
@@ -253,7 +256,8 @@ def _unselected(cluster: Cluster, stream: Stream, state: StreamState, readers: S
 
 
 def _passed(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
-    stream, state = readers[0].stream, readers[0].state
+    stream = readers[0].stream
+    state = readers[0].state
     words = (
         "They are neither waiting nor in flight. Either they were acknowledged and not removed, or a consumer skipped "
         f"them. The stream begins at sequence {state.first_sequence}."
@@ -291,7 +295,9 @@ def consumer_ahead(cluster: Cluster) -> Iterator[Finding | Gap]:
     earlier = deliveries(earlier_sample(cluster))
     before = {consumer_key(each.consumer): each.delivery.sequence for each in earlier}
     for each in deliveries(cluster):
-        consumer, position, last = each.consumer, each.delivery.sequence, _end(each)
+        consumer = each.consumer
+        position = each.delivery.sequence
+        last = _end(each)
         if min(position, before.get(consumer_key(consumer), position)) <= last:
             continue
         yield node_finding(
@@ -405,14 +411,17 @@ def _has_aged(state: StreamState, now: float) -> bool:
 def _removed(
     cluster: Cluster, reader: Reader, key: str, mirrors: Sequence[Stream], skipped: int, *, is_exact: bool
 ) -> Finding:
-    consumer, stream = reader.consumer, reader.stream
-    first, last = reader.delivery.sequence + 1, reader.state.first_sequence - 1
+    consumer = reader.consumer
+    stream = reader.stream
+    first = reader.delivery.sequence + 1
+    last = reader.state.first_sequence - 1
     value = int(retention.limit(stream.config, key))
     shown = {"max_age": duration(value / timing.NANOSECONDS), "max_bytes": size_words(value)}.get(key, f"{value:,}")
     user = login(cluster, stream.account)
     double = f"Double {key}, so that the waiting messages stay. Then start the client, or add workers. {user}"
     kept = [each for each in mirrors if each.state and each.state.messages and each.state.first_sequence <= last]
-    count, bound = max(0, last - first + 1) + skipped, "up to " if not is_exact else "at least " if skipped else ""
+    count = max(0, last - first + 1) + skipped
+    bound = "up to " if not is_exact else "at least " if skipped else ""
     what = "keeps removing messages that are waiting" if skipped else f"removed the sequences {first} to {last}"
     return node_finding(
         title=f"Stream {stream.name} removed {bound}{plural(count, 'message')} "

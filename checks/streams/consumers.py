@@ -78,7 +78,8 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
     for node, each in led_consumers(cluster):
         if each.is_paused or not each.waiting or not 0 < each.limit <= each.unacknowledged:
             continue
-        idle, before = reported_at(cluster, node) - each.active_at, earlier.get(consumer_key(each))
+        idle = reported_at(cluster, node) - each.active_at
+        before = earlier.get(consumer_key(each))
         is_still = before is not None and each.limit >= least_limit and _position(before) == _position(each)
         if idle < idle_seconds and not is_still:
             continue
@@ -270,7 +271,8 @@ def messages_redelivered(
     yield from consumer_gaps(cluster)
     earlier = earlier_deliveries(cluster)
     for node, each in led_consumers(cluster):
-        idle, before = reported_at(cluster, node) - each.active_at, earlier.get(consumer_key(each))
+        idle = reported_at(cluster, node) - each.active_at
+        before = earlier.get(consumer_key(each))
         delivered, passed = progress(each.delivery, before)
         is_repeating = delivered - passed >= max(least_repeated, passed)
         if each.repeated >= least_repeated and idle <= recent_seconds:

@@ -194,7 +194,8 @@ def _saved(
             return (keep_one(cluster, primary, (name for name in names if name in foreign), places),)
         if is_new:
             held_there = held_by(cluster, *own)
-            names, streams = own, tuple(key for key in streams if key in held_there)
+            names = own
+            streams = tuple(key for key in streams if key in held_there)
     if stored_replicas(cluster.nodes).keys() & streams:
         return (adopt(cluster, names, streams),)
     on_disk = {name: held_by(cluster, name) for name in names}
@@ -348,7 +349,8 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     if prediction.is_whole:
         return
     by_holder = _unreachable_streams(cluster, prediction, restart_seconds)
-    former, deleted = _renamed_servers(cluster, prediction), list[StreamKey]()
+    former = _renamed_servers(cluster, prediction)
+    deleted = list[StreamKey]()
     there = {key for node in cluster.nodes for key in held_streams(node)}
     for holders, streams in sorted(by_holder.items()):
         if former.keys() >= {*holders} and there.isdisjoint(streams):
@@ -515,7 +517,8 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 def _store_change_remedies(cluster: Cluster, changes: Mapping[str, tuple[str, str]]) -> Iterator[Remedy]:
     names = sorted(changes)
-    node, (used, _) = node_of(cluster, names[0]), changes[names[0]]
+    node = node_of(cluster, names[0])
+    (used, _) = changes[names[0]]
     if len(names) == 1 and (intended := intended_store_dir(cluster, node)) and _is_store_of(intended, used):
         yield set_key(names, "jetstream.store_dir", intended)
         return
@@ -685,7 +688,8 @@ def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_N
     ranked = sorted(metas, key=lambda name: -metas[name].index)
     if not ranked or len({each.system_account for each in metas.values()}) > 1:
         return
-    first, needed = ranked[0], metas[ranked[0]].size // 2 + 1
+    first = ranked[0]
+    needed = metas[ranked[0]].size // 2 + 1
     if len(ranked) < needed or (agreed := metas[ranked[needed - 1]]).assignments is None:
         return
     later = {StreamKey(each.account, each.stream) for each in metas[first].assignments or ()}
@@ -733,7 +737,8 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     ]
     if not events:
         return
-    deleted, every = by_key(events), {event.about for _, event in events}
+    deleted = by_key(events)
+    every = {event.about for _, event in events}
     consumers = sum(about.count(" > ") > 1 for about in every)
     counts = (plural(len(every) - consumers, "stream"), plural(consumers, "durable consumer"))
     what = " and ".join(text for text in counts if not text.startswith("0 "))
@@ -814,7 +819,8 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.STREAM_DIRECTORIES)
     for node in cluster.nodes:
-        server, directories = node.jetstream, node.stream_directories
+        server = node.jetstream
+        directories = node.stream_directories
         if isinstance(server, Missing) or isinstance(directories, Missing) or server.lacking is not None:
             continue
         if not server.value.enabled or server.value.meta is not None or will_be_clustered(node, cluster):

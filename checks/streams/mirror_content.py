@@ -76,7 +76,8 @@ def mirror_differs(
     comparison = _Comparison(cluster, behind_seconds, young_seconds)
     namesakes = by_key(comparison.links.namesakes())
     for stream in cluster.streams:
-        config, own = stream.config, retention.led_state(stream)
+        config = stream.config
+        own = retention.led_state(stream)
         if own is None or (config.mirror is None and not config.sources):
             continue
         if (origins := namesakes.get(config.mirror or "")) and all(_is_like(own, each) for each in origins):
@@ -177,7 +178,8 @@ class _Comparison:
             is_held_up = upstream.lag or _takes_less(link)
             window = 0 if is_held_up else retention.number(own.config, "duplicate_window") / timing.NANOSECONDS
             is_older = origin.last_at - own.last_at > window + self._behind_seconds or _outlives(own, origin)
-            behind, exists = int(has_time and is_older), not origin.deleted
+            behind = int(has_time and is_older)
+            exists = not origin.deleted
         is_recent = self._now - origin.last_at < self._behind_seconds
         # the origin's last message may have been deleted before it was copied
         if behind <= 0 or not (exists or is_recent or upstream.lag):
@@ -234,7 +236,9 @@ class _Comparison:
         )
 
     def _keeps(self, link: Link, own: StreamState, origin: StreamState, count: int) -> Finding:
-        cluster, name, age = self._cluster, link.origin.name, retention.limit(origin.config, "max_age")
+        cluster = self._cluster
+        name = link.origin.name
+        age = retention.limit(origin.config, "max_age")
         readers = (
             f"Reads of {name} can return them too"
             if retention.setting(own.config, "mirror_direct")

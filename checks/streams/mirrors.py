@@ -80,7 +80,8 @@ def mirror_unhealthy(
     servers = yield from require(cluster, lambda node: node.server)
     nodes = by_server_name(cluster)
     states = states_before(cluster)
-    existing, links = _existing(cluster), Links(cluster)
+    existing = _existing(cluster)
+    links = Links(cluster)
     newest = dict(sorted((name, each.created_at) for name, each in links.namesakes()))
     for stream in cluster.streams:
         state = stream.state
@@ -223,7 +224,8 @@ def _missing(link: Link | None) -> str:
     """Return a sentence on how far a mirror is behind: one without contact reports no lag."""
     if link is None or not link.is_mirror:
         return ""
-    own, origin = retention.led_state(link.stream), retention.led_state(link.origin)
+    own = retention.led_state(link.stream)
+    origin = retention.led_state(link.origin)
     behind = origin.last_sequence - own.last_sequence if own and origin else 0
     most = "up to " if link.filters else ""
     return f" It is behind by {most}{plural(behind, 'message')}." if behind > 0 else ""

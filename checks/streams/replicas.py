@@ -100,7 +100,8 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
     nodes = by_server_name(cluster)
     peers = {peer_id(name): node for name, node in nodes.items()}
     reported = {node: reported_accounts(seen) for node, seen in values.items()}
-    states, seconds = states_before(cluster), seconds_between(cluster)
+    states = states_before(cluster)
+    seconds = seconds_between(cluster)
     prediction = Prediction(cluster)
     # only few nodes are asked about the streams that their server lists
     listed = cache(lambda node: {(each.account, each.config.name) for each in values[node].value.streams})

@@ -197,7 +197,8 @@ def _accounts(cluster: Cluster, most: float, full: float) -> Iterator[Finding]:
             used[stream.state.leader] = used.get(stream.state.leader, 0) + size
             states[stream.account, stream.config.is_file].append(stream.state)
     for (account, is_file), used in held.items():
-        limit, stored = limits[account, is_file], sum(used.values())
+        limit = limits[account, is_file]
+        stored = sum(used.values())
         percent = 100 * stored / limit
         if percent < most:
             continue
@@ -248,7 +249,8 @@ def _stream(cluster: Cluster, stream: Stream, state: StreamState, most: float, f
 
 
 def _disk(node: Node, store: Store, disk: Disk, full: float, largest: str) -> Finding:
-    free, percent = disk.free, disk.used_percent
+    free = disk.free
+    percent = disk.used_percent
     severity = _severity(percent, full)
     commands = [Inspect(("df", "-h", NodePath(store.path)))]
     if volume := _own_volume(store, disk):

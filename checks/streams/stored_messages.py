@@ -185,13 +185,15 @@ def _finding(cluster: Cluster, node: Node, faulty: list[StoredCopy], state: str)
 
 def _names(copy: StoredCopy, most: int = 6) -> str:
     noun = "key" if copy.stream.startswith("KV_") else "object" if copy.stream.startswith("OBJ_") else "subject"
-    shown, count = copy.affected.names[:most], copy.affected.name_count
+    shown = copy.affected.names[:most]
+    count = copy.affected.name_count
     more = f" and {count - len(shown):,} more" if count > len(shown) else ""
     return f"{verb(count, noun, f'{noun}s')} {', '.join(shown)}{more}"
 
 
 def _evidence(node: Node, copy: StoredCopy) -> Iterator[EvidenceEntry]:
-    folder, affected = f"{node.stored_copies.where}/{copy.account}/streams/{copy.stream}/msgs", copy.affected
+    folder = f"{node.stored_copies.where}/{copy.account}/streams/{copy.stream}/msgs"
+    affected = copy.affected
     for each in copy.damage:
         found = _DAMAGE[each.kind].format(each.offset)
         yield EvidenceEntry(node.name, f"{folder}/{each.block}.blk", "an intact block", found)
@@ -246,9 +248,11 @@ def _vote(
     if stream is None or stream.config.num_replicas == 1:
         return None
     reported = copies.of(stream)
-    kept, odd = [], []
+    kept = []
+    odd = []
     for name in sorted(reported.keys() | stream.directories | stream.assigned):
-        copy, found = reported.get(name, Copy(name, 0, 0.0)), stored.get((name, own.account, own.stream))
+        copy = reported.get(name, Copy(name, 0, 0.0))
+        found = stored.get((name, own.account, own.stream))
         if found is not None and found.is_faulty:
             odd.append(copy)
         elif not own.is_contested or (found is not None and found.unverified is None):

@@ -149,9 +149,11 @@ def _unsupported(cluster: Cluster, node: Node) -> dict[StreamKey, EvidenceEntry]
             found[key] = EvidenceEntry(node.name, event.where, "a stream that the server supports", event.text)
     if not isinstance(node.jetstream, Seen) or not isinstance(node.server_name, Seen):
         return found
-    level, name = node.jetstream.value.api_level, node.server_name.value
+    level = node.jetstream.value.api_level
+    name = node.server_name.value
     for stream in cluster.streams:
-        key, state = StreamKey(stream.account, stream.name), stream.state
+        key = StreamKey(stream.account, stream.name)
+        state = stream.state
         if state is None or key in served or key in found or state.api_level <= level or not level:
             continue
         if any(replica.name == name for replica in state.replicas):

@@ -142,7 +142,8 @@ def leader_moves(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.JETSTREAM)
     moved = [*_moved_meta(cluster, earlier), *_moved_streams(cluster, earlier)]
     if moved:
-        seconds, servers = seconds_between(cluster), by_server_name(cluster)
+        seconds = seconds_between(cluster)
+        servers = by_server_name(cluster)
         yield node_finding(
             title=f"{plural(len(moved), 'leader')} changed within {seconds:.0f} s",
             detail="A single change is harmless. Repeated changes mean that a leader does not respond in time.",

@@ -197,7 +197,8 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the directory is there, and `nats stream info STREAM` shows every replica current.
     """
     yield from gaps_of(cluster, Kind.STREAM_DIRECTORIES, Kind.STREAMS)
-    led, missing = _led_without_files(cluster), tuple(_missing_directories(cluster))
+    led = _led_without_files(cluster)
+    missing = tuple(_missing_directories(cluster))
     rejoin = _rejoin(cluster, missing)
     for stream, lacking, unread in missing:
         have = sorted(stream.directories)
@@ -238,7 +239,8 @@ def _missing_directories(cluster: Cluster) -> Iterator[_Missing]:
     stores = {node.name: node.stream_directories for node in cluster.nodes}
     listed = {name for name, each in stores.items() if isinstance(each, Seen) or is_absent(each)}
     unlisted = {name: accounts for name, each in stores.items() if (accounts := unlisted_accounts(each))}
-    has_log, prediction = any(stream.assigned for stream in cluster.streams), Prediction(cluster)
+    has_log = any(stream.assigned for stream in cluster.streams)
+    prediction = Prediction(cluster)
     for stream in cluster.streams:
         if listed <= stream.directories or not stream.config.is_file:
             continue  # nearly all

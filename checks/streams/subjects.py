@@ -107,7 +107,8 @@ def _taken(subjects: Sequence[str], services: dict[str, list[tuple[str, Responde
 def _takes_requests(cluster: Cluster, stream: Stream, taken: Sequence[tuple[str, Responder]]) -> Finding:
     subjects = list(dict.fromkeys(each.subject for _, each in taken)) or [_OF_SYMPHONY]
     nodes = members_of(cluster, stream) or tuple(sorted(stream.listed_by))
-    user, own = login(cluster, stream.account), listing(own_subjects(stream.config))
+    user = login(cluster, stream.account)
+    own = listing(own_subjects(stream.config))
     record_only = Remedy(
         "If the stream only records this traffic, turn off its acknowledgements. It continues to record, "
         f"but clients that publish to it with JetStream would time out. {user}",
@@ -163,7 +164,8 @@ def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
         return links.subjects(stream) if stream is not None else None
 
     for reader in deliveries(cluster):
-        consumer, filters = reader.consumer, reader.delivery.filters
+        consumer = reader.consumer
+        filters = reader.delivery.filters
         subjects = subjects_of(consumer.account, consumer.stream) if filters else None
         unmatched = _unmatched(filters, subjects)
         is_draining = len(unmatched) == len(filters) and (consumer.waiting or consumer.unacknowledged)
@@ -214,7 +216,8 @@ def _of_consumer(cluster: Cluster, reader: Reader, filters: Sequence[str], subje
 
 def _add_subjects(cluster: Cluster, stream: Stream, filters: Sequence[str]) -> Iterator[Remedy]:
     """Yield the update that gives a stream its former subjects, unless it transforms them or another has them now."""
-    config, own = stream.config, own_subjects(stream.config)
+    config = stream.config
+    own = own_subjects(stream.config)
     taken = (one for each in cluster.streams if each.account == stream.account for one in own_subjects(each.config))
     # the command line splits subjects at commas
     is_plain = own == stored_subjects(config) and not any("," in it or it[0] in "$*>-@" for it in (*own, *filters))
@@ -225,11 +228,13 @@ def _add_subjects(cluster: Cluster, stream: Stream, filters: Sequence[str]) -> I
 
 
 def _of_link(cluster: Cluster, link: Link, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
-    stream, kind = link.stream, "mirror" if link.is_mirror else "source"
+    stream = link.stream
+    kind = "mirror" if link.is_mirror else "source"
     nodes = members_of(cluster, stream) or tuple(sorted(stream.listed_by))
     change = "Create the mirror again with the right filter" if link.is_mirror else "Correct the filter of the source"
     title = f"{change}, or add its subject to {link.origin.name}. {login(cluster, stream.account)}"
-    where, expected = f"JSZ, {kind} {link.origin.name}", f"a filter within {listing(subjects)}"
+    where = f"JSZ, {kind} {link.origin.name}"
+    expected = f"a filter within {listing(subjects)}"
     return node_finding(
         title=f"Stream {stream.name} copies {listing(filters, 2)}, which its origin {link.origin.name} does not store",
         detail=_mismatch(filters, link.origin, subjects),

@@ -46,7 +46,8 @@ def store_vanished(cluster: Cluster) -> Iterator[Finding | Gap]:
     vanished = VanishedStores(cluster)
     if not vanished.nodes or not (risk := _risk(cluster, vanished)):
         return
-    names, count = listing(vanished.names), len(vanished.names)
+    names = listing(vanished.names)
+    count = len(vanished.names)
     yield node_finding(
         title=f"The {verb(count, 'store', 'stores')} of {names} {verb(count, 'has', 'have')} vanished",
         detail=f"{storage_of(vanished.nodes[-1])}/jetstream is missing or empty under the running server. {risk}.",

@@ -47,7 +47,8 @@ class _Extension(ExtensionFileLoader):
     """Loads an extension module from a copy in memory, and closes the copy."""
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        origin, spec.origin = spec.origin, str(self.path)
+        origin = spec.origin
+        spec.origin = str(self.path)
         try:
             return super().create_module(spec)
         finally:

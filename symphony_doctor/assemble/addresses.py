@@ -79,7 +79,8 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
 
 
 def _listed(member: NodeDraft) -> tuple[Listed, ...] | None:
-    config, server = member.node.nats_config, member.node.server
+    config = member.node.nats_config
+    server = member.node.server
     if isinstance(config, Seen) and config.value.lacking("cluster.routes") is None:
         cluster = config.value.cluster
         return tuple(Listed(route.address, route.where) for route in cluster.routes) if cluster else ()
@@ -90,7 +91,8 @@ def _listed(member: NodeDraft) -> tuple[Listed, ...] | None:
 
 
 def _listener(member: NodeDraft, greeting: set[str]) -> Listener | None:
-    config, server = member.node.nats_config, member.node.server
+    config = member.node.nats_config
+    server = member.node.server
     names = frozenset(name.lower() for name in (member.node.name, member.server_name) if name is not None)
     answers = isinstance(server, Seen) or isinstance(member.node.greeting, Seen) or member.server_name in greeting
     if isinstance(config, Seen) and config.value.cluster and config.value.cluster.listen:
@@ -212,7 +214,8 @@ def _expected(
             # a route port with TLS tells no name: some node is there all the same
             yield address, probe.value.server_name or None
             continue
-        host, listers = split(address)[0], sum(address in each for each in lists)
+        host = split(address)[0]
+        listers = sum(address in each for each in lists)
         is_peer = not absent_peers.isdisjoint(map(peer_id, (host, host.partition(".")[0])))
         # one lost route must not make a peer that is down look removed
         if 2 * listers > len(lists) or (is_peer and 2 * listers == len(lists)):

@@ -22,7 +22,8 @@ from symphony_doctor.sources.observation import NodeFiles, ServerAnswers
 
 def foreign_answers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> dict[str, ServerAnswers]:
     """Return what foreign servers answered, by their ids."""
-    every, nodes = tuple(answers), tuple(files)
+    every = tuple(answers)
+    nodes = tuple(files)
     # a node without routes has joined no other cluster
     presumed = {each.directory for each in nodes if each.is_presumed and not _has_no_routes(each)}
     own = [each for each in nodes if not each.is_presumed]

@@ -44,7 +44,8 @@ def with_unread_hosts(
     members: list[NodeDraft], routes: RouteMap, unread: Iterable[NodeFiles]
 ) -> tuple[list[NodeDraft], list[NodeFiles]]:
     """Give the files of each host to the node at that host. Also return those at which no node is known."""
-    found, left = list(members), []
+    found = list(members)
+    left = []
     for files in unread:
         there = [at for at, each in enumerate(found) if each.directory is None and _is_at(each, files, routes)]
         if len(there) == 1:

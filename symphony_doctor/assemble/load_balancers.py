@@ -58,7 +58,9 @@ def _service(pool: Pool, view: _View, by_host: set[Service], found: set[Service]
 
 class _Place:
     def __init__(self, node: str, heard: Listeners) -> None:
-        self.node, self.hosts, self.labels = node, heard.hosts, heard.labels
+        self.node = node
+        self.hosts = heard.hosts
+        self.labels = heard.labels
         ports = {Service.UI: heard.ui, Service.WEBSOCKET: heard.websocket, Service.NATS: heard.client}
         self.ports = {service: port.value for service, port in ports.items() if isinstance(port, Seen)}
 

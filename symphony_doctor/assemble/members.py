@@ -379,8 +379,10 @@ def _has_settings_of(member: NodeDraft, answered: ServerAnswers) -> bool:
     """Tell whether a server runs with the routes and the ports that a nats.config sets."""
     if isinstance(member.node.nats_config, Missing) or isinstance(answered.server, Missing):
         return False
-    config, server = member.node.nats_config.value, answered.server.value
-    cluster, websocket = config.cluster, server.listener(Port.WEBSOCKET)
+    config = member.node.nats_config.value
+    server = answered.server.value
+    cluster = config.cluster
+    websocket = server.listener(Port.WEBSOCKET)
     if cluster is None or config.lacking("cluster.routes") is not None:
         return False
     routes = {(route.host, route.port) for route in cluster.routes}
@@ -496,7 +498,8 @@ def _meta_peers(members: Iterable[NodeDraft]) -> set[str]:
     """Return the names that meta groups list: of nodes, and of what may be ghosts."""
     names: set[str] = set()
     for member in members:
-        jetstream, group = member.node.jetstream, member.node.meta_group
+        jetstream = member.node.jetstream
+        group = member.node.meta_group
         if isinstance(jetstream, Seen) and jetstream.value.meta is not None:
             names |= {replica.name for replica in jetstream.value.meta.replicas if replica.has_name}
         if isinstance(group, Seen):

@@ -66,7 +66,8 @@ def merge_nodes(
     nobody_asked = not any(isinstance(node.routes, Seen) for node in nodes)
     answering_any = any(isinstance(each, Seen) for node in nodes for each in (node.greeting, node.server))
     answering_any |= any(isinstance(each, Seen) for each in probes.values())
-    believed, held = [], NodeData(nodes, listings)
+    believed = []
+    held = NodeData(nodes, listings)
     for node in nodes:
         there = [address for address, names in targets.items() if names == (node.name,) and address in probes]
         route_probes = [probes[address] for address in there]

@@ -63,13 +63,16 @@ def _listening(config: NatsConfig, server: Server, path: tuple[str, ...]) -> Cha
     block = path[:-1]
     websocket = server.listener(Port.WEBSOCKET)
     if block == () and server.client_port:
-        host, port = server.client_host, server.client_port
+        host = server.client_host
+        port = server.client_port
         config = replace(config, client=_listen(host, port))
     elif block == ("cluster",) and config.cluster is not None and server.cluster_port:
-        host, port = server.cluster_host, server.cluster_port
+        host = server.cluster_host
+        port = server.cluster_port
         config = replace(config, cluster=replace(config.cluster, listen=_listen(host, port)))
     elif block == ("websocket",) and websocket is not None:
-        host, port = websocket.host, websocket.number
+        host = websocket.host
+        port = websocket.number
         config = replace(config, websocket=_listen(host, port))
     else:
         return None

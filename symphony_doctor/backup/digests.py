@@ -15,7 +15,8 @@ _BLOCK: Final = 1024 * 1024
 
 def damage_of(folder: Path, file: SavedFile) -> str:
     """Return how a file differs from its entry; empty if it is intact."""
-    digest, size = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    size = 0
     try:
         with open_inside(folder, file.path) as opened:
             while size <= file.size and (block := opened.read(_BLOCK)):

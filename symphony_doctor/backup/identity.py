@@ -49,7 +49,8 @@ def encrypt_identity(files: Mapping[str, bytes], encryption: Encryption) -> byte
     with tarfile.open(fileobj=packed, mode="w") as archive:
         for name, content in files.items():
             member = tarfile.TarInfo(name)
-            member.size, member.mode = len(content), 0o600
+            member.size = len(content)
+            member.mode = 0o600
             archive.addfile(member, io.BytesIO(content))
     if encryption.recipients:
         return bytes(pyrage.encrypt(packed.getvalue(), [_recipient(each) for each in encryption.recipients]))
@@ -64,7 +65,8 @@ def decrypt_identity(backup: Backup, secret: str) -> dict[str, bytes]:
     identity = backup.manifest.identity
     if identity is None:
         raise InputError(f"{backup.folder} was saved without the identity")
-    content, path = backup.read(identity.file), backup.folder / identity.file.path
+    content = backup.read(identity.file)
+    path = backup.folder / identity.file.path
     try:
         if identity.recipients:
             packed = pyrage.decrypt(content, _private_keys(secret))

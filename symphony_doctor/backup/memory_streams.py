@@ -61,7 +61,8 @@ async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -
 
     The stream stays closed. The caller creates the consumers, and updates it to ``config``. Raises ``RequestFailed``.
     """
-    name, client = config["name"], replace(client, seconds=_ANSWER)
+    name = config["name"]
+    client = replace(client, seconds=_ANSWER)
     prefix = f"{_STAGING}.{name}"
     # the transform stores the original subjects, although no subscriber of them receives the messages again
     staging = {
@@ -127,7 +128,9 @@ async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, 
 
 def _expected(messages: Iterable[Entry]) -> tuple[dict[int, bytes], dict[int, bytes]]:
     """Return subjects and headers of the deleted messages that others expect, by sequence. The server checks again."""
-    subjects, ids, present = {}, {}, {0}
+    subjects = {}
+    ids = {}
+    present = {0}
     for each in messages:
         if (last := each.header(_LAST)).isdigit() and int(last) not in present and int(last) < each.sequence:
             subjects[int(last)] = each.header(_LAST + b"-Subject") or each.name

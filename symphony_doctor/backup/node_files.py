@@ -40,7 +40,8 @@ class NodeFiles(Struct, frozen=True):
     @property
     def members(self) -> dict[str, str]:
         """Return the name of each file in the identity, by its path."""
-        folder, names = f"nodes/{safe_name(self.node.name)}", dict[str, str]()
+        folder = f"nodes/{safe_name(self.node.name)}"
+        names = dict[str, str]()
         for path, (role, _) in self.found.items():
             other = safe_name(posixpath.basename(path), is_ambiguous=True)
             names[path] = f"{folder}/{role}" if role.endswith(".config") else f"{folder}/{role}/{len(names)}-{other}"
@@ -94,7 +95,8 @@ def _tls_files(block: Map) -> Iterator[str]:
 
 def save_node(root: Path, files: NodeFiles, redact: Callable[[str], str]) -> SavedNode:
     """Write the settings of a node without secrets, and return its entry. Raises ``OSError``."""
-    node, saved = files.node, []
+    node = files.node
+    saved = []
     for path, member in files.members.items():
         role = files.found[path][0]
         config = {"nats.config": node.nats_config, "symphony.config": node.symphony_config}.get(role)

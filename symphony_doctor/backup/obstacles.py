@@ -35,12 +35,14 @@ def account_limits(backup: Backup, key: str) -> dict[str, Any]:
 
 def obstacle(backup: Backup, saved: SavedStream, payload: float, until: float = math.inf) -> tuple[str, str]:
     """Return why a stream cannot be restored under a payload limit, and a lesser warning."""
-    warning, is_replayed = "", saved.method == "messages"
+    warning = ""
+    is_replayed = saved.method == "messages"
     if saved.archive is None or not saved.archive.path.endswith(ENTRIES) or thread_time() > until:
         return "", ""
     with suppress(OSError, ValueError, KeyError), backup.open(saved.archive) as file:
         for each, headers, _ in as_published(saved.config if is_replayed else {}, Archive(file), saved.saved_at):
-            size, refused = len(each.headers) + len(each.data), f"it cannot be restored with message {each.sequence}"
+            size = len(each.headers) + len(each.data)
+            refused = f"it cannot be restored with message {each.sequence}"
             if size > payload:
                 return f"{refused}. Raise max_payload of servers and account to {size}, or delete the message", ""
             if each.ttl is None and not is_replayed:
@@ -64,7 +66,8 @@ def _beyond_account(backup: Backup, room: Room) -> Iterator[tuple[Key, str]]:
         NodeRoom(name=it.name, file=Space(UNLIMITED), memory=Space(UNLIMITED), version=it.version) for it in room.nodes
     ]
     for saved in (each for each in backup.manifest.streams if each.archive and each.account in room.accounts):
-        account, replicas = room.accounts[saved.account], saved_replicas(saved)
+        account = room.accounts[saved.account]
+        replicas = saved_replicas(saved)
         limits = account_limits(backup, saved.account) if saved.consumers else {}
         most = (limits.get("tiered_limits") or {}).get(f"R{replicas}", limits).get("max_ack_pending", 0)
         if names := [each.name for each in saved.consumers if 0 < most < each.config.get("max_ack_pending", 0)]:
@@ -76,7 +79,8 @@ def _beyond_account(backup: Backup, room: Room) -> Iterator[tuple[Key, str]]:
             and max(tier.max_file, tier.max_memory, tier.max_streams, tier.max_consumers) > 0
         ):
             continue
-        own, anywhere = Room.of(nodes, [account], uses.get(saved.account, ())), {**saved.config, "placement": None}
+        own = Room.of(nodes, [account], uses.get(saved.account, ()))
+        anywhere = {**saved.config, "placement": None}
         with suppress(OSError, ValueError), backup.open(saved.files[-1]) as file:
             size = 0 if saved.files[-1].path.endswith(ENTRIES) else Archive(file).size
             fit = fit_streams(own, [replace(saved, config=anywhere)])[saved.key]
@@ -87,10 +91,13 @@ def _beyond_account(backup: Backup, room: Room) -> Iterator[tuple[Key, str]]:
 
 def examined(backup: Backup, earlier: list[Backup], room: Room) -> Manifest:
     """Return the manifest with warnings. Reading is slow, so without a suspicion it gets a twentieth of the time."""
-    manifest, found, payload = backup.manifest, {}, backup.manifest.limits.get("max_payload", math.inf)
+    manifest = backup.manifest
+    found = {}
+    payload = backup.manifest.limits.get("max_payload", math.inf)
     is_lowered = any(each.manifest.limits.get("max_payload", 0) > payload for each in earlier)
     suspects = {each.key for before in earlier for each in before.manifest.streams if each.warning}
-    names, warnings = {each.id: each.name or each.id for each in manifest.accounts}, []
+    names = {each.id: each.name or each.id for each in manifest.accounts}
+    warnings = []
     until = thread_time() + 0.2 + (manifest.finished_at - manifest.started_at).total_seconds() / 20
     checked = [each for each in manifest.streams if each.archive and each.archive.path.endswith(ENTRIES)]
     # a source adds a header to messages that can have the largest size already

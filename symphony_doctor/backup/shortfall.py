@@ -35,11 +35,14 @@ def has_expired(saved: SavedStream, backup: Backup, now: datetime) -> bool:
 
 async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInfo) -> tuple[int, list[str]]:
     """Return the messages that stay in a stream of any name, and a note on expired ones. Raises ``RequestFailed``."""
-    state, now = loaded.state, datetime.fromisoformat(loaded.ts) if loaded.ts else datetime.now(UTC)
+    state = loaded.state
+    now = datetime.fromisoformat(loaded.ts) if loaded.ts else datetime.now(UTC)
     if saved.archive is None or (saved.config.get("mirror") and state.last_seq > saved.last_seq):
         return state.messages, []
     # a server can remove expired messages just after it has confirmed the restore
-    due, expired, is_late = saved.messages, 0, has_expired(saved, backup, now)
+    due = saved.messages
+    expired = 0
+    is_late = has_expired(saved, backup, now)
     if state.messages < due or (is_late and saved.bytes <= _SMALL):
         with suppress(OSError, ValueError), backup.open(saved.archive) as file:
             due, expired = await asyncio.to_thread(_due, saved, Archive(file, saved.first_seq), state, now)
@@ -54,7 +57,10 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
 def _due(saved: SavedStream, archive: Archive, state: State, now: datetime) -> tuple[int, int]:
     """Return how many messages the stream must have, and how many have expired."""
     # NATS 2.15 applies a TTL also where the stream allows none
-    config, expired, finished, kept = {**saved.config, "allow_msg_ttl": True}, 0, 0, Counter[bytes]()
+    config = {**saved.config, "allow_msg_ttl": True}
+    expired = 0
+    finished = 0
+    kept = Counter[bytes]()
     is_finished = {"workqueue": any, "interest": all}.get(config.get("retention", ""))
     readers = [
         (Subjects(it.config.get("filter_subjects") or (it.config.get("filter_subject") or ">",)), position)
@@ -62,7 +68,8 @@ def _due(saved: SavedStream, archive: Archive, state: State, now: datetime) -> t
         for position in [max(it.delivered, archive.delivered(it.name))]
     ]
     for each in archive.messages():
-        subject, size = each.name.decode(errors="replace"), _RECORD + len(each.name + each.headers + each.data)
+        subject = each.name.decode(errors="replace")
+        size = _RECORD + len(each.name + each.headers + each.data)
         if each.is_expired(config, now):
             expired += 1
         elif saved.messages - expired <= state.messages and not saved.config.get("allow_msg_ttl"):

@@ -151,7 +151,9 @@ async def _receive(
     client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance, **options: bool
 ) -> tuple[Head, str, str]:
     """Write the server's snapshot to a file. Return its head, its file name, and its digest."""
-    digest, batch, size = hashlib.sha256(), list[bytes](), 0
+    digest = hashlib.sha256()
+    batch = list[bytes]()
+    size = 0
     writing: asyncio.Future[None] | None = None
 
     def write(chunks: list[bytes]) -> None:
@@ -169,7 +171,9 @@ async def _receive(
                 if size >= _BATCH:
                     if writing is not None:
                         await writing
-                    writing, batch, size = asyncio.get_running_loop().run_in_executor(None, write, batch), [], 0
+                    writing = asyncio.get_running_loop().run_in_executor(None, write, batch)
+                    batch = []
+                    size = 0
     finally:
         if writing is not None:
             await writing
@@ -186,7 +190,10 @@ async def _start_with_consumers(chunks: AsyncIterator[bytes], stream: LiveStream
 
     They must precede the messages, which an interest stream would drop. There, stand-ins replace the others.
     """
-    data, at, end, start = b"", len(S2_HEAD), 0, Sequences(0, 0)
+    data = b""
+    at = len(S2_HEAD)
+    end = 0
+    start = Sequences(0, 0)
     async for chunk in chunks:
         data += chunk
         if len(data) >= (end := at + 4 + int.from_bytes(data[at + 1 : at + 4], "little")):

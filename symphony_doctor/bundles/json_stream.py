@@ -174,7 +174,8 @@ class JsonStream:
             self._is_over = not block
             more = self._decoder.decode(block, final=self._is_over)
             if more:
-                self._text, self._at = self._text[self._at :] + more, 0
+                self._text = self._text[self._at :] + more
+                self._at = 0
                 return True
         return False
 

@@ -345,7 +345,8 @@ class Pseudonyms:
         return key if all(map(self._is_option, words)) else self.name(key)
 
     def _is_option(self, word: str) -> bool:
-        known, lower = self._vocabulary, word.lower()
+        known = self._vocabulary
+        lower = word.lower()
         # a version, as in `js_ack_fc_v2`, is one letter with a number
         return len(word.rstrip("0123456789")) < 2 or any(lower in each for each in (TERMS, known.messages, known.exact))  # noqa: PLR2004
 
@@ -470,7 +471,8 @@ class Pseudonyms:
     # --- names
 
     def _piece(self, match: re.Match[str]) -> str:
-        text, kind = match[0], match.lastgroup
+        text = match[0]
+        kind = match.lastgroup
         if kind == "word":
             return self._renamed(text)
         if kind == "kept" or text in self._made:
@@ -564,7 +566,8 @@ class Pseudonyms:
         the first twelve, which reports show alone.
         """
         digits = text.replace(":", "").lower()
-        short, rest = self._digest(digits[:_SHOWN_DIGITS], 16).hex(), self._digest(digits, 64).hex()
+        short = self._digest(digits[:_SHOWN_DIGITS], 16).hex()
+        rest = self._digest(digits, 64).hex()
         other = (digits[:2] + short[2:_SHOWN_DIGITS] + rest)[: len(digits)]
         other = other.upper() if text.isupper() else other
         return ":".join(re.findall("..", other)) if ":" in text else other

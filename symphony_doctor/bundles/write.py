@@ -41,7 +41,9 @@ def fit(
     needed: Iterable[BundleFile], wanted: Iterable[BundleFile], limit: int
 ) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
     """Select the files that fit into ``limit`` bytes. Raises ``InputError`` if the ``needed`` ones do not fit."""
-    files, rest, omitted = list(needed), list(wanted), []
+    files = list(needed)
+    rest = list(wanted)
+    omitted = []
     if _END + sum(len(each.content) + _HEADER for each in (*files, *rest)) <= limit:
         # it fits as it is, so nothing need be packed to see that it does
         return [*files, *rest], ()
@@ -122,7 +124,8 @@ def _clean_name(name: str, secrets: Secrets, taken: set[str]) -> str:
     if not count:
         return name
     parts = masked.replace(":", "-").rpartition(".")
-    chosen, number = "".join(parts), 2
+    chosen = "".join(parts)
+    number = 2
     while chosen in taken or not is_safe_name(chosen):
         if number > _MAX_NAMESAKES:
             return f"file-{len(taken)}.{parts[2]}"

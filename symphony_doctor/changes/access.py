@@ -172,7 +172,8 @@ def endpoints_of(cluster: Cluster, repair_access: RepairAccess) -> list[Endpoint
             greeting = node.greeting.value if isinstance(node.greeting, Seen) else None
             wanted = greeting is not None and greeting.tls_required
             first = greeting is not None and greeting.tls_first
-            url, pod = node.client_url, repair_access.pods.get(node.name)
+            url = node.client_url
+            pod = repair_access.pods.get(node.name)
             tls = repair_access.tls if pod is None else replace(repair_access.tls, forwarded=frozenset({url}))
             endpoint = Endpoint(url, tls.context(url) if wanted else None, first)
             if pod is not None and isinstance(pod.place.host, ContainerHost):

@@ -32,7 +32,12 @@ NAME = "journal.jsonl"
 VERSION = 1
 """The format version of each line, because several releases can append to one journal. The default is 1."""
 KEPT = "kept"
-PLANNED, BEGAN, DONE, FAILED, REFUSED, UNDONE = "planned", "began", "done", "failed", "refused", "undone"
+PLANNED = "planned"
+BEGAN = "began"
+DONE = "done"
+FAILED = "failed"
+REFUSED = "refused"
+UNDONE = "undone"
 ADDED, REMOVED = "added", "removed"
 """Phases of a temporary signing key."""
 
@@ -110,7 +115,8 @@ class Journal:
 
     def step_of_action(self, number: str, step: Step, finding: str = "") -> StepRecord:
         """Return the record of a step that an action has planned, with all that its undo needs."""
-        parameters, access = dict(step.parameters), msgspec.to_builtins(step.access)
+        parameters = dict(step.parameters)
+        access = msgspec.to_builtins(step.access)
         return StepRecord(self, Entry("", number, "", step.action, step.title, step.where, finding, parameters, access))
 
     def append(self, *entries: Entry) -> None:

@@ -29,7 +29,8 @@ def record(session: ChangeSession) -> str:
 
 async def remove(entry: journals.Entry, session: ChangeSession) -> str:
     """Remove the keys from all accounts, and return a message. Raises ``RepairRefused`` or ``RepairFailed``."""
-    cluster, left = session.cluster, []
+    cluster = session.cluster
+    left = []
     if (system := system_account(cluster)) != entry.parameters["system"]:
         raise RepairRefused("this cluster has another system account")
     accounts = [each.key for each in cluster.accounts if each.token.key_salt and each.key != system]

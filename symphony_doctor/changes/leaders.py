@@ -73,7 +73,8 @@ def leads_of(cluster: Cluster, node: Node, avoid: Collection[str] = ()) -> Itera
 
     The nodes in ``avoid`` are the last choice as successors.
     """
-    server, sync = node.peer_name, ReplicaSync(cluster)
+    server = node.peer_name
+    sync = ReplicaSync(cluster)
     up = {each.peer_name for each in cluster.nodes if each.is_up} - {server}
     avoided = {each.peer_name for each in cluster.nodes if each.name in avoid}
 
@@ -150,7 +151,8 @@ async def _move_all(client: JetStream, leads: Sequence[Lead], led: Counter[str])
     async def move(lead: Lead) -> None:
         # credentials without the permission get no response: do not wait for that once for each group
         if any(moved) or len(moved) < AT_ONCE:
-            successor, has_moved = min(lead.successors, key=led.__getitem__), False
+            successor = min(lead.successors, key=led.__getitem__)
+            has_moved = False
             led[successor] += 1
             with suppress(RequestFailed):
                 has_moved = await move_leader(

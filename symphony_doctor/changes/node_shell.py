@@ -299,7 +299,8 @@ class NodeShell(Struct, frozen=True):
         self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = _COPY_SECONDS
     ) -> None:
         """Run ``arguments`` on this node, and pipe the output to the command ``reading`` on the node ``other``."""
-        own_environment, other_environment = await self._log_in(), await other._log_in()
+        own_environment = await self._log_in()
+        other_environment = await other._log_in()
         here = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
         there = other.command(_IN_DIRECTORY, (other.working_directory, *reading))
         async with contextlib.AsyncExitStack() as stack:
@@ -388,7 +389,8 @@ class NodeShell(Struct, frozen=True):
         return path
 
     def _failure(self, what: str, printed: bytes) -> NodeFailed:
-        words, host = harmless_line(printed.decode("utf-8", "replace")), self.place.host
+        words = harmless_line(printed.decode("utf-8", "replace"))
+        host = self.place.host
         if isinstance(host, SshHost) and host.sudo and requires_password(words):
             words = sudo_obstacle(host, words)
         return NodeFailed(printable(f"{self.name}: {what}" + (f": {words}" if words else "")))

@@ -57,9 +57,11 @@ async def locked_remotely(shells: Iterable[NodeShell]) -> AsyncIterator[None]:
 async def _held(shell: NodeShell) -> AsyncIterator[None]:
     if is_container(shell.place.place):
         await _remove_orphan(shell)
-    path, me = f"{shell.working_directory}/{NAME}", json.dumps({**holder(), "id": secrets.token_hex(8)})
+    path = f"{shell.working_directory}/{NAME}"
+    me = json.dumps({**holder(), "id": secrets.token_hex(8)})
     async with shell.started(_HOLD, path, me) as process:
-        reader, writer = process.stdout, process.stdin
+        reader = process.stdout
+        writer = process.stdin
         if reader is None or writer is None:
             raise TypeError("the process has no pipes")
         try:
@@ -92,7 +94,8 @@ async def _held(shell: NodeShell) -> AsyncIterator[None]:
 
 async def _remove_orphan(shell: NodeShell) -> None:
     """Remove the lock of a doctor on this machine that has ended. It stays if the doctor had stopped the container."""
-    path, me = f"{shell.working_directory}/{NAME}", holder()
+    path = f"{shell.working_directory}/{NAME}"
+    me = holder()
     with contextlib.suppress(NodeFailed, ValueError, KeyError, TypeError, OverflowError, PermissionError):
         content = (await shell.read(path) or b"").decode()
         found = json.loads(content)

@@ -38,13 +38,15 @@ class RemovalJournal:
     """
 
     def __init__(self, journal: Journal, node: str, identity: str) -> None:
-        self._journal, parameters = journal, {"node": node, "identity": identity}
+        self._journal = journal
+        parameters = {"node": node, "identity": identity}
         own = (each for each in last_of_each(journal.entries()).values() if each.action == ACTION)
         last = next((e for e in own if e.parameters == parameters and e.phase == journals.PLANNED), None)
         self.is_continued = last is not None
         step = last.step if last is not None else f"remove-{secrets.token_hex(3)}"
         self._record = journal.step(step, ACTION, f"Remove {node} from the cluster", node, **parameters)
-        self._plan, self._count = secrets.token_hex(3), 0
+        self._plan = secrets.token_hex(3)
+        self._count = 0
         try:
             self.progress = msgspec.convert(last.before if last is not None else {}, Progress)
         except msgspec.ValidationError:

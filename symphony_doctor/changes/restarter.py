@@ -75,8 +75,12 @@ class Restarter:
         within: float = WITHIN,
         note: Callable[[str, Phase], None] = lambda *_: None,
     ) -> None:
-        self._change, self._session, self.tell = change, change.session, change.session.dialogue.tell
-        self.consent, self.within, self.note = consent, within, note
+        self._change = change
+        self._session = change.session
+        self.tell = change.session.dialogue.tell
+        self.consent = consent
+        self.within = within
+        self.note = note
 
     @property
     def cluster(self) -> Cluster:
@@ -94,7 +98,8 @@ class Restarter:
         ``command`` runs while a node is down. The nodes that have ``begun`` were stopped by an earlier call, which has
         also run the command: they are only started and awaited.
         """
-        left, known = list(names), _missing_accounts(self._session.report)
+        left = list(names)
+        known = _missing_accounts(self._session.report)
         while left:
             name = self.current = in_order(self.cluster, left, begun)[0]
             left.remove(name)
@@ -117,7 +122,8 @@ class Restarter:
             self.tell(f"Some nodes still lack new accounts. {repair_advice()}")
 
     async def _restart(self, name: str, command: str, *, is_up_enough: bool) -> None:
-        operation, shell = operation_for(node_of(self.cluster, name), command), self._shell(name)
+        operation = operation_for(node_of(self.cluster, name), command)
+        shell = self._shell(name)
         before = await self.control(shell, Operation.STOP if command else operation)
         if not node_of(before[1], name).is_up:
             before = _without_findings_on(before, name)
@@ -149,7 +155,8 @@ class Restarter:
         # no leader moves for a stop that would be refused
         if found := await self._session.objections((name,), operation, self.consent):
             raise GateRefused((name,), operation, found[0])
-        gate, node = Gate(self.cluster), node_of(self.cluster, name)
+        gate = Gate(self.cluster)
+        node = node_of(self.cluster, name)
         if operation is Operation.START:
             self.note(name, Phase.STARTING)
         elif node.is_up and gate.has_quorum and gate.serves((name,)):
@@ -172,7 +179,8 @@ class Restarter:
             else:
                 await self._change.stop([shell], self.consent, operation, ready=ready)
         except NodeFailed as error:
-            before, after = self.seen, await self._session.diagnose()
+            before = self.seen
+            after = await self._session.diagnose()
             is_up = node_of(self.cluster, name).is_up
             # something else has started it: the operator's command, or a doctor that was killed
             if is_up and operation is Operation.START:
@@ -203,7 +211,9 @@ class Restarter:
         gate = Gate(before[1])
         is_excused = is_repair and (_concerns(before[0], name) or not gate.has_quorum or not gate.serves((name,)))
         wait = _Recovery(name, before, former, self.within, compares=not is_excused)
-        reported_at, renewed, obstacle = 0.0, set[tuple[str, str, str]](), ""
+        reported_at = 0.0
+        renewed = set[tuple[str, str, str]]()
+        obstacle = ""
         await asyncio.sleep(1)
         async for attempt in polling.poll(every=1):
             obstacle = wait.obstacle(await self._session.diagnose(), is_up_enough=is_up_enough)
@@ -238,7 +248,10 @@ class _Recovery:
 
     def __init__(self, name: str, before: Diagnosis, former: str, within: float, *, compares: bool) -> None:
         self._compares = compares
-        self._name, self._before, self._former, self._within = name, before, former, within
+        self._name = name
+        self._before = before
+        self._former = former
+        self._within = within
         self._start = polling.now()
         self._until = self._start + within
         self._previous: Cluster | None = None
@@ -256,7 +269,8 @@ class _Recovery:
     @property
     def is_over(self) -> bool:
         """Tell whether more waiting is pointless."""
-        now, since = polling.now(), self._hopeless_since
+        now = polling.now()
+        since = self._hopeless_since
         return now > self._until or (since is not None and now > since + _EXITED)
 
     def sees_more(self, cluster: Cluster) -> bool:
@@ -271,7 +285,8 @@ class _Recovery:
     def obstacle(self, seen: Diagnosis, *, is_up_enough: bool) -> str:
         """Return what the node lacks in a new diagnosis; empty if nothing."""
         report, cluster = seen
-        node, now = cluster.node(self._name), polling.now()
+        node = cluster.node(self._name)
+        now = polling.now()
         is_same = still_runs(cluster, self._name, self._former)
         is_hopeless = is_same or _has_failed_again(self._before[1].node(self._name), node)
         is_hopeless |= node is not None and node.is_up and bool(self.failed_node(cluster))
@@ -297,7 +312,8 @@ class _Recovery:
             return ""
         if not is_reporting(self._before[1], cluster, self._name):
             return "its server does not report its streams"
-        previous, self._previous = self._previous, cluster
+        previous = self._previous
+        self._previous = cluster
         if previous is not None and isinstance(cluster.earlier, Missing):
             cluster = with_earlier(cluster, previous)
         found = lagging(self._before[1], cluster, self._name)
@@ -362,7 +378,8 @@ def _fatal(node: Node | None) -> FatalLine | None:
 
 def _has_failed_again(before: Node | None, now: Node | None) -> bool:
     """Tell whether a node that is not up has logged a new fatal line. A slow start still shows the former one."""
-    former, fatal = _fatal(before), _fatal(now)
+    former = _fatal(before)
+    fatal = _fatal(now)
     if now is None or now.is_up or fatal is None:
         return False
     if former is None or fatal.at is None:
@@ -372,7 +389,8 @@ def _has_failed_again(before: Node | None, now: Node | None) -> bool:
 
 def _causes(seen: Diagnosis, name: str) -> Iterator[str]:
     """Yield indented lines on why a node is not healthy: from its log, and the root causes of the diagnosis."""
-    report, node = seen[0], node_of(seen[1], name)
+    report = seen[0]
+    node = node_of(seen[1], name)
     if not node.is_up:
         if (fatal := _fatal(node)) is not None:
             yield from (f"  Its log ends with: {fatal.text}", f"    {fatal.where}")

@@ -59,7 +59,8 @@ class GateRefused(NotDoneError, RepairFailed):  # noqa: N818 - named by what it 
     """The gate objects, so the nodes were not touched."""
 
     def __init__(self, names: Iterable[str], operation: Operation, objection: Objection) -> None:
-        nodes, verb = tuple(names), "stopped" if operation is Operation.STOP else f"{operation}ed"
+        nodes = tuple(names)
+        verb = "stopped" if operation is Operation.STOP else f"{operation}ed"
         super().__init__(f"{join_names(nodes)} {'were' if nodes[1:] else 'was'} not {verb}: {objection.sentence}")
 
 
@@ -91,7 +92,10 @@ class ChangeSession:
         observer: Observer,
         checks: Sequence[Check] = (),
     ) -> None:
-        self.request, self.options, self.dialogue, self.checks = request, options, dialogue, checks
+        self.request = request
+        self.options = options
+        self.dialogue = dialogue
+        self.checks = checks
         self.journal = open_journal(options.journal or default_directory(request.environment), dialogue.secrets)
         self.locks = Locks(self.journal)
         self.cluster = Cluster(0.0, "", ())
@@ -186,7 +190,8 @@ class ChangeSession:
         """
         if question and not self.is_confirmed and not self.dialogue.agrees(question):
             raise Declined("Nothing was changed")
-        planned, shells = self.cluster, self.shells
+        planned = self.cluster
+        shells = self.shells
         reachable = [node for node in planned.nodes if is_exclusive and node.name in shells]
         required = [shells[node.name] for node in reachable if node.is_up] if nodes is None else nodes
         # the host of any other node may be gone

@@ -154,7 +154,8 @@ def _refusal(
 
 def unread_takers(cluster: Cluster, access: RepairAccess) -> list[str]:
     """Return the nodes that could probably take the key, if their files were reached."""
-    gate, has_seed = Gate(cluster, is_preview=True), access.holders(trusted_signers(cluster), cluster)
+    gate = Gate(cluster, is_preview=True)
+    has_seed = access.holders(trusted_signers(cluster), cluster)
     unread = (each for each in cluster.nodes if each.directory is None and has_seed)
     unread = (each for each in unread if not is_host_unreachable(cluster, each))
     return [each.name for each in unread if each.is_down or not restart_obstacle(gate, each, Operation.RESTART)]
@@ -170,7 +171,10 @@ def _flaw(cluster: Cluster, node: Node, shell: NodeShell) -> str:
 
 
 def _costs(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
-    name, size, operation, stop = node.name, gate.cluster.size, operation_for(node), gate.stopping((node.name,))
+    name = node.name
+    size = gate.cluster.size
+    operation = operation_for(node)
+    stop = gate.stopping((node.name,))
     yield f"{operation.capitalize()} {name}: {'; '.join(shell.control_commands(operation))}"
     if node.is_up and size == 1:
         yield f"Symphony is unavailable while {name} restarts, and streams in memory lose their messages."
@@ -189,7 +193,8 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
 
     Only the former raises a ``DoctorError``. The latter reports a failure, and the block continues without the account.
     """
-    session, addition = change.session, _Addition(change.session, plan)
+    session = change.session
+    addition = _Addition(change.session, plan)
     try:
         await addition.begin()
         if plan.is_extra:
@@ -203,12 +208,15 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
 
 
 async def _restart(change: Change, plan: KeyPlan) -> None:
-    session, name = change.session, plan.node
+    session = change.session
+    name = plan.node
     _, cluster = await session.diagnose()
-    node, shells = cluster.node(name) or Node(name), session.shells
+    node = cluster.node(name) or Node(name)
+    shells = session.shells
     if why := _flaw(cluster, node, shells[name]) if name in shells else f"{name} is unreachable":
         raise Outdated(why)
-    restarter, operation = Restarter(change, consent_to_restart(cluster, node, pauses=plan.pauses)), operation_for(node)
+    restarter = Restarter(change, consent_to_restart(cluster, node, pauses=plan.pauses))
+    operation = operation_for(node)
     is_up_enough = not Gate(cluster).has_quorum
     async with session.locks.held(others=[shells[name]]):
         before = await restarter.control(shells[name], operation)
@@ -227,7 +235,8 @@ class _Addition:
     _told = ""
 
     def __init__(self, session: ChangeSession, plan: KeyPlan) -> None:
-        self._session, self._plan = session, plan
+        self._session = session
+        self._plan = plan
 
     async def begin(self) -> None:
         """Spread the key if a server accepts it already. Otherwise, leave it to the next start of the node."""
@@ -287,12 +296,14 @@ class _Addition:
         self._key = await system_key.find(session.access, session.cluster, session.request.seconds, self._plan.node)
 
     def _begin_step(self) -> None:
-        journal, issued_at = self._session.journal, self._key.jwt.issued_at
+        journal = self._session.journal
+        issued_at = self._key.jwt.issued_at
         key = self._key = self._key.with_key()
         public = nkey.public_of_seed(key.seed or "")
         earlier = (each for each in journal.entries() if each.action == system_key.ACTION)
         step = next((each.step for each in earlier if each.parameters["key"] == public), f"{secrets.token_hex(3)}-1")
-        title, parameters = "Add a signing key to the system account", {"key": public, "node": key.node.name}
+        title = "Add a signing key to the system account"
+        parameters = {"key": public, "node": key.node.name}
         self._record = journal.step(step, system_key.ACTION, title, key.path, account=key.jwt.subject, **parameters)
         self._record.began({"issued_at": issued_at, "jwt": key.path})
 
@@ -320,7 +331,8 @@ class _Addition:
         try:
             yield
         except (RepairRefused, RepairFailed, NodeFailed) as error:
-            self._is_due, words = False, f"The system account did not get its key: {error}"
+            self._is_due = False
+            words = f"The system account did not get its key: {error}"
             if self._record is not None:
                 self._record.write(journals.FAILED, str(error))
                 words += f". To remove what was written: {doctor_line('fix undo', self._record.template.step)}"

@@ -120,7 +120,8 @@ class SystemKey(Struct, frozen=True):
 
         In the end a majority is enough: a node that is cut off gets the JWT when its resolver syncs again.
         """
-        why, up = "", sum(each.is_up for each in self.cluster.nodes)
+        why = ""
+        up = sum(each.is_up for each in self.cluster.nodes)
         async for attempt in poll(_SPREADS_WITHIN, every=0.5):
             servers = up if attempt.reserve_retry() else min(up, self.cluster.majority)
             try:
@@ -210,7 +211,8 @@ def has_resolver(node: Node) -> bool:
 
 async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, name: str = "") -> SystemKey:
     """Return the system account's newest JWT for a node, by default the one with the seed. Raises ``RepairRefused``."""
-    account, trusted = system_account(cluster) or "", trusted_signers(cluster)
+    account = system_account(cluster) or ""
+    trusted = trusted_signers(cluster)
     holder = seed_holder(repair_access, cluster)
     node = (cluster.node(name) if repair_access.has_files(name) else None) or holder
     if not has_resolver(node):

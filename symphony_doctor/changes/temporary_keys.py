@@ -110,7 +110,10 @@ class AccountClients(AsyncExitStack):
     def __init__(self, keys: TemporaryKeys, cluster: Cluster, endpoints: list[Endpoint], lifetime: float) -> None:
         super().__init__()
         self.cluster = cluster
-        self._keys, self._access, self._endpoints, self._lifetime = keys, keys.repair_access, endpoints, lifetime
+        self._keys = keys
+        self._access = keys.repair_access
+        self._endpoints = endpoints
+        self._lifetime = lifetime
         self._servers = sum(node.is_up for node in cluster.nodes)
         self._added: dict[str, str] = {}
         self._opened: tuple[AccountLogins, JetStream] | None = None
@@ -145,7 +148,8 @@ class AccountClients(AsyncExitStack):
                     await uninterrupted(self.remove_key(access.account, public))
 
     async def _user(self, access: Access) -> Credentials:
-        account, cluster = access.account, self.cluster
+        account = access.account
+        cluster = self.cluster
         can_add = self._access.can_make_key(account, cluster) and account not in self._access.given
         try:
             return await log_in(access, self._access, cluster, time.time(), self._lifetime)

@@ -99,7 +99,8 @@ class WorkFile:
     """
 
     def __init__(self, journal: Journal, warn: Callable[[str], None]) -> None:
-        self._journal, self._warn = journal, warn
+        self._journal = journal
+        self._warn = warn
         self._path = journal.directory / _PATTERN.replace("*", secrets.token_hex(4))
         self._handle: int | None = None
         self._is_kept = False

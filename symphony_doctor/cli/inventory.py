@@ -211,7 +211,9 @@ def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bo
         for name, node in loaded_inventory.choice.value("nodes").items()
     )
     directories: list[NodeDirectory] = []
-    servers, uis, logs = list[Address](), list[Address](), list[LogFile]()
+    servers = list[Address]()
+    uis = list[Address]()
+    logs = list[LogFile]()
     for name, node, path in nodes:
         found = _directory(loaded_inventory, name, node, path, sudo=sudo)
         place = found.place if found is not None else None
@@ -251,7 +253,8 @@ def named_node(loaded_inventory: LoadedInventory | None, name: str, *, sudo: boo
     node = loaded_inventory.choice.value("nodes").get(name) if loaded_inventory is not None else None
     if loaded_inventory is None or node is None or node.dir is None or Path(name).exists():
         return new_node(name, sudo=sudo), None
-    written, is_elsewhere = node.dir, node.ssh is not None or is_remote(node.dir)
+    written = node.dir
+    is_elsewhere = node.ssh is not None or is_remote(node.dir)
     if node.ssh is not None:
         written = f"{SCHEME}{node.ssh}{written}"
     found = new_node(written if is_elsewhere else str(loaded_inventory.path_of(written)), sudo=sudo or bool(node.sudo))

@@ -38,7 +38,8 @@ class Option:
 
     def __init__(self, *declarations: str, **settings: Any) -> None:  # noqa: ANN401 - passed on to click
         self.name = declarations[-1].lstrip("-").replace("-", "_")
-        self._declarations, self._settings = declarations, settings
+        self._declarations = declarations
+        self._settings = settings
 
     def but(self, **settings: object) -> Option:
         """Return the option with another help text or default."""
@@ -53,7 +54,9 @@ class OptionSet:
     """A decorator that adds options to a command, and passes them as one argument: ``name=read(**values)``."""
 
     def __init__(self, name: str, read: Callable[..., object], *members: Option | OptionSet) -> None:
-        self.name, self._read, self._members = name, read, members
+        self.name = name
+        self._read = read
+        self._members = members
 
     def plus(self, *members: Option | OptionSet) -> OptionSet:
         """Return the set with further options."""

@@ -69,7 +69,10 @@ class Target(Struct, frozen=True):
 def request_of(target: Target, *, is_for_change: bool = False) -> Request:
     """Build the request from options, inventory and discovered nodes. Raises ``UsageError`` or ``InputError``."""
     slow_reads = SlowReads(lambda line: print_notices([printable(line)])) if is_for_change else None
-    ssh, sudo, bundles, offline = target.ssh, target.sudo, target.bundles, target.offline
+    ssh = target.ssh
+    sudo = target.sudo
+    bundles = target.bundles
+    offline = target.offline
     docker = target.docker and expanded(target.docker)
     wanted = given = target.login
     if offline and wanted.is_any:
@@ -88,7 +91,8 @@ def request_of(target: Target, *, is_for_change: bool = False) -> Request:
         directories = node_directories(target.nodes, sudo=sudo, has_peers=ssh is not None)
     else:
         taken = read_targets(loaded_inventory, sudo=sudo, has_peers=ssh is not None)
-        directories, wanted = taken.directories, wanted if offline else login_options_from(loaded_inventory, wanted)
+        directories = taken.directories
+        wanted = wanted if offline else login_options_from(loaded_inventory, wanted)
     ssh = _ssh_user(target, directories)
     if any(isinstance(each.host, ContainerHost) for each in directories):
         from symphony_doctor.sources.kubernetes.discovery import with_containers

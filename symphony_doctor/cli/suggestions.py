@@ -95,7 +95,8 @@ def with_suggestion(error: click.NoSuchOption) -> click.UsageError:
     """Return the error for an unknown option with one suggestion, if it has any."""
     import difflib
 
-    typed, context = error.option_name, error.ctx
+    typed = error.option_name
+    context = error.ctx
     flags: set[str] = set()
     for parameter in context.command.params if context is not None else ():
         flags.update(parameter.opts)

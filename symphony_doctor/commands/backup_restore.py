@@ -133,7 +133,8 @@ def _open(
     request = request_of(target, is_for_change=True)
     if (directory := directory or request.backups) is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
-    session, backup = open_session(request, options, is_json=is_json), open_backup(directory, at)
+    session = open_session(request, options, is_json=is_json)
+    backup = open_backup(directory, at)
     carry(backup=(str(backup.folder),))
     return session, backup
 

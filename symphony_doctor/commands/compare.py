@@ -30,7 +30,8 @@ def command(before: Path, after: Path, is_json: bool) -> int:
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.reports.comparison import compare, comparison_json, list_comparison
 
-    old, new = read_report(before), read_report(after)
+    old = read_report(before)
+    new = read_report(after)
     found = compare(old, new)
     print_document((comparison_json if is_json else list_comparison)(old, new, found))
     return 1 if found.is_worse else 0

@@ -60,7 +60,8 @@ def command(
     signer = run_interruptible(find_signer(session))
     if signer is None:
         return 0
-    now, lifetime = time.time(), expires or (_REPAIR_LASTS if repair else None)
+    now = time.time()
+    lifetime = expires or (_REPAIR_LASTS if repair else None)
     publish, subscribe = (REPAIR_SUBJECTS, (">",)) if repair else (READ_SUBJECTS, ("_INBOX.>",))
     user = make_user(signer.account, signer.seed, publish, subscribe, now, lifetime)
     try:

@@ -157,7 +157,8 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
         raise UsageError(f"{output} already exists. Use --force to replace it, or --output FILE")
     check_writable(output)
     warn_of_suffix(output, "TOML")
-    request, secrets = _request(replace(target, no_inventory=True)), new_secrets()
+    request = _request(replace(target, no_inventory=True))
+    secrets = new_secrets()
     cluster = run_interruptible(observe(request, secrets))
     if request.network:
         further = advertised(request, cluster)

@@ -20,7 +20,8 @@ from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.second_sample import sampled_again
 
-NO, UNKNOWN = 1, 3
+NO = 1
+UNKNOWN = 3
 
 
 @click.command("ok-to-stop", cls=GroupedCommand)

@@ -80,7 +80,8 @@ def command(
 
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")
-    request, consent = request_of(target, is_for_change=True), Consent(allow_pause, allow_unknown, options.confirmed)
+    request = request_of(target, is_for_change=True)
+    consent = Consent(allow_pause, allow_unknown, options.confirmed)
     session = open_session(request, options, load_checks(None, request.judging).checks, is_json=is_json)
     wanted = RestartOptions(names, while_down or "", consent, WITHIN if wait is None else wait, resumes=not no_resume)
     result = run_interruptible(RollingRestart(session, wanted).run())

@@ -210,7 +210,8 @@ async def keep_watching(
     changes: deque[str] = deque(maxlen=_MAX_CHANGES)
     async with node_hosts(request.directories, request.environment) as hosts, Session() as session:
         while True:
-            began, used = time.monotonic(), _processor_seconds()
+            began = time.monotonic()
+            used = _processor_seconds()
             report = await run_checks(replace(request, session=session), hosts=hosts, before=before)
             await session.tidy()
             shown = summarise(report)
@@ -288,8 +289,12 @@ def _check_options(
     request: Request, reporting: ReportOptions, watching: WatchOptions, options: RepairOptions, *, fix: bool
 ) -> None:
     """Raise ``UsageError`` for options that contradict each other."""
-    format_, output, wait = reporting.format_, reporting.output, reporting.wait
-    watch, capture, keep = watching.watch, watching.capture, watching.keep
+    format_ = reporting.format_
+    output = reporting.output
+    wait = reporting.wait
+    watch = watching.watch
+    capture = watching.capture
+    keep = watching.keep
     if request.bundles and (fix or wait):
         raise UsageError("--bundle contains past data and cannot be used with --wait, --fix or fix")
     unused = {"--dry-run": options.dry_run, "--yes": options.yes, "--restart": options.restart}
@@ -301,7 +306,8 @@ def _check_options(
     if watch:
         if format_ != "terminal" and output is None:
             raise UsageError("--watch with --format also needs --output FILE, which is replaced after each diagnosis")
-        bundle, is_narrowed = bool(request.bundles), reporting.baseline is not None
+        bundle = bool(request.bundles)
+        is_narrowed = reporting.baseline is not None
         others = {"--fix": fix, "--wait": bool(wait), "--bundle": bundle, "--baseline": is_narrowed}
         if given := [name for name, is_given in others.items() if is_given]:
             raise UsageError(f"--watch cannot be used with {' or '.join(given)}")
@@ -317,8 +323,12 @@ def diagnose(
     say_on_stdout: bool = False,
 ) -> int:
     """Diagnose, watch or repair a cluster, and return the exit status."""
-    format_, output, wait = reporting.format_, reporting.output, reporting.wait
-    watch, capture, keep = watching.watch, watching.capture, watching.keep
+    format_ = reporting.format_
+    output = reporting.output
+    wait = reporting.wait
+    watch = watching.watch
+    capture = watching.capture
+    keep = watching.keep
     _check_options(request, reporting, watching, options, fix=fix)
     loaded = load_checks(reporting.checks_directories, request.judging)
     findings = frozenset(each for each in codes(reporting.selected) if _FINDING.fullmatch(each))
@@ -330,7 +340,8 @@ def diagnose(
         check_writable(output)
     repair_options = replace(options, findings=findings)
     request = replace(request, repair_credentials=repair_options.credentials)
-    secrets, problems = new_secrets(), not_loaded(loaded)
+    secrets = new_secrets()
+    problems = not_loaded(loaded)
     journal = options.journal or default_directory(request.environment)
 
     def marked(report: Report) -> Report:

@@ -65,7 +65,8 @@ def command(
       symphony-doctor timeline --since 2h --until 2026-12-24T03:00+01:00
       symphony-doctor timeline --bundle node1.tar.gz --bundle node2.tar.gz
     """  # noqa: D301 - \b keeps click from joining lines
-    request, secrets = request_of(target), new_secrets()
+    request = request_of(target)
+    secrets = new_secrets()
     # the repairs of this machine are not those of somebody else's bundle
     repairs = journal or (None if request.bundles else default_directory(request.environment))
     timeline, cluster = run_interruptible(past_of(request, since, until, repairs, secrets))

@@ -59,9 +59,11 @@ def become_root(arguments: Sequence[str]) -> None:
     """
     if os.geteuid() == 0:
         return
-    sudo, command = shutil.which("sudo"), launcher().as_root[1:]
+    sudo = shutil.which("sudo")
+    command = launcher().as_root[1:]
     if sudo is None:
-        obstacle, password = "sudo is not installed", ""
+        obstacle = "sudo is not installed"
+        password = ""
     else:
         obstacle, password = _authenticate(sudo, command)
         if not obstacle:
@@ -103,7 +105,8 @@ def _authenticate(sudo: str, command: Sequence[str]) -> tuple[str, str]:
 
 def _try_sudo(words: Sequence[str], typed: str) -> str:
     """Let sudo run the doctor for its version. Return the last lines of the error output if that fails."""
-    command, in_english = (*words, "--version"), {**os.environ, "LC_ALL": "C"}
+    command = (*words, "--version")
+    in_english = {**os.environ, "LC_ALL": "C"}
     done = subprocess.run(command, input=os.fsencode(typed), capture_output=True, env=in_english, check=False)
     if done.returncode == 0:
         return ""

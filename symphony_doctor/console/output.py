@@ -70,7 +70,8 @@ def write_clean(
     """
 
     def clean(parts: Iterable[str]) -> Iterator[str]:
-        places, last = masked, ""
+        places = masked
+        last = ""
         for part in parts:
             if last:
                 yield last

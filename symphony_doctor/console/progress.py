@@ -69,7 +69,8 @@ class ProgressBoard(Progress):
         waiting: dict[str, list[Waiting]] = {}
         for (who, what), until in list(self._waiting.items()):
             waiting.setdefault(who, []).append(Waiting(what, until))
-        now, results = self._clock(), sorted(map(self._redact, self._results.values()))
+        now = self._clock()
+        results = sorted(map(self._redact, self._results.values()))
         return progress_lines(
             waiting, self._nodes, self._files, began=self._began, now=now, size=size, stopped=stopped, results=results
         )

@@ -33,10 +33,12 @@ class _Entry(Struct, frozen=True):
 
 def difference(file: str, old: str, new: str) -> list[str]:
     """Return a line for each setting that is removed (``-``) or added (``+``). A changed one has both."""
-    before, after = _entries(file, old), _entries(file, new)
+    before = _entries(file, old)
+    after = _entries(file, new)
     lines: list[str] = []
     for path in dict.fromkeys((*after, *before)):
-        removed, added = before.get(path), after.get(path)
+        removed = before.get(path)
+        added = after.get(path)
         if removed is None or added is None or removed.value != added.value:
             lines += (f"{sign} {it.key}: {it.shown}" for sign, it in (("-", removed), ("+", added)) if it is not None)
     return lines

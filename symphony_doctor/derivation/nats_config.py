@@ -66,7 +66,8 @@ def joining_config(
     ``own`` is the node's current nats.config. ``moved`` are the directories of the primary and of the node: absolute
     paths in the first are mapped to the second. With ``shares_machine``, the node cannot use the primary's ports.
     """
-    text, header = primary, []
+    text = primary
+    header = []
     for group in _OWN:
         mine = [(key, source) for key in group if own and (source := source_at(own, file, (key,))) is not None]
         # the primary's tags describe its machine, so they are never copied

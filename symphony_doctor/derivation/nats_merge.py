@@ -70,7 +70,9 @@ class _Merger:
     """A file that is being mended. Of the model's optional settings, it gets those that all ``peers`` have."""
 
     def __init__(self, text: str, model: str, peers: Sequence[str]) -> None:
-        self.text, self._model, self._peers = text, model, peers
+        self.text = text
+        self._model = model
+        self._peers = peers
 
     def complete(self, block: Path) -> None:
         """Correct the misspelt keys of a block, and add what is missing or empty in it and in its inner blocks."""
@@ -133,7 +135,8 @@ class _Merger:
 
     def restore_place_in_cluster(self, store: str) -> None:
         """Restore the names, the route port and the routes, and the store that has the data."""
-        own, model = settings_of(self.text), settings_of(self._model)
+        own = settings_of(self.text)
+        model = settings_of(self._model)
         values = [{setting.path: setting.shown for setting in config.settings} for config in (own, model)]
         for path in _DECIDED:
             if path in values[1] and values[0].get(path) != values[1][path]:

@@ -49,7 +49,8 @@ def settings_of(text: str) -> NatsConfig:
 
 def model_config(step: DeriveConfiguration, directory: str, peers: Sequence[PeerFile]) -> str:
     """Return the file of the first peer, adapted to the node in ``directory``. Raises ``EditError``."""
-    source, configs = peers[0], [settings_of(peer.text) for peer in peers]
+    source = peers[0]
+    configs = [settings_of(peer.text) for peer in peers]
     own_host, route_port = route_address(step.address) or ("", 0)
     block = configs[0].cluster
     taken = _ports_of(configs) | {route_port} if step.shares_machine else set()
@@ -133,7 +134,8 @@ def _with_store(text: str, store: str) -> str:
 
 def leads_to(store_dir: str, store: str) -> bool:
     """Tell whether a value of store_dir, which can be relative, can mean a known directory."""
-    written, known = posixpath.normpath(store_dir), posixpath.normpath(store)
+    written = posixpath.normpath(store_dir)
+    known = posixpath.normpath(store)
     if written.startswith("/") == known.startswith("/"):
         return written == known
     relative, absolute = sorted((written, known), key=posixpath.isabs)

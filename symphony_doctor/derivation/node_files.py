@@ -30,7 +30,8 @@ from symphony_doctor.model.identity import Flaw
 from symphony_doctor.safety.room import is_about_room
 from symphony_doctor.sources.task_group import TaskGroup
 
-NATS, SYMPHONY = "nats.config", "symphony.config"
+NATS = "nats.config"
+SYMPHONY = "symphony.config"
 CLUSTER: Final = "symphony-cluster"
 _UI: Final = ("network", "uiport")
 _MAX_PORT: Final = 65535
@@ -71,7 +72,8 @@ class NodeFiles(Struct, frozen=True):
     @property
     def client(self) -> str:
         """Return host and port by which clients on this machine connect."""
-        listen, host = self.config.client if self.config else None, self.shell.place.host
+        listen = self.config.client if self.config else None
+        host = self.shell.place.host
         reached = (listen.host if listen else None) or self.address or (host.host if host else "127.0.0.1")
         return f"{_bracketed(reached)}:{listen.port if listen else DEFAULT_CLIENT_PORT}"
 
@@ -119,7 +121,8 @@ class PlannedNode(Struct, frozen=True):
 
     def shown(self) -> tuple[str, ...]:
         """Return the settings that the join chooses, one line each for display, without identities or passwords."""
-        text, file = self.after.nats or "", NATS
+        text = self.after.nats or ""
+        file = NATS
         keys = (("server_name",), ("port",), ("websocket", "port"), ("jetstream", "store_dir"), ("resolver", "dir"))
         found = [(".".join(key), source_at(text, file, key)) for key in keys]
         routes = self.after.config.cluster.routes if self.after.config and self.after.config.cluster else ()
@@ -154,7 +157,8 @@ async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) 
 
 
 async def _read(shell: NodeShell) -> NodeFiles:
-    nats, symphony = await shell.read(shell.path(NATS)), await shell.read(shell.path(SYMPHONY))
+    nats = await shell.read(shell.path(NATS))
+    symphony = await shell.read(shell.path(SYMPHONY))
     text = _decoded(nats, shell) if nats and nats.strip() else None
     config = read_config(text, f"{shell.name}: {shell.path(NATS)}") if text else None
     return NodeFiles(shell, text, symphony, config, _ui_port(symphony, shell), await _machine(shell), "")
@@ -213,7 +217,8 @@ async def _hosts(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> l
             ends[shell.host] = output.decode("ascii", "replace").split()
     found = []
     for shell in shells:
-        host, own = shell.place.host, ends.get(shell.host, [])
+        host = shell.place.host
+        own = ends.get(shell.host, [])
         if shell.name in addresses:
             found.append(addresses[shell.name])
         elif host is not None:
@@ -279,7 +284,8 @@ def _planned(
         raise InputError(f"cannot change {file} safely: {error}. Nothing was changed") from None
     config = read_config(text, file)
     if is_member and node.nats is not None and node.config is not None and _is_same(node.config, config):
-        text, config = node.nats, node.config
+        text = node.nats
+        config = node.config
     if len(config.cluster.routes if config.cluster else ()) != len(network.routes):
         raise InputError(f"{file}: cannot set the routes. Nothing was changed")
     port = ports.ui(node)
@@ -337,7 +343,8 @@ def _label(node: NodeFiles) -> str:
 
 def _inherited_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> list[str]:
     """Assign ``names`` to all nodes except the primary: by configured name, --node name or host, else in order."""
-    left, found = list(names), {0: nodes[0].server_name or "node1"}
+    left = list(names)
+    found = {0: nodes[0].server_name or "node1"}
     for choose in (attrgetter("server_name"), attrgetter("shell.place.name"), _label, lambda _: next(iter(left), None)):
         for at, node in enumerate(nodes):
             if at not in found and (name := choose(node)) in left and name is not None:
@@ -408,7 +415,8 @@ def _is_free(port: int) -> bool:
 
 
 def _network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports: _Ports) -> NodeNetwork:
-    primary, config = nodes[0], node.config
+    primary = nodes[0]
+    config = node.config
     first = primary.config
     usual = first.client.port if first and first.client else DEFAULT_CLIENT_PORT
     client = ports.take(node, config.client.port if config and config.client else None, usual)
@@ -474,7 +482,8 @@ def _bracketed(host: str) -> str:
 
 def _route_login(primary: NodeFiles) -> str:
     """Return the primary's route credentials as the ``user:password@`` part of a URL; empty without any."""
-    text, file = primary.nats or "", primary.shell.path(NATS)
+    text = primary.nats or ""
+    file = primary.shell.path(NATS)
     if source_at(text, file, ("cluster",)) is None or source_at(text, file, ("cluster", "authorization")) is None:
         return ""
     parts = [source_at(text, file, ("cluster", "authorization", each)) for each in ("user", "password")]

@@ -49,7 +49,8 @@ class DerivedFile(Struct, frozen=True):
 
 async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], NodeReader]) -> list[DerivedFile]:
     """Return the files that a step changes. Raises ``RepairRefused`` if they cannot be derived, or none changes."""
-    node, derived = reader_of(step.node or ""), []
+    node = reader_of(step.node or "")
+    derived = []
     if step.store and not await node.exists(node.data_path(f"{step.store}/jetstream")):
         # the store has been moved since the log named it
         step = replace(step, store="")

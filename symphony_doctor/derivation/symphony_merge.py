@@ -52,7 +52,9 @@ class _Merger:
     """A file that is being mended. It gets the keys that all ``peers`` have, and every seed and JWT of the model."""
 
     def __init__(self, content: bytes, model: bytes, peers: Sequence[Any]) -> None:
-        self.content, self._model, self._peers = content, model, peers
+        self.content = content
+        self._model = model
+        self._peers = peers
 
     def complete(self, group: KeyPath, own: dict[str, Any], model: dict[str, Any]) -> None:
         """Mend one object and those inside it."""
@@ -64,7 +66,8 @@ class _Merger:
             self.content = replace_value(self.content, SYMPHONY, (*group, right), written, adds=True)
             own[right] = own.pop(key)
         for key, wanted in reversed(model.items()):
-            path, value = (*group, key), own.get(key, _ABSENT)
+            path = (*group, key)
+            value = own.get(key, _ABSENT)
             if isinstance(value, dict) and isinstance(wanted, dict) and value:
                 self.complete(path, value, wanted)
             elif self._is_damaged(path, value, wanted):

@@ -131,7 +131,8 @@ def coverage(cluster: Cluster) -> tuple[NodeCoverage, ...]:
 
 
 def _coverage(node: Node) -> NodeCoverage:
-    sources, missing = [], []
+    sources = []
+    missing = []
     for name, kinds in _SOURCES:
         evidence = [getattr(node, kind) for kind in kinds]
         # an ordinary account sees routes, too

@@ -64,7 +64,8 @@ def attempt_each(functions: Iterable[Callable[[], T]], seconds: float) -> tuple[
                     is_any_left_behind |= batch.is_given_up
     finally:
         if is_any_left_behind:
-            sys.stdout, sys.stderr = _guarded(sys.stdout), output
+            sys.stdout = _guarded(sys.stdout)
+            sys.stderr = output
     return tuple(answers)
 
 
@@ -109,11 +110,15 @@ class _Batch(threading.Thread, Generic[T]):
     def wait(self, seconds: float) -> tuple[T | Failure, ...]:
         """Return all answers, or those up to the first that does not come in time: a ``Failure``, and the last."""
         pause = min(seconds / 10, 0.5)
-        answered, pauses, since = 0, 0, time.monotonic()
+        answered = 0
+        pauses = 0
+        since = time.monotonic()
         # counted by pauses, not by a clock: a suspended machine, or a stopped process, is no reason to give up
         while not self._is_done.wait(pause):
             if len(self._answers) > answered:
-                answered, pauses, since = len(self._answers), 0, time.monotonic()
+                answered = len(self._answers)
+                pauses = 0
+                since = time.monotonic()
                 continue
             pauses += 1
             if self._cpu_time() >= seconds:

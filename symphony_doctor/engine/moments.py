@@ -30,7 +30,8 @@ def _of_node(node: Node) -> Iterator[Moment]:
     for log in logs:
         yield from _of_log(node.name, log)
     if isinstance(node.server, Seen):
-        where, server = node.server.where, node.server.value
+        where = node.server.where
+        server = node.server.value
         starts = [log.started_at for log in logs if log.started_at is not None]
         if not any(abs(each - server.started_at) <= timing.SAME_START for each in starts):
             yield _moment(node.name, MomentKind.STARTED, server.started_at, where)

@@ -52,7 +52,8 @@ class _Trees:
 
     def below(self, id_: str) -> Iterator[ReportedFinding]:
         """Yield a finding and all that it explains, each once."""
-        pending, seen = [id_], {id_}
+        pending = [id_]
+        seen = {id_}
         while pending:
             at = pending.pop()
             yield self._by_id[at]

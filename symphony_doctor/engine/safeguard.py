@@ -30,7 +30,9 @@ def safeguard(
     ``starting`` are those of the checks whose remedies let a node start and rejoin.
     """
     every = tuple(findings)
-    prediction, copies, gating = Prediction(cluster), Copies(cluster), Gating(cluster)
+    prediction = Prediction(cluster)
+    copies = Copies(cluster)
+    gating = Gating(cluster)
     procedures = {name: each.code for each in reversed(every) if each.code in protecting for name in each.finding.nodes}
 
     @cache

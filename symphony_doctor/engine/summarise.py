@@ -114,7 +114,8 @@ def _divided(items: list[ReportedFinding], node_count: int) -> Iterator[_Group]:
 
 
 def _summary(group: _Group, names: dict[str, str]) -> ReportedFinding:
-    first, every = group.members[0], (*group.members, *group.others)
+    first = group.members[0]
+    every = (*group.members, *group.others)
     place = f" on {join_names(group.nodes)}" if group.nodes else ""
     if group.nodes:
         subject = Subject("node", ", ".join(group.nodes))

@@ -26,7 +26,8 @@ _LONGEST = 300
 _MAX_NAMES = 200
 """Maximum names kept for one certificate."""
 
-_BEGIN, _END = b"-----BEGIN CERTIFICATE-----", b"-----END CERTIFICATE-----"
+_BEGIN = b"-----BEGIN CERTIFICATE-----"
+_END = b"-----END CERTIFICATE-----"
 _KEY = lazy_pattern(rb"-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
 
 _MAX_SIGNERS = 10
@@ -175,7 +176,8 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
 
-    start, end = certificate.find(_BEGIN), certificate.find(_END)
+    start = certificate.find(_BEGIN)
+    end = certificate.find(_END)
     if start < 0 or end < start:
         return "cert_file contains no certificate"
     block = _KEY.search(key)

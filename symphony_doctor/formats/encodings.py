@@ -24,7 +24,8 @@ def wide_encoding(data: bytes) -> str | None:
     for mark, name in _MARKS:
         if data.startswith(mark):
             return name
-    even, odd = data[0:HEAD:2], data[1:HEAD:2]
+    even = data[0:HEAD:2]
+    odd = data[1:HEAD:2]
     for letters, zeros, name in ((even, odd, "UTF-16LE"), (odd, even, "UTF-16BE")):
         if zeros == bytes(HEAD // 2) and all(ord("\t") <= each <= ord("~") for each in letters):
             return name

@@ -19,7 +19,8 @@ def parse_endpoint(text: str, default_scheme: str = "https") -> Endpoint | None:
     if found is None or scheme is None:
         return None
     protocol, tls, usual = scheme
-    port, path = int(found["port"] or usual), found["path"] or ""
+    port = int(found["port"] or usual)
+    path = found["path"] or ""
     if protocol is not Protocol.WEBSOCKET:
         path = path.rstrip("/")
     if not 0 < port <= _LAST_PORT or (protocol is Protocol.NATS and path):

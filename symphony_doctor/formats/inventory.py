@@ -137,7 +137,8 @@ def _read_toml(text: str, file: str) -> dict[str, Any]:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         # before Python 3.14, only the message has the position
-        found, words = _ERROR_POSITION.search(str(error)), _ERROR_POSITION.sub("", str(error))
+        found = _ERROR_POSITION.search(str(error))
+        words = _ERROR_POSITION.sub("", str(error))
         line, column = (int(found[1]), int(found[2])) if found and found[1] else (len(lines), len(lines[-1]) + 1)
         reason = f"an error: {words[:1].lower()}{words[1:]}"
         raise FormatError(Position(file, line, column), "valid TOML", reason) from None

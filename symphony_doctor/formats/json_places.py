@@ -78,8 +78,10 @@ def text_of(raw: bytes, file: str) -> tuple[str, bool]:
     try:
         return body.decode(), marked
     except UnicodeDecodeError as error:
-        before, byte = body[: error.start].decode(), body[error.start]
-    line, column = before.count("\n") + 1, len(before) - (before.rfind("\n") + 1) + 1
+        before = body[: error.start].decode()
+        byte = body[error.start]
+    line = before.count("\n") + 1
+    column = len(before) - (before.rfind("\n") + 1) + 1
     raise FormatError(Position(file, line, column), "text in UTF-8", f"the byte 0x{byte:02x}")
 
 
@@ -159,7 +161,8 @@ class _Reader:
             return str(len(branch.children)), self._at
         if not self._is('"'):
             self._fail("a name in double quotes")
-        offset, key = self._at, self._string()
+        offset = self._at
+        key = self._string()
         self._blank()
         self._pass(":", "':'")
         return key, offset
@@ -182,7 +185,8 @@ class _Reader:
         try:
             value, self._at = self._decoder.raw_decode(self._text, self._at)
         except json.JSONDecodeError as error:
-            problem, at = error.msg, error.pos
+            problem = error.msg
+            at = error.pos
         else:
             # JSON can escape half a surrogate pair, which no output can write.
             clean: str = value if value.isascii() else value.encode("utf-8", "replace").decode()

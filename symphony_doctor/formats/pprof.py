@@ -9,7 +9,8 @@ from symphony_doctor.formats.nats.s2 import S2Error, uvarint
 SUFFIX: Final = ".pprof"
 
 _STRING_TABLE: Final = 6
-_NUMBER, _SIZED = 0, 2
+_NUMBER = 0
+_SIZED = 2
 
 
 def texts_of(profile: bytes) -> bytes:

@@ -108,7 +108,8 @@ def _masked_paths(leaves: Iterable[Leaf], fingerprint: Fingerprint) -> list[Path
     shown = cache(partial(_shown_key, fingerprint=fingerprint))
     found = []
     for leaf in leaves:
-        parent, path = "", []
+        parent = ""
+        path = []
         for key in leaf.path:
             if isinstance(key, Index):
                 path.append(str(key))

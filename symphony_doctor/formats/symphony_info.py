@@ -95,7 +95,8 @@ def _place(text: str) -> tuple[str, int | None] | None:
     """Return the host and the port of a URL without its scheme. A user and a password are dropped."""
     try:
         parts = urlsplit(f"//{text}")
-        host, port = (parts.hostname or "").rstrip("."), parts.port
+        host = (parts.hostname or "").rstrip(".")
+        port = parts.port
     except ValueError:
         return None
     is_valid = (_HOST.fullmatch(host) or _is_ip(host)) and port != 0 and " " not in text

@@ -209,7 +209,8 @@ class AccountEdit:
 
     async def _push_until_uncrossed(self, wanted: _Push) -> None:
         """Push in rounds, each from the latest foreign update, until no further one arrives during a round."""
-        watch, servers = self._watch, wanted.servers
+        watch = self._watch
+        servers = wanted.servers
         held = await self._held(servers) if watch.has_news else set()
         if held & watch.own:
             self._crossed = list(watch.updates)

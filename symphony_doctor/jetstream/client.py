@@ -159,10 +159,13 @@ class JetStream(Connection, frozen=True):
 
     async def pages(self, subject: str, kind: type[Page[T]], patience: float = PATIENCE) -> tuple[list[T], list[str]]:
         """Return all items of a list, and the names of those that did not respond."""
-        found, absent, offset = list[T](), list[str](), 0
+        found = list[T]()
+        absent = list[str]()
+        offset = 0
         while True:
             page = await self.read(subject, kind, {"offset": offset}, patience=patience)
-            items, missing = page.streams or page.consumers or [], {*(page.missing or ()), *(page.offline or ())}
+            items = page.streams or page.consumers or []
+            missing = {*(page.missing or ()), *(page.offline or ())}
             found += items
             absent += sorted(missing)
             offset += page.limit
@@ -214,7 +217,8 @@ class JetStream(Connection, frozen=True):
 
     async def server(self, name: str, endpoint: str, kind: type[T], seconds: float = 2.0, **more: object) -> T | None:
         """Query a monitoring endpoint of one server; ``None`` if it does not respond."""
-        subject, options = f"$SYS.REQ.SERVER.PING.{endpoint}", {"server_name": name, "exact_match": True, **more}
+        subject = f"$SYS.REQ.SERVER.PING.{endpoint}"
+        options = {"server_name": name, "exact_match": True, **more}
         # before 2.12, each server responds whose name contains this one
         return (await self.servers(subject, kind, options, lambda found: name in found, seconds)).get(name)
 
@@ -319,7 +323,8 @@ class JetStream(Connection, frozen=True):
             await self.change(f"$JS.API.CONSUMER.PAUSE.{stream}.{name}", object, {"pause_until": end}, outcome=outcome)
 
     async def _put_consumer(self, verb: str, stream: str, config: Config, **more: str) -> ConsumerInfo:
-        name, body = config.get("durable_name") or config["name"], {"stream_name": stream, "config": config, **more}
+        name = config.get("durable_name") or config["name"]
+        body = {"stream_name": stream, "config": config, **more}
 
         async def outcome() -> ConsumerInfo | None:
             info = await self.find_consumer(stream, name)

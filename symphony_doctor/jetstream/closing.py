@@ -47,7 +47,8 @@ async def close_stream(client: JetStream, config: Config) -> StreamInfo:
     info = await client.update_stream(config)
     while True:
         await asyncio.sleep(_IN_FLIGHT)
-        last, info = info.state.last_seq, await client.stream(info.name)
+        last = info.state.last_seq
+        info = await client.stream(info.name)
         if info.config.get("subjects") != config["subjects"]:
             raise RequestFailed(f"a client has changed the existing stream {info.name}. Stop that client")
         if info.state.last_seq == last or config.get("sources"):

@@ -41,7 +41,8 @@ async def first_election() -> AsyncIterator[None]:
 
 async def for_each(work: Callable[[T], Awaitable[U]], items: Iterable[T], at_once: int = AT_ONCE) -> list[U]:
     """Return the result for each item. The first error cancels the others, and is raised when they have ended."""
-    every, results = list(items), dict[int, U]()
+    every = list(items)
+    results = dict[int, U]()
     left = enumerate(every)
 
     async def worker() -> None:

@@ -41,7 +41,8 @@ def peers_of(info: StreamInfo) -> frozenset[str]:
 async def hold(account: JetStream, stream: str, peer: str) -> None:
     """Give an interest stream limits retention, if it has a replica on ``peer`` and its server needs that."""
     info = await account.stream(stream)
-    config, version = info.config, info.version
+    config = info.config
+    version = info.version
     if peer not in peers_of(info) or mark_of(config) is not None or not needs_hold(config, version):
         return
     if reason := obstacle(config, asdict(info.state), version):
@@ -87,7 +88,8 @@ async def replicate_consumers(account: JetStream, stream: str, names: Collection
     ``dead`` is the id of a peer that is down. Its replicas are not waited for.
     """
     info = await account.stream(stream)
-    replicas, version = info.replicas, info.version
+    replicas = info.replicas
+    version = info.version
     # from 2.15 on, a change of peers waits for all of them, and the removal of a peer leaves these consumers alone
     if replicas < TOLERANT or (dead and is_staged(version)):
         return
@@ -98,7 +100,8 @@ async def replicate_consumers(account: JetStream, stream: str, names: Collection
             continue
         if not each.cluster.leader:
             raise RepairFailed(f"consumer {name} of stream {stream} has no leader")
-        config, had = each.config, each.members
+        config = each.config
+        had = each.members
         between = [] if dead else stages({}, {"last_seq": 1}, version, had, replicas)
         for number in (*between, replicas):
             # only a consumer with a durable name follows its stream

@@ -20,7 +20,8 @@ async def move_leader(
     client: JetStream, stream: str, consumer: str = "", *, to: str = "", away_from: str = "", seconds: float = PATIENCE
 ) -> bool:
     """Make ``to`` the leader, and return true on success. With ``away_from``, any other server is a success."""
-    asked, asked_at = "", 0.0
+    asked = ""
+    asked_at = 0.0
 
     async def has_moved() -> bool:
         nonlocal asked, asked_at

@@ -143,7 +143,8 @@ class Ledger(Struct, frozen=True):
 
     async def compare(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
         """Return the differences that persist after the replicas had time to catch up. Changes nothing."""
-        left, found = record, list[Difference]()
+        left = record
+        found = list[Difference]()
         lags: dict[tuple[str, str], int] = {}
         async for attempt in poll(self.seconds, _PAUSE):
             earlier = later = await self.read(left)
@@ -173,7 +174,8 @@ class Ledger(Struct, frozen=True):
 
         ``take_record`` fails on those. Raises ``RepairFailed`` if a stream has no leader.
         """
-        left, found = set(streams), list[StreamCopy]()
+        left = set(streams)
+        found = list[StreamCopy]()
         async for _ in poll(SETTLE):
             reading = await self._read(key, left)
             left.difference_update(reading.absent)
@@ -213,7 +215,8 @@ class Ledger(Struct, frozen=True):
         self, record: Record, before: StreamCopy, replicas: Mapping[str, int], found: Sequence[Difference]
     ) -> bool:
         """Repair one stream. Return true if anything was changed."""
-        name, kinds = before.name, {each.kind for each in found}
+        name = before.name
+        kinds = {each.kind for each in found}
         wanted = replicas.get(name, before.config["num_replicas"])
         if Kind.MISSING in kinds:
             return False

@@ -89,7 +89,8 @@ async def scale(
             info = await settle(account, info, info.replicas, SETTLE if left else timing.ELECTION)
     if left is not None and not only_on and replicas >= info.members:
         info = await _restart_sources(account, info)
-    config, members = without_mark(info.config), info.members
+    config = without_mark(info.config)
+    members = info.members
     if only_on and info.cluster.leader != only_on:
         raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
     # servers place replicas only if the number grows
@@ -114,7 +115,8 @@ async def scale(
 
 async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int | None) -> None:
     """Send the updates that reach the target in ``mark``. If ``lowest`` is set, scale down to that first."""
-    stream, replicas = info.name, mark.replicas
+    stream = info.name
+    replicas = mark.replicas
     pins = await _consumers_to_pin(account, info, mark) if (lowest or info.members) == 1 < replicas else []
     # servers scale consumers down with their stream, but not up again
     lowered = [each.config for each in await account.consumers(stream)] if lowest else []
@@ -173,7 +175,8 @@ async def _restart_sources(account: JetStream, info: StreamInfo) -> StreamInfo:
     The server of the single replica has lost the index names of its sources. It treats them as new at the next update,
     and then reads each twice (stream.go, updateWithAdvisory).
     """
-    stream, members = info.name, info.members
+    stream = info.name
+    members = info.members
     if not info.config.get("sources") or is_staged(info.version) or members == 1:
         return info
     if not await move_leader(account, stream, away_from=info.cluster.leader):
@@ -210,7 +213,8 @@ async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) ->
 
 async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:
     """Scale the pinned consumers up. On a held stream, give every consumer the stream's replica count."""
-    stream, replicas = info.name, info.replicas
+    stream = info.name
+    replicas = info.replicas
     for each in await account.consumers(stream):
         config = unpinned(each.config)
         if mark.is_held and config.get("num_replicas"):
@@ -222,7 +226,8 @@ async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> 
 
 async def settle_consumers(account: JetStream, info: StreamInfo) -> None:
     """Wait until each consumer of a stream has a leader, and all its replicas are current."""
-    stream, replicas = info.name, info.replicas
+    stream = info.name
+    replicas = info.replicas
 
     def expected(consumer: ConsumerInfo) -> int:
         config = consumer.config
@@ -270,7 +275,8 @@ async def _follow(account: JetStream, stream: str, expected: int) -> None:
             await step_down(account, stream)
         async for reading in poll(_RESUME if attempt else _SILENT):
             with ignoring(*TEMPORARY):
-                waited, info = reading.waited, await account.stream(stream, patience=0)
+                waited = reading.waited
+                info = await account.stream(stream, patience=0)
                 heard = sum(0 <= seconds <= min(waited, _SILENT) for seconds in info.silent.values())
                 if heard >= (len(info.config.get("sources") or ()) or 1):
                     return

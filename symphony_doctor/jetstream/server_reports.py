@@ -121,7 +121,8 @@ class _Varz(Struct):
 
 async def read_state(system: JetStream, server: str) -> ServerState | None:
     """Query the state of one server by its name; ``None`` if it does not respond."""
-    varz, jsz = await system.server(server, "VARZ", _Varz), await system.server(server, "JSZ", Jsz)
+    varz = await system.server(server, "VARZ", _Varz)
+    jsz = await system.server(server, "JSZ", Jsz)
     if varz is None or jsz is None:
         return None
     meta = jsz.meta_cluster or Group()

@@ -103,7 +103,9 @@ async def upload(
 
     Raises ``RequestFailed``, and ``OSError`` for the file. A chunk has no number, so a lost one ends the upload.
     """
-    name, patient, size = head.config["name"], replace(client, seconds=_ANSWER), min(_PART, client.max_payload)
+    name = head.config["name"]
+    patient = replace(client, seconds=_ANSWER)
+    size = min(_PART, client.max_payload)
     # the list of deleted messages can exceed the payload limit, and the server takes the state from the archive
     counts = {key: value for key, value in head.state.items() if isinstance(value, int)}
     with failing_as(f"cannot restore stream {name}"):

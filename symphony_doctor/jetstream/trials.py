@@ -36,7 +36,8 @@ async def trial_stream(client: JetStream, config: Config, *more: str) -> AsyncIt
     kept = {key: config[key] for key in ("storage", "num_replicas", "placement", *more) if key in config}
     # an account can require max_bytes
     limits = {"max_msgs": 1, "max_bytes": min(1, config.get("max_bytes", -1))}
-    name, client = trial_name(config["name"]), replace(client, seconds=RESPONSE)
+    name = trial_name(config["name"])
+    client = replace(client, seconds=RESPONSE)
     await client.delete_stream(name)
     try:
         yield for_restore({**limits, **kept, "name": name}, "trial")

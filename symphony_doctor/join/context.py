@@ -234,7 +234,8 @@ class JoinContext:
 
     async def get_system_account(self, node: PlannedNode) -> None:
         """Log in to the system account, if the join began without it. ``node`` brings the key with a start."""
-        session, request = self.session, self.session.request
+        session = self.session
+        request = self.session.request
         if request.credentials is not None:
             return
         # without a quorum the primary is alone, and the new nodes get the key with its accounts
@@ -346,8 +347,10 @@ class JoinContext:
 
     async def members(self, system: JetStream, wanted: Iterable[str] = ()) -> None:
         """Wait until all nodes, or the ``wanted``, are current in the meta group; restart a new one that is late."""
-        names, restarted = {*wanted} or {each.name for each in self.nodes}, False
-        leader, missing = None, names
+        names = {*wanted} or {each.name for each in self.nodes}
+        restarted = False
+        leader = None
+        missing = names
         async for attempt in poll(3 * _RESTART, _POLL):
             leader = await self.leader(system)
             missing = names - {leader.name, *leader.peers} if leader is not None else names
@@ -462,7 +465,8 @@ class JoinContext:
 
         Raises ``JoinFailed`` for a loss that the user has not confirmed.
         """
-        state, streams = await self.state(system), self.record.streams
+        state = await self.state(system)
+        streams = self.record.streams
         for loss in restart_losses(streams, state, cluster):
             if loss.key not in self.record.confirmed:
                 if loss.name not in self.confirmed:

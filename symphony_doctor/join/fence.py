@@ -29,7 +29,8 @@ def fenced(nodes: Sequence[PlannedNode], mark: str) -> tuple[PlannedNode, ...]:
 
 
 def _with_password(node: PlannedNode, password: str) -> PlannedNode:
-    text, file = node.after.nats or "", node.shell.path(NATS)
+    text = node.after.nats or ""
+    file = node.shell.path(NATS)
     if source_at(text, file, _AUTHORIZATION) is None:
         text = set_source(text, file, _AUTHORIZATION, f"{{ user: {_USER}, password: {password} }}")
     else:

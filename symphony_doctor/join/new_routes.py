@@ -28,7 +28,8 @@ async def load_routes(context: JoinContext) -> list[str]:
     """Restart the members that run with other routes, one at a time. Return those that the gate does not let stop."""
     async with context.system() as system:
         outdated = [node for node in context.nodes if node.is_member and await _has_other_routes(system, node)]
-    restarter, refused = context.restarter(), []
+    restarter = context.restarter()
+    refused = []
     # the doctor's own connections go to the primary
     for node in reversed(outdated):
         await context.session.diagnose()

@@ -112,18 +112,21 @@ async def plan_join(
     Only a replacement is planned in full without the system account. Afterwards the session has the state of the
     primary's cluster.
     """
-    files, access = await read_nodes(shells, addresses), session.request
+    files = await read_nodes(shells, addresses)
+    access = session.request
     needs_key = access.credentials is None
     if access.credentials is not None:
         state, leader, streams = await _primary(files[0], access, access.credentials, replaced)
     elif replaced:
-        state, streams = await _primary_from_files(files, session), ()
+        state = await _primary_from_files(files, session)
+        streams = ()
         leader = state if state.leader else None
     else:
         return JoinPlan(plan_nodes(files, members=await _stored_members(files)))
     members = frozenset((leader.name, *leader.peers)) if leader is not None else frozenset[str]()
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
-    size, inherits = 0, False
+    size = 0
+    inherits = False
     request = request_for(access, [each for each in nodes if each.is_member])
     session.request = replace(request, reads_meta_log=bool(replaced))
     cluster = await session.observe()
@@ -147,7 +150,8 @@ async def plan_join(
     known = {each.key for each in streams} | {*(stream_keys(cluster) if replaced else ())}
     held = {node.name: await _held(node, known, replaced) for node in nodes if not node.is_member}
     held = {name: count for name, count in held.items() if count}
-    replacement, losses = None, list[NamedLoss]()
+    replacement = None
+    losses = list[NamedLoss]()
     if replaced:
         await _must_resolve_routes(nodes)
         replacement, losses = plan_replacement(cluster, nodes, replaced, inherits=inherits, needs_key=needs_key)
@@ -202,7 +206,8 @@ async def _future_room(
     cluster: Cluster, nodes: Sequence[PlannedNode], streams: Sequence[StreamRecord], primary: ServerState
 ) -> Room:
     """Return the room of the cluster once all nodes run, before any stream gets replicas."""
-    now, grows = Room.of_cluster(cluster), bool(primary.leader)
+    now = Room.of_cluster(cluster)
+    grows = bool(primary.leader)
     names = {each.name for each in nodes if each.is_member}
     uses = [
         StreamUse.from_api(
@@ -261,7 +266,8 @@ async def _primary(
                 leader = replace(leader, peers=tuple(each for each in leader.peers if each not in dead))
             if leader is not None and len(leader.peers) < leader.size // 2:
                 # a leader notices only after a while that it has lost the quorum
-                state, leader = replace(state, leader=""), None
+                state = replace(state, leader="")
+                leader = None
             holders = (leader.name, *leader.peers) if leader is not None else (name,)
             return state, leader, await read_all_streams(system, holders)
     except RepairRefused as error:

@@ -39,7 +39,8 @@ class Replacement(Struct, frozen=True):
 
 def state_from_files(cluster: Cluster, greeting: Greeting) -> ServerState:
     """Return the primary's view of the meta group from its disk. With a quorum, the primary counts as the leader."""
-    name, peers = greeting.server_name, stored_peers(cluster)
+    name = greeting.server_name
+    peers = stored_peers(cluster)
     if not peers:
         raise UsageError(f"--replace: {name} is not in a cluster" if not greeting.cluster else _unreadable(name))
     up = {node.peer_name for node in voters(cluster)}

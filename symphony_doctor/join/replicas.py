@@ -106,7 +106,8 @@ class Replication:
         return found
 
     async def _scale_all(self, system: JetStream) -> list[str]:
-        context, wanted = self._context, replicas_wanted(len(self._context.nodes))
+        context = self._context
+        wanted = replicas_wanted(len(self._context.nodes))
         self.limited.clear()
         context.tell(f"Scaling each stream to {wanted} replicas")
         # clients create streams meanwhile, too
@@ -118,7 +119,8 @@ class Replication:
         found: list[str] = []
 
         async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:
-            account, ledger = own[0].account, ledger_of(client, system, len(context.nodes), context.tell)
+            account = own[0].account
+            ledger = ledger_of(client, system, len(context.nodes), context.tell)
             record = await take_record(ledger.account, account, await present(client, own), servers=ledger.servers)
             replicas = {each.name: each.config["num_replicas"] for each in record.streams}
 

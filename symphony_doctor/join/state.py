@@ -89,7 +89,8 @@ def _consumers(
 ) -> Iterator[ConsumerRecord]:
     known = {each.name: each for each in stream.consumers}
     for name in dict.fromkeys((*known, *stored)):
-        path, consumer = f"{_directory(stream)}/obs/{name}", known.get(name)
+        path = f"{_directory(stream)}/obs/{name}"
+        consumer = known.get(name)
         if path in changed:
             created, config = _decoded(path, metafiles[path])
             position = (
@@ -143,7 +144,8 @@ async def write_state(shell: NodeShell, folder: str, files: Mapping[str, bytes],
     with tarfile.open(fileobj=packed, mode="w") as archive:
         for path, content in files.items():
             member = tarfile.TarInfo(f"{GROUP}/{path}")
-            member.size, member.mode = len(content), 0o600
+            member.size = len(content)
+            member.mode = 0o600
             archive.addfile(member, io.BytesIO(content))
     script = (
         'set -e; umask 077; p="$1.part"; rm -rf -- "$p"; t=$p; while [ ! -e "${t%/*}/" ]; do t=${t%/*}; done; '

@@ -73,7 +73,8 @@ class Join:
     @property
     def is_before_start(self) -> bool:
         """Tell whether the files of the nodes are still to be written."""
-        phase, config = self.record.phase, self.context.primary.before.config
+        phase = self.record.phase
+        config = self.context.primary.before.config
         # without its cluster block, the primary may have run standalone since then
         is_outdated = phase is Phase.PREPARED and (config is None or config.cluster is None)
         return is_outdated or phase in {Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE}
@@ -99,7 +100,8 @@ class Join:
 
     async def _prepare(self) -> None:
         """Stop all nodes, copy the storage of the primary, and write the files of the cluster."""
-        context, primary = self.context, self.context.primary
+        context = self.context
+        primary = self.context.primary
         await context.stop(context.others)
         await self._take_back_earlier_release()
         await self._stop_primary()
@@ -133,7 +135,8 @@ class Join:
 
     async def _take_back_earlier_release(self) -> None:
         """Restore the primary's streams for a record of version 1, whose join may have let a server delete them."""
-        context, sealed = self.context, [each for each in self.record.kept if each.is_sealed]
+        context = self.context
+        sealed = [each for each in self.record.kept if each.is_sealed]
         if sealed or self.record.phase is Phase.ALONE:
             await context.stop((context.primary,))
             for each in sealed:
@@ -145,7 +148,9 @@ class Join:
 
     async def _stop_primary(self) -> None:
         """Stop the primary, and record the streams and consumers that it had at that moment."""
-        context, record, primary = self.context, self.record, self.context.primary
+        context = self.context
+        record = self.record
+        primary = self.context.primary
         for left in reversed(range(_STOP_ATTEMPTS)):
             if not await context.is_up() and record.digests is None:
                 await context.start((primary,))
@@ -167,7 +172,9 @@ class Join:
 
     async def _record_streams(self) -> None:
         """Record the streams of the primary, and back up those in memory."""
-        context, record, primary = self.context, self.record, self.context.primary
+        context = self.context
+        record = self.record
+        primary = self.context.primary
         async with context.system() as system:
             await context.verify_versions(system, (context.server_name,))
             # after an interruption, memory streams are frozen or exist only in their backups
@@ -184,7 +191,8 @@ class Join:
 
     async def _save_storage(self) -> None:
         """Copy the storage of the stopped primary."""
-        context, primary = self.context, self.context.primary
+        context = self.context
+        primary = self.context.primary
         store = f"{primary.before.store}/jetstream"
         # the primary may have run since an earlier copy
         saved = await _unused(primary, context.kept_storage(primary.before))
@@ -209,7 +217,8 @@ class Join:
 
     async def _verify_state(self, system: JetStream) -> None:
         """Raise ``JoinFailed`` unless a stream shows that the servers use the first state."""
-        context, stored = self.context, [each for each in self.record.streams if each.is_file]
+        context = self.context
+        stored = [each for each in self.record.streams if each.is_file]
         known: list[bool] = []
 
         async def work(client: JetStream, own: Iterable[StreamRecord]) -> None:
@@ -268,7 +277,8 @@ class Join:
 
     async def _get_system_account(self) -> None:
         """Get the system account and record the streams, if the plan was made without it."""
-        context, record = self.context, self.record
+        context = self.context
+        record = self.record
         await context.get_system_account(key_node(context.nodes, inherits=record.inherits))
         is_early = record.phase is (Phase.CONFIGURED if record.grows else Phase.RECORDED)
         if record.replaced and not record.streams and is_early:

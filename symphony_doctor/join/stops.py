@@ -37,6 +37,7 @@ def stranded(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -
     members = {name for name, account in accounts if account == configured_system_account(own)}
     named = [(node, node.server_name.value) for node in cluster.nodes if isinstance(node.server_name, Seen)]
     staying = [name for node, name in named if node.is_up and name not in dict(accounts)]
-    gate, leaving = Gate(cluster), [node.name for node, name in named if name in members]
+    gate = Gate(cluster)
+    leaving = [node.name for node, name in named if name in members]
     is_lost = staying and gate.has_quorum and any(each.ground is Ground.QUORUM for each in gate.objections(leaving))
     return staying if is_lost else []

@@ -34,7 +34,8 @@ _NEW_ROUTES: Final = "At the end, the nodes whose routes have changed restart, o
 
 def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
     """Yield the lines of the plan for display. Only paths exceed 80 columns."""
-    first, others = plan.nodes[0], plan.nodes[1:]
+    first = plan.nodes[0]
+    others = plan.nodes[1:]
     names = ", ".join(each.name for each in others if not each.is_member)
     what = "gets more nodes" if plan.grows else "becomes a cluster"
     if plan.replacement is not None:
@@ -65,7 +66,8 @@ def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
 
 
 def _data_lines(plan: JoinPlan) -> Iterator[str]:
-    first, streams = plan.nodes[0].name, with_own_data(plan.streams)
+    first = plan.nodes[0].name
+    streams = with_own_data(plan.streams)
     consumers = sum(each.is_durable for stream in streams for each in stream.consumers)
     accounts = len({each.account for each in streams})
     size = f" ({size_words(plan.size)})" if plan.size else ""
@@ -84,7 +86,8 @@ def _data_lines(plan: JoinPlan) -> Iterator[str]:
 
 
 def _replacement_lines(plan: JoinPlan, replacement: Replacement) -> Iterator[str]:
-    first, key_node = plan.nodes[0].name, replacement.key_node
+    first = plan.nodes[0].name
+    key_node = replacement.key_node
     new = [node.name for node in plan.nodes if not node.is_member]
     steps = []
     if key_node:
@@ -157,7 +160,8 @@ def _numbered(*steps: str) -> Iterator[str]:
 
 
 def _memory_lines(plan: JoinPlan) -> Iterator[str]:
-    state, cluster = plan.state, plan.nodes[0].network.cluster_name
+    state = plan.state
+    cluster = plan.nodes[0].network.cluster_name
     names = [each.name for each in volatile(plan.streams) if state is not None and not obstacle(each, state, cluster)]
     if names:
         yield from wrapped(

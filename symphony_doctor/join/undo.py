@@ -111,7 +111,8 @@ async def withdraw(context: JoinContext) -> None:
 
 async def _concentrate(context: JoinContext, system: JetStream) -> None:
     """Scale each stream with data to one replica on the primary, and record the streams."""
-    name, count = context.primary.name, len(context.nodes)
+    name = context.primary.name
+    count = len(context.nodes)
     every = await context.streams(system)
     for account, why in (await context.blocked_accounts(system, every)).items():
         raise JoinFailed(f"no credentials for account {account}: {why}. Use --temporary-keys or --repair-creds FILE")
@@ -149,14 +150,16 @@ async def _concentrate(context: JoinContext, system: JetStream) -> None:
         await _must_agree(ledger, record, names)
 
     await context.in_accounts(system, streams, work, count)
-    context.record.streams, context.record.carried = await _moved(context, system, {each.key for each in streams}), ()
+    context.record.streams = await _moved(context, system, {each.key for each in streams})
+    context.record.carried = ()
 
 
 async def _moved(
     context: JoinContext, system: JetStream, keys: Collection[tuple[str, str]]
 ) -> tuple[StreamRecord, ...]:
     """Wait until only the primary has these streams and their consumers, and return all streams."""
-    name, elsewhere = context.primary.name, list[str]()
+    name = context.primary.name
+    elsewhere = list[str]()
     async for _ in poll(_MOVED, _POLL):
         every = await context.streams(system)
         elsewhere = [each.name for each in every if each.key in keys and _holders(each) != {name}]
@@ -220,7 +223,8 @@ def _has_streams(node: PlannedNode, count: int) -> str:
 
 async def stop_clustered_primary(context: JoinContext) -> None:
     """Stop the primary if it may have run clustered, and restore the streams that a cluster deleted."""
-    record, primary = context.record, context.primary
+    record = context.record
+    primary = context.primary
     if await context.is_up():
         async with context.system() as system:
             if record.phase is Phase.RECORDED or not (await context.state(system)).is_clustered:

@@ -80,7 +80,8 @@ async def request(
     client: Client, subject: str, body: Config | None = None, *, within: float = 10.0, attempt: float = _ATTEMPT
 ) -> Config:
     """Ask the JetStream API, again while the answer is that of a cluster still waking up."""
-    last, data = "no response", json.dumps(body).encode() if body is not None else b""
+    last = "no response"
+    data = json.dumps(body).encode() if body is not None else b""
     async for _ in poll(within, _RETRY):
         try:
             message = await client.request(f"$JS.API.{subject}", data, timeout=attempt)

@@ -125,13 +125,15 @@ async def until(
 
     It is given up after ``within`` seconds, or where it has the same complaint for ``stuck`` seconds.
     """
-    last, since = None, 0.0
+    last = None
+    since = 0.0
     attempts = poll(within, every)
     async for attempt in attempts:
         if (complaint := await condition()) is None:
             return
         if complaint != last:
-            last, since = complaint, attempt.waited
+            last = complaint
+            since = attempt.waited
         if attempt.waited - since > stuck:
             break
     raise LabError(f"not within {attempts.waited:.0f} s: {last}")

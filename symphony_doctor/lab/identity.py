@@ -146,7 +146,8 @@ def _mirror_exports() -> list[dict[str, str]]:
 
 def mirror_imports(user_key: str, symphony_key: str) -> list[dict[str, str]]:
     """Return the imports by which a user account mirrors the system buckets."""
-    service, local = {"account": symphony_key, "type": "service"}, f"{MIRROR_API}.CONSUMER.>"
+    service = {"account": symphony_key, "type": "service"}
+    local = f"{MIRROR_API}.CONSUMER.>"
     return [
         {"name": "mirror-consumers", "subject": "$JS.API.CONSUMER.>", "local_subject": local, **service},
         {"name": "mirror-flow-control", "subject": "$JS.FC.>", **service},

@@ -68,7 +68,8 @@ def read_address(directory: Path, name: str) -> NodeAddress:
         config = parse((directory / NATS_CONFIG).read_bytes(), NATS_CONFIG, read_include=_no_include, environment={})
         found = nats_settings(config, NATS_CONFIG, _no_token, _no_token, lambda *_: ("", True))
         routes = found.cluster.listen if found.cluster else None
-        client, websocket = found.client, found.websocket
+        client = found.client
+        websocket = found.websocket
         if client is None or websocket is None:
             raise LabError(f"{directory}: {NATS_CONFIG} has no client and WebSocket port")
         ui_port = int(ports["uiport"])

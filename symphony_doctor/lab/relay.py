@@ -61,8 +61,10 @@ class Relay(Struct, frozen=True):
                 # a probe only looks: it sees an ordinary route port
                 writer.write(greeting)
                 await writer.drain()
-                hello, greeting = await reader.readline(), b""
-            dialer, blocked = _dialer(hello), await _server_id(self.blocked)
+                hello = await reader.readline()
+                greeting = b""
+            dialer = _dialer(hello)
+            blocked = await _server_id(self.blocked)
             # who cannot be told apart from the one that is cut off is not let through; it dials again
             if dialer is None or blocked is None or dialer == blocked:
                 return

@@ -87,7 +87,8 @@ class LabServers:
         await processes.stop([*owned, *state.helpers])
         for node in state.nodes:
             # A relay that stood before the node is gone: it listens at its own place again.
-            node.process, node.arguments = None, ()
+            node.process = None
+            node.arguments = ()
         state.helpers.clear()
         self.save()
 

@@ -62,7 +62,8 @@ def block_lines(blocks: Iterable[Block]) -> Iterator[str]:
 
 def _parts(commands: list[Command], *, in_order: bool) -> list[_Part]:
     parts: list[_Part] = []
-    heading, login = "", None
+    heading = ""
+    login = None
     for command in _possible(commands) if in_order else commands:
         node = () if command.node is None else (command.node,)
         hosts = () if command.is_here else node

@@ -277,7 +277,8 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
             return False
         if isinstance(self.nats_config, Missing) or isinstance(other.nats_config, Missing):
             return False
-        mine, theirs = self.nats_config.value.client, other.nats_config.value.client
+        mine = self.nats_config.value.client
+        theirs = other.nats_config.value.client
         return mine is not None and theirs is not None and mine.port != theirs.port
 
     @property

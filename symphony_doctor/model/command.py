@@ -170,7 +170,8 @@ def command_of(text: str) -> Command:
         return Command((text,))
     try:
         lexer = shlex.shlex(text)
-        lexer.whitespace_split, lexer.commenters = True, ""
+        lexer.whitespace_split = True
+        lexer.commenters = ""
         if any(map(_SYNTAX.fullmatch, lexer)):
             return Command((text,), withheld="it contains shell syntax")
         return Command(tuple(shlex.split(text)))

@@ -74,7 +74,8 @@ class Copies:
     """The copies of all streams of a cluster. Each value is computed on first use."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._samples = cluster, CopySamples(cluster)
+        self._cluster = cluster
+        self._samples = CopySamples(cluster)
 
     def of(self, stream: Stream) -> dict[str, Copy]:
         """Return the known copies of a stream by node, from the servers or else from the disks."""
@@ -113,9 +114,11 @@ class Copies:
             stream = self._cluster.stream(*key)
             if stream is None:
                 continue
-            comparison, is_known = self._samples.comparison(stream), True
+            comparison = self._samples.comparison(stream)
+            is_known = True
             for discarded, kept in self._replacements(stream, every):
-                own, other = comparison.copies.get(discarded), comparison.copies.get(kept or "")
+                own = comparison.copies.get(discarded)
+                other = comparison.copies.get(kept or "")
                 if own is not None and own.is_empty:
                     gaining.update(() if other is None or other.is_empty else (discarded,))
                 elif kept is None:
@@ -134,7 +137,8 @@ class Copies:
 
     def _replacements(self, stream: Stream, discards: list[Discard]) -> Iterator[tuple[str, str | None]]:
         """Yield pairs of a node that discards its copy and a node whose copy can replace it (``None`` if none can)."""
-        holders, leader = self._holders(stream), self._samples.leader(stream)
+        holders = self._holders(stream)
+        leader = self._samples.leader(stream)
         leaving = {each.node for each in discards}
         for each in discards:
             if each.node is None:
@@ -173,7 +177,8 @@ class Copies:
         return vote.is_contested and any(copy.node not in voted for copy, _ in followers)
 
     def _vote(self, stream: Stream) -> Vote | None:
-        comparison, leader = self._samples.comparison(stream), self._samples.leader(stream)
+        comparison = self._samples.comparison(stream)
+        leader = self._samples.leader(stream)
         voters = self._voters(stream, comparison)
         # all pairs: a leader that responds late can seem to agree with two replicas that differ
         if not any(comparison.differs(one, other) for one, other in combinations(voters, 2)):

@@ -156,7 +156,8 @@ class Comparison(Struct, frozen=True):
         if is_other_history(one, other) or (is_final and _end_differently(one, other)):
             return Relation.DIVERGED
         if self._is_in_motion(one, other):
-            lacks, may_lack = self._has_lost(one, other), self._may_have_lost(one, other)
+            lacks = self._has_lost(one, other)
+            may_lack = self._may_have_lost(one, other)
         else:
             may_lack = self._is_short(one, other)
             is_unexplained = is_final or one.last < other.last or self._has_more_gaps(one, other)
@@ -264,7 +265,8 @@ class Comparison(Struct, frozen=True):
 
     def _may_have_lost(self, one: Copy, other: Copy) -> bool:
         """Tell whether the two numbers that only grow leave a doubt, while clients write."""
-        mine, theirs = self.earlier(one) or one, self.earlier(other) or other
+        mine = self.earlier(one) or one
+        theirs = self.earlier(other) or other
         has_gap = self.removals.is_ordered and self.has_removed_more(one, other)
         return has_gap or one.last < theirs.last or mine.removed > other.removed
 
@@ -273,7 +275,8 @@ class Comparison(Struct, frozen=True):
         # a deletion may not have reached a replica yet, but no later message can overtake it
         if self.removals.is_ordered and one.last < other.last and self.has_removed_more(one, other):
             return True
-        mine, theirs = self.earlier(one), self.earlier(other)
+        mine = self.earlier(one)
+        theirs = self.earlier(other)
         if mine is None or theirs is None:
             return False
         if self.seconds >= REPLICATION and mine.last == one.last < theirs.last:

@@ -27,7 +27,8 @@ class CopySamples:
     """The copies by node name. ``node_names`` has these by server name, and ``server_names`` the reverse."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, nodes = cluster, cluster.nodes
+        self._cluster = cluster
+        nodes = cluster.nodes
         self.earlier = CopySamples(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
         self.node_names = {node.peer_name: node.name for node in nodes}
         self.server_names = {node.name: node.peer_name for node in nodes}
@@ -35,7 +36,9 @@ class CopySamples:
 
     def comparison(self, stream: Stream) -> Comparison:
         """Return the comparison of a stream's copies."""
-        copies, removals, state = self.of(stream), Removals.of(stream.config), stream.state
+        copies = self.of(stream)
+        removals = Removals.of(stream.config)
+        state = stream.state
         if self.earlier is None:
             started = (state.created_at, state.led_since) if state else ()
             changed_at = max((0.0, *started, *(each.last_at for each in copies.values())))
@@ -48,7 +51,8 @@ class CopySamples:
     def of(self, stream: Stream) -> dict[str, Copy]:
         """Return the known copies of a stream, from the servers or else from the disks."""
         found = dict(self.stored.get((stream.account, stream.name), {}))
-        leader, states = self.leader(stream), dict(self.reported(stream.account, stream.name))
+        leader = self.leader(stream)
+        states = dict(self.reported(stream.account, stream.name))
         current: set[str | None] = set()
         if leader and stream.state is not None:
             states[leader] = stream.state

@@ -36,7 +36,8 @@ class Version1Arguments(StructMeta):
 
     def __call__(cls, *values: Any, **named: Any) -> Any:  # noqa: ANN401, N805 - a metaclass
         """Create a value. Positional arguments have the order of the version that the caller's module declares."""
-        fields, inserted = cls.__struct_fields__, _INSERTED.get(cls.__name__)
+        fields = cls.__struct_fields__
+        inserted = _INSERTED.get(cls.__name__)
         is_ambiguous = inserted is not None and not inserted.isdisjoint(fields[: len(values)])
         if inserted and is_ambiguous and declared_version(sys._getframe(1).f_globals) == 1:  # noqa: SLF001 - the caller
             order = [each for each in fields if each not in inserted][: len(values)]

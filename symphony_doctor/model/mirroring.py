@@ -55,7 +55,8 @@ class Origins:
 
     def of(self, mirror: Stream) -> tuple[Stream, ...]:
         """Return the streams that can be the origin of a mirror: several accounts can export one of that name."""
-        name, api = mirror.config.mirror or "", setting(mirror.config, "mirror.external.api")
+        name = mirror.config.mirror or ""
+        api = setting(mirror.config, "mirror.external.api")
         if not api:
             return tuple(filter(None, [self._cluster.stream(mirror.account, name)]))
         if api.startswith("$JS."):

@@ -62,7 +62,8 @@ class _Current:
 @contextmanager
 def launched_by(launcher: Launcher) -> Iterator[None]:
     """Write commands with ``launcher`` until the block ends."""
-    before, _Current.launcher = _Current.launcher, launcher
+    before = _Current.launcher
+    _Current.launcher = launcher
     try:
         yield
     finally:
@@ -72,7 +73,8 @@ def launched_by(launcher: Launcher) -> Iterator[None]:
 @contextmanager
 def carrying(**options: object) -> Iterator[None]:
     """Set fields of ``Carried`` until the block ends."""
-    before, _Current.carried = _Current.carried, replace(_Current.carried, **options)
+    before = _Current.carried
+    _Current.carried = replace(_Current.carried, **options)
     try:
         yield
     finally:
@@ -93,7 +95,8 @@ def launcher() -> Launcher:
 
 def for_this_shell(words: tuple[str, ...]) -> tuple[str, ...]:
     """Return a command as the user must type it. Only its first words change."""
-    current, carried = _Current.launcher, _Current.carried
+    current = _Current.launcher
+    carried = _Current.carried
     if carried.reads_bundles and not {"--bundle", "checks"} & set(words):
         return words
     match words:

@@ -65,7 +65,8 @@ class PlannedStep(Struct, frozen=True):
     @property
     def changes(self) -> tuple[str, ...]:
         """Return the changes of the step, with the names that its backups will have."""
-        unnumbered, numbered = Aside("").marked(UNNUMBERED), Aside("").marked(self.id)
+        unnumbered = Aside("").marked(UNNUMBERED)
+        numbered = Aside("").marked(self.id)
         return tuple(change.replace(unnumbered, numbered) for change in self.step.changes)
 
 

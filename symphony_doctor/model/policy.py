@@ -13,7 +13,8 @@ SYSTEM_BUCKETS = (
 )
 """The seven buckets of the Symphony account (specification, ``What Is Replicated``)."""
 
-_THREE, _FIVE = 3, 5
+_THREE = 3
+_FIVE = 5
 
 
 def replicas_wanted(nodes: int) -> int:

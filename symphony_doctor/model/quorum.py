@@ -70,7 +70,8 @@ def has_gateways(cluster: Cluster) -> bool:
 
 def _with_remote(cluster: Cluster, quorum: Quorum, view: MetaView, *, is_leader: bool) -> Quorum:
     """Return the quorum of a cluster with gateways, whose further peers are not removed nodes."""
-    remote, active = quorum.removed, _active(view, is_leader=is_leader)
+    remote = quorum.removed
+    active = _active(view, is_leader=is_leader)
     if not view.replicas:
         # older followers list the peers only in RAFTZ, without their state: a leader shows that enough are up
         groups = (node.meta_group.value for node in cluster.nodes if isinstance(node.meta_group, Seen))

@@ -34,7 +34,9 @@ class Reason(StrEnum):
     def __new__(cls, value: str, state: State, pattern: str) -> Self:
         """Create a reason with its stored ``value``, its ``state`` and the ``pattern`` of its sentence."""
         reason = str.__new__(cls, value)
-        reason._value_, reason.state, reason.pattern = value, state, pattern
+        reason._value_ = value
+        reason.state = state
+        reason.pattern = pattern
         return reason
 
     REFUSED = "connection refused", State.UNREACHABLE, "{where} refuses connections"

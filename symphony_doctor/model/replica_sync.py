@@ -48,7 +48,8 @@ class ReplicaSync:
     """The replicas of every stream in a cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._samples = cluster, CopySamples(cluster)
+        self._cluster = cluster
+        self._samples = CopySamples(cluster)
 
     def group(self, stream: Stream, stopping: Collection[str]) -> Group | None:
         """Return the replicas of a stream before some servers stop; ``None`` if no leader reports them."""
@@ -57,7 +58,8 @@ class ReplicaSync:
         if stream.config.num_replicas == 1 and not stream.state.replicas:
             alone = frozenset((stream.state.leader,))
             return Group(1, alone, alone)
-        states, earlier = self._samples.by_server(stream.account, stream.name), self._samples.earlier
+        states = self._samples.by_server(stream.account, stream.name)
+        earlier = self._samples.earlier
         # a server that has just started calls itself the leader, without followers
         leaders = (stream.state, *(each for name, each in states.items() if each.leader == name))
         leader = next((each for each in leaders if each.replicas), stream.state)
@@ -84,7 +86,8 @@ class ReplicaSync:
         empty = {name: Copy(name, 0, 0.0, 0) for name in (members & self._complete) - states.keys()}
         if not empty and len({(each.messages, each.last_sequence) for each in states.values()}) <= 1:
             return {}  # nearly always
-        comparison, servers = self._samples.comparison(stream), self._samples.server_names
+        comparison = self._samples.comparison(stream)
+        servers = self._samples.server_names
         nodes = (name for name, _ in self._samples.reported(stream.account, stream.name))
         copies = {servers[name]: comparison.copies[name] for name in nodes if servers[name] in members}
         newest = max((copies | empty).values(), key=lambda each: each.last)

@@ -14,7 +14,8 @@ _ONE_TOKEN = re.compile(r"\$\d+|\{\{\s*(?:wildcard|partition)\s*\([^)]*\)\s*\}\}
 
 def overlap(one: str, other: str) -> bool:
     """Tell whether some subject matches both patterns."""
-    mine, theirs = one.split("."), other.split(".")
+    mine = one.split(".")
+    theirs = other.split(".")
     for left, right in zip(mine, theirs, strict=False):
         if ">" in (left, right):
             return True
@@ -25,7 +26,8 @@ def overlap(one: str, other: str) -> bool:
 
 def covers(pattern: str, other: str) -> bool:
     """Tell whether ``pattern`` matches every subject that ``other`` matches."""
-    mine, theirs = pattern.split("."), other.split(".")
+    mine = pattern.split(".")
+    theirs = other.split(".")
     for left, right in zip(mine, theirs, strict=False):
         if left == ">":
             return True

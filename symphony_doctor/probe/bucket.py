@@ -111,7 +111,8 @@ class Bucket:
 
     def __init__(self, name: str, replicas: int) -> None:
         self.result = ProbeBucket(name, replicas)
-        self._name, self._stream = name, f"KV_{name}"
+        self._name = name
+        self._stream = f"KV_{name}"
         self._replies = False
         self._creation: asyncio.Task[None] | None = None
         self._may_exist = False
@@ -141,7 +142,8 @@ class Bucket:
                 if failure is None or failure.reason is not Reason.ACCOUNT_LIMIT or not attempt.reserve_retry():
                     return
                 # another probe may hold the last stream that the account allows, or have released it just now
-                was_shared, is_shared = is_shared, await self._sweep(client)
+                was_shared = is_shared
+                is_shared = await self._sweep(client)
                 if not (was_shared or is_shared):
                     return
         except StepError as error:
@@ -160,7 +162,8 @@ class Bucket:
         """Read a key as client libraries do: from any replica, which can be a moment behind."""
 
         async def get() -> None:
-            subject, value = f"{_API}DIRECT.GET.{self._stream}.$KV.{self._name}.{key}", self._value(key)
+            subject = f"{_API}DIRECT.GET.{self._stream}.$KV.{self._name}.{key}"
+            value = self._value(key)
             reply = await client.request(subject, is_final=lambda each: each.data == value)
             if reply.data != value:
                 why = "an error: no responders" if reply.status == NO_RESPONDERS else "another value, or none"

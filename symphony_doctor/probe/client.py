@@ -131,7 +131,9 @@ class Client:
                 elif is_final(reply):
                     return reply
                 else:
-                    last, attempt.every, pause = reply, pause, 2 * pause
+                    last = reply
+                    attempt.every = pause
+                    pause = 2 * pause
         if last is None:
             raise StepError(self._timeout("without a response"), is_fault=True)
         return last
@@ -280,7 +282,8 @@ class Client:
             text = " ".join(words).strip("'")[:200]
             self._lose(text, is_fault=not is_limit_of_user(text))
         elif kind in {"MSG", "HMSG"}:
-            size, header_size = int(words.pop()), int(words.pop()) if kind == "HMSG" else 0
+            size = int(words.pop())
+            header_size = int(words.pop()) if kind == "HMSG" else 0
             if not 0 <= header_size <= size <= _LARGEST_MESSAGE:
                 raise ValueError(size)
             content = await self._take(size + 2)

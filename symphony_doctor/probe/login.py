@@ -58,7 +58,8 @@ async def further_servers(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, 
         return []
 
     async def greetings(addresses: Sequence[Address], within: float) -> dict[Address, Greeting]:
-        own, deadline = (tls.certificate, tls.key) if tls.certificate else None, Deadline.after(within)
+        own = (tls.certificate, tls.key) if tls.certificate else None
+        deadline = Deadline.after(within)
         answers = await asyncio.gather(*(greet(each.host, each.port, deadline, own) for each in addresses))
         found = zip(addresses, (each.greeting for each in answers), strict=True)
         return {address: each.value for address, each in found if isinstance(each, Seen)}
@@ -97,8 +98,12 @@ class Logins:
         seconds: float,
         stack: contextlib.AsyncExitStack,
     ) -> None:
-        self._cluster, self._user, self._tls, self._pods = cluster, user, tls, pods
-        self._seconds, self._stack = seconds, stack
+        self._cluster = cluster
+        self._user = user
+        self._tls = tls
+        self._pods = pods
+        self._seconds = seconds
+        self._stack = stack
         self._nodes = {server: node.name for node in cluster.nodes for server in _server_ids(node)}
 
     async def to_node(self, node: Node) -> tuple[ProbeClient, Client | None]:
@@ -157,7 +162,8 @@ class Logins:
 
     async def _open_node(self, node: Node, address: str, deadline: Deadline) -> tuple[Channel, float]:
         """Return a connection that the node has greeted, and the seconds until then. Raises ``StepError``."""
-        place, tls = route_address(address), self._tls
+        place = route_address(address)
+        tls = self._tls
         if place is None:
             raise StepError(Missing.of(Reason.INVALID_HOST, address), is_fault=False)
         pod = self._pods.get(node.name)

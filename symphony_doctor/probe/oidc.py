@@ -68,7 +68,8 @@ async def discover(provider: OidcProvider, authority: Path | None, seconds: floa
     host = urlsplit(provider.url).hostname or ""
     if _is_example(host):
         return replace(provider, fetch=ProbeStep(failure=Missing.of(Reason.NOT_READ, host, "is an example name")))
-    deadline, began = Deadline.after(seconds), time.perf_counter()
+    deadline = Deadline.after(seconds)
+    began = time.perf_counter()
     try:
         document = await _fetch(provider.url, authority, deadline)
     except StepError as error:
@@ -119,7 +120,8 @@ async def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Docum
 
     for _ in range(MAX_REDIRECTS + 1):
         response = await _get(urlsplit(url), authority, deadline)
-        status, location = response.status, response.headers.get("location")
+        status = response.status
+        location = response.headers.get("location")
         if status not in REDIRECTS or not location:
             break
         url = urljoin(url, location)
@@ -146,5 +148,6 @@ async def _get(url: SplitResult, authority: Path | None, deadline: Deadline) -> 
     if url.scheme == "https":
         # reading the system's CAs must not delay the other steps, which are timed
         tls = await run_in_thread(partial(client_context, authority, trusts_system=True), deadline)
-    port, path = url.port or (443 if tls else 80), f"{url.path}?{url.query}" if url.query else url.path
+    port = url.port or (443 if tls else 80)
+    path = f"{url.path}?{url.query}" if url.query else url.path
     return await get(url.hostname or "", port, path, deadline, most=LARGEST_DOCUMENT + 1, tls=tls)

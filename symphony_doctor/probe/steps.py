@@ -17,7 +17,8 @@ from symphony_doctor.probe.login import Logins
 from symphony_doctor.sources.path_targets import Target
 from symphony_doctor.sources.progress import ProgressControl
 
-_NEXT_LOGIN, _NEXT_STEP = 0.5, 0.02
+_NEXT_LOGIN = 0.5
+_NEXT_STEP = 0.02
 
 
 class Prober:

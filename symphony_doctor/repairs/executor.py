@@ -127,7 +127,8 @@ def _uncovering(steps: Sequence[Step], before: Report, former: Cluster) -> Calla
     directories = {node.directory for node in former.nodes if node.name in untouched} - {None}
 
     def is_uncovered(found: ReportedFinding, cluster: Cluster) -> bool:
-        subject, nodes = found.finding.subject, found.finding.nodes
+        subject = found.finding.subject
+        nodes = found.finding.nodes
         if subject.kind == "stream" and former.stream(subject.account or "", subject.name) is None:
             return True
         # a node without files is named after its host, until a peer that has started reports its server name
@@ -257,7 +258,8 @@ class Executor(Struct, frozen=True):
     async def _take(self, batch: Sequence[PlannedStep], *, is_proven: bool) -> dict[str, Outcome]:
         """Apply the steps that are still valid, and return their outcomes."""
         outcomes: dict[str, Outcome] = {}
-        report, cluster = self.session.report, self.session.cluster
+        report = self.session.report
+        cluster = self.session.cluster
         ready = []
         findings = {each.id: each for each in report.findings}
         refusals = {planned.id: self._changed(planned, findings.get(planned.finding), cluster) for planned in batch}
@@ -339,7 +341,8 @@ class Executor(Struct, frozen=True):
     async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster) -> ledger.Ledger:
         access = together([Access(each["account"], ledger.subjects(each["stream"])) for each in steps])
         client = await self._log_in(stack, access, cluster, _SCALING_LASTS)
-        servers, system = None, system_account(cluster)
+        servers = None
+        system = system_account(cluster)
         if system is not None and self.repair_access.has_key(system, cluster):
             user = await self._log_in(stack, Access(system, ledger.SYSTEM_SUBJECTS), cluster, _SCALING_LASTS)
             seconds = max(self.session.request.seconds, _ALL_STREAMS)
@@ -364,7 +367,8 @@ class Executor(Struct, frozen=True):
     async def _attempt(
         self, planned: PlannedStep, client: JetStream | None, guard: ScalingGuard | None
     ) -> _Made | Outcome:
-        step, action_io = planned.step, self._action_io(client, self._record(planned))
+        step = planned.step
+        action_io = self._action_io(client, self._record(planned))
         self.session.dialogue.warn(f"{planned.id}: {step.title} ...")
 
         try:
@@ -464,7 +468,9 @@ class Executor(Struct, frozen=True):
 
         Raises ``RepairRefused`` if none can be undone.
         """
-        first, cluster, journal = step_of(steps[0][0]), self.session.cluster, self.session.journal
+        first = step_of(steps[0][0])
+        cluster = self.session.cluster
+        journal = self.session.journal
         action = self.actions.get(first.action)
         if action is None or (put_back := action.undo) is None:
             raise RepairRefused(action.why_no_undo if action else f"unknown action {first.action}")
@@ -475,7 +481,8 @@ class Executor(Struct, frozen=True):
         turns = asyncio.Semaphore(AT_ONCE)
 
         async def one(entry: Entry, before: Entry) -> Undone:
-            step, number = step_of(entry), f"undo-{entry.step}-{secrets.token_hex(2)}"
+            step = step_of(entry)
+            number = f"undo-{entry.step}-{secrets.token_hex(2)}"
             record = journal.step_of_action(number, replace(step, title=f"undo {entry.step}"), entry.finding)
             action_io = self._action_io(client, record, before.before["nodes"] if step.action == PROCEDURE else ())
             async with turns:

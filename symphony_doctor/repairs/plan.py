@@ -221,7 +221,8 @@ def _not_here(name: str, cluster: Cluster) -> str:
 def _unchangeable(step: Step, cluster: Cluster) -> str:
     """Return why the file of a step cannot be changed in its container."""
     parameters = dict(step.parameters)
-    node, path = cluster.node(parameters.get("node", "")), split_location(parameters.get("path", ""))[1]
+    node = cluster.node(parameters.get("node", ""))
+    path = split_location(parameters.get("path", ""))[1]
     if node is None or not path or not is_in_container(node) or not isinstance(node.pod, Seen):
         return ""
     return why_unchangeable(node.pod.value, path)

@@ -54,7 +54,8 @@ class ScalingGuard:
             for each in await replace(self.ledger, seconds=_AGREE).compare(self._record_of([before]), {}):
                 if each.leader_lacks or (each.server and each.kind is Kind.UNKNOWN):
                     raise RepairRefused(f"{each.text}. Only the leader's copy is sure to stay")
-        self._before[stream], self._replicas[stream] = before, replicas
+        self._before[stream] = before
+        self._replicas[stream] = replicas
 
     def copied_from(self, stream: str, server: str) -> None:
         """Note that one server's copy has replaced all others, so the ledger may repeat that."""
@@ -77,7 +78,8 @@ class ScalingGuard:
             back = [each for each, is_back in zip(changed, results, strict=True) if is_back]
             left = await self.ledger.compare(self._record_of(back), {}) if back else []
             for each in back:
-                cause, had = audits[each.name].words, each.config["num_replicas"]
+                cause = audits[each.name].words
+                had = each.config["num_replicas"]
                 words = f"{cause}; the stream has {had} replica{'s' if had != 1 else ''} again"
                 if still := self._audit_of(_concerning(left, each.name)).differences:
                     audits[each.name] = Audit(f"{words}, but {still[0]}", still)
@@ -109,7 +111,8 @@ class ScalingGuard:
 
         Return true if done.
         """
-        had, kinds = before.config["num_replicas"], {each.kind for each in found}
+        had = before.config["num_replicas"]
+        kinds = {each.kind for each in found}
         if had >= self._replicas[before.name] or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
             return False
         try:

@@ -63,12 +63,17 @@ class StepIO(ActionRequests):
     ) -> None:
         super().__init__(client, change.session.request.seconds, self._must_have_begun)
         self.has_begun = False
-        self._change, self._access, self._record, self._join, self._compose = change, access, record, join, compose
+        self._change = change
+        self._access = access
+        self._record = record
+        self._join = join
+        self._compose = compose
         own = (Path(each) for each in access.resolvers if not split_location(each)[0])
         folders = (*access.directories.values(), record.journal.directory, *own)
         self._folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
         self._planned = Gate(change.session.cluster, is_preview=True)
-        self._together, self._stopped = together, set[str]()
+        self._together = together
+        self._stopped = set[str]()
 
     @property
     def now(self) -> float:
@@ -119,7 +124,8 @@ class StepIO(ActionRequests):
 
     async def until_healthy(self, codes: Sequence[str], seconds: float, node: str = "") -> None:
         """Wait until the checks with these codes find nothing, or nothing on one ``node``."""
-        session, start = self._change.session, polling.now()
+        session = self._change.session
+        start = polling.now()
 
         def problem(report: Report) -> str:
             # some checks are skipped during an election

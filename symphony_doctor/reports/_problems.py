@@ -282,7 +282,8 @@ def foremost(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
     Only what is safe is left out, and never a part of what one finding needs.
     """
     shown: list[Repair] = []
-    length, left = 0, 0
+    length = 0
+    left = 0
     offered: set[str] = set()
     for repair in repairs:
         if repair.caution or not repair.is_first:

@@ -208,7 +208,8 @@ def _verdict(report: Report) -> Verdict:
         start = "" if report.is_narrowed else "No problem found, but not everything was checked: "
         start = "The diagnosis is incomplete: " if report.has_unread_config else start
         if (rest := counts(_needed(report), "check")) in doubts:
-            checks, doubts = counts(report.applicable, "check"), [each for each in doubts if each != rest]
+            checks = counts(report.applicable, "check")
+            doubts = [each for each in doubts if each != rest]
         text = ". ".join([f"{start}{checks}{muted_words(report)}", *doubts])
         return Verdict(text, severity, proven=doubts == [_NARROWED] and not has_skipped, has_skipped=has_skipped)
     skipped = f", {idle} skipped" if idle else ""

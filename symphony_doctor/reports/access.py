@@ -50,7 +50,8 @@ def access_page(cluster: Cluster, report: Report, checks: tuple[Check, ...], *, 
     heading = f"Access to {one_line(cluster.name) or 'an unnamed cluster'}, {plural(cluster.size, 'node')}"
     lines = [heading, *means, "", *_table(cluster), *_reasons(cluster, columns)]
     blind = {result.code for result in report.applicable if result.status is Status.SKIPPED}
-    seeing, partly = len(report.applicable) - len(blind), sum(bool(each.passed_on) for each in report.applicable)
+    seeing = len(report.applicable) - len(blind)
+    partly = sum(bool(each.passed_on) for each in report.applicable)
     some = f", and {partly} more on some nodes" if partly else ""
     lines += ["", f"{seeing} of {plural(len(report.applicable), 'check')} can run{some}"]
     for hint, codes in _blind(cluster, [check for check in checks if check.code in blind]):

@@ -488,7 +488,8 @@ def _probe(results: ProbeResults) -> ProbeV1:
         steps = step(each.login), named(each.messages), step(each.write), step(each.read)
         return ProbeClientV1(writable(each.name), each.is_public, writable(each.node) or None, *steps)
 
-    bucket, providers = results.bucket, results.providers.value if isinstance(results.providers, Seen) else ()
+    bucket = results.bucket
+    providers = results.providers.value if isinstance(results.providers, Seen) else ()
     steps = step(bucket.create), step(bucket.remove), named(bucket.leftovers)
     return ProbeV1(
         account=writable(results.account) or None,

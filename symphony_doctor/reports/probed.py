@@ -10,7 +10,9 @@ from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
 from symphony_doctor.model.probe import NOT_TRIED, OidcProvider, ProbeBucket, ProbeClient, ProbeResults, ProbeStep
 from symphony_doctor.reports._words import listing, plural
 
-FAILED, UNKNOWN, NOT_MADE = "✗", "?", "\N{EN DASH}"
+FAILED = "✗"
+UNKNOWN = "?"
+NOT_MADE = "\N{EN DASH}"
 LEGEND: Final = 'Times are in ms. "to N" is a message to a subscriber on node N.'
 
 _MAX_COLUMNS: Final = 5

@@ -43,7 +43,9 @@ class Result(Struct, frozen=True):
 
 def plan_text(removal: Removal, *, controls: Iterable[str]) -> str:
     """Return the plan. ``controls`` are the nodes whose files and services the doctor can reach."""
-    name, reachable, count = removal.node, frozenset(controls), len(removal.remaining)
+    name = removal.node
+    reachable = frozenset(controls)
+    count = len(removal.remaining)
     prepare = [*_raised(removal), *_streams("Move to another node", removal.treated(Treatment.MOVE))]
     steps = prepare if removal.is_up else []
     if removal.is_up and name in reachable:

@@ -115,7 +115,8 @@ def _table(rows: list[StreamRow], nodes: list[str], width: int) -> list[str]:
 
 
 def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
-    state, placement = row.stream.state, row.placement
+    state = row.stream.state
+    placement = row.placement
     lost = sum(copy.state in {CopyState.OFFLINE, CopyState.ABSENT} for copy in placement.copies) + len(
         placement.elsewhere
     )
@@ -173,7 +174,8 @@ def _consumer(consumer: Consumer) -> dict[str, Any]:
 
 
 def _document(row: StreamRow, nodes: list[str]) -> dict[str, Any]:
-    stream, state = row.stream, row.stream.state
+    stream = row.stream
+    state = row.stream.state
     return {
         "account": stream.account,
         "account_name": stream.account_name,

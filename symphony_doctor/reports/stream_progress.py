@@ -27,7 +27,10 @@ class Progress:
         clock: Callable[[], float] = time.monotonic,
         tell: Callable[[str], None] | None = None,
     ) -> None:
-        self._streams, self._size, self._clock, self._tell = streams, size, clock, tell
+        self._streams = streams
+        self._size = size
+        self._clock = clock
+        self._tell = tell
         self._began = self._reported_at = clock()
         self._ended = self._done = self._reused = 0
         self._running: dict[object, int] = {}
@@ -53,11 +56,13 @@ class Progress:
     def line(self) -> str:
         """Return the state in one line."""
         done = self._done + sum(self._running.values())
-        streams, size = max(self._streams, self._ended), max(self._size, done)
+        streams = max(self._streams, self._ended)
+        size = max(self._size, done)
         text = f"{self._ended:,} of {streams:,} streams" + (
             f", {size_words(done)} of {size_words(size)}" if size else ""
         )
-        work, left = done - self._reused + _STREAM * self._ended, size - done + _STREAM * (streams - self._ended)
+        work = done - self._reused + _STREAM * self._ended
+        left = size - done + _STREAM * (streams - self._ended)
         if not work or not left:
             return text
         return f"{text}, about {duration(max(1.0, (self._clock() - self._began) * left / work))} left"

@@ -26,7 +26,8 @@ def waiting_lines(before: Report | None, now: Report, transient: AbstractSet[str
     """
     if before is not None and _state(before) == _state(now):
         return
-    found, lacking = _found(now), _lacking(now)
+    found = _found(now)
+    lacking = _lacking(now)
     passing = [each for each in found if each.code in transient]
     staying = [each for each in found if each.code not in transient]
     parts = []

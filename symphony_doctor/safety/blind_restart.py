@@ -45,7 +45,8 @@ def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent
 
 def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bool = False) -> str:
     """Return why a node must not start or restart for the key alone; empty if it may."""
-    name, cluster = node.name, gate.cluster
+    name = node.name
+    cluster = gate.cluster
     stores = (meta_store(each) for each in cluster.nodes if each.is_up and not node.is_up)
     groups = [each.value.peers for each in stores if isinstance(each, Seen) and each.value.peers]
     if groups and not any(peer_id(node.peer_name) in each for each in groups):
@@ -89,7 +90,8 @@ def lacking_files(cluster: Cluster, node: Node) -> list[str]:
     """Return the streams that a running node may lead, and whose directory it lacks. A restart can truncate them."""
     if not node.is_up or not isinstance(node.stream_directories, Seen):
         return []
-    there, unlisted = stream_directories(node), unlisted_accounts(node.stream_directories)
+    there = stream_directories(node)
+    unlisted = unlisted_accounts(node.stream_directories)
     return [
         each.name
         for each in cluster.streams

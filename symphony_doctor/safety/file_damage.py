@@ -85,7 +85,8 @@ def _nats_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
         return DamagedFile(NATS, sources)
     if not models or not isinstance(node.nats_config, Seen) or _includes_files(node.nats_config.value):
         return None
-    own, configs = node.nats_config.value, [config for _, config in models]
+    own = node.nats_config.value
+    configs = [config for _, config in models]
     if _is_whole(node, own) and not _can_overrule(own, configs):
         return None
     faulty = [*_refused_lines(node, own, configs[0]), *map(_line_of, unusable_listeners(node, own, configs))]
@@ -136,7 +137,8 @@ def _refused_lines(node: Node, own: NatsConfig, model: NatsConfig) -> Iterator[i
     problem = first_problem(node, own)
     if problem is None:
         return
-    line, usual = _line_of(problem.where), {(setting.path, setting.shown) for setting in model.settings}
+    line = _line_of(problem.where)
+    usual = {(setting.path, setting.shown) for setting in model.settings}
     written = [setting for setting in own.settings if _line_of(setting.where) == line]
     # a certificate is the node's own: the name of another one's does not help
     if all("tls" not in setting.path and (setting.path, setting.shown) not in usual for setting in written):
@@ -229,7 +231,8 @@ def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
         return DamagedFile(SYMPHONY, sources)
     if not models or not isinstance(node.symphony_config, Seen):
         return None
-    own, configs = node.symphony_config.value, [config for _, config in models]
+    own = node.symphony_config.value
+    configs = [config for _, config in models]
     if own.has_identity and not _has_garbled_key(own, configs) and not _can_overrule(own, configs):
         return None
     shared = set.intersection(*(_with_blocks(config.settings) for config in configs))

@@ -109,13 +109,15 @@ class Gate:
     """Decisions on one snapshot of a cluster. For ``is_preview``, see ``stopping``."""
 
     def __init__(self, cluster: Cluster, *, is_preview: bool = False) -> None:
-        self.cluster, self._is_preview = cluster, is_preview
+        self.cluster = cluster
+        self._is_preview = is_preview
         self._stoppings: dict[tuple[str, ...], Stopping] = {}
 
     @property
     def has_quorum(self) -> bool:
         """Return whether the meta group has a majority now."""
-        quorum, absent = quorum_of(self.cluster), absent_members(self.cluster)
+        quorum = quorum_of(self.cluster)
+        absent = absent_members(self.cluster)
         up = {node.name for node in self.cluster.nodes if node.is_up}
         return quorum.votes(up - absent) >= quorum.needed
 

@@ -151,7 +151,8 @@ def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
         # the limit of a tier is for one replica (jetstream.go, wouldExceedLimits)
         replicas = int(name[1:]) if name[1:].isdigit() else 1
         for kind in ("storage", "memory"):
-            used, limit = tier.get(kind, 0), (tier.get("limits") or {}).get(f"max_{kind}", -1)
+            used = tier.get(kind, 0)
+            limit = (tier.get("limits") or {}).get(f"max_{kind}", -1)
             if 0 <= limit * replicas <= used and used:
                 found.append(f"the {kind} limit of the account" + (f" in tier {name}" if name else ""))
     return tuple(found)
@@ -178,7 +179,8 @@ def newly_full(record: Record, full: Iterable[str]) -> list[Difference]:
 
 def settings_changed(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
     """Return the keys in which two configurations differ, ignoring defaults and the server's metadata."""
-    one, other = _plain(before), _plain(after)
+    one = _plain(before)
+    other = _plain(after)
     return sorted(key for key in {*one, *other} if one.get(key) != other.get(key))
 
 
@@ -200,7 +202,8 @@ def compare(
     found: list[Difference] = []
     for before in record.streams:
         name = before.name
-        first, second = earlier.leader(name), later.leader(name)
+        first = earlier.leader(name)
+        second = later.leader(name)
         if name in later.absent:
             found += [] if allows_deletion else [Difference(Kind.MISSING, name, f"stream {name} is missing")]
         elif first is None or second is None or first.leader != second.leader:
@@ -251,7 +254,9 @@ def lost_messages(stream: str, before: Copy, now: Copy, *, is_mirror: bool = Fal
 
 
 def _messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
-    old, new, is_mirror = before.on(before.leader), now.on(now.leader), bool(now.config.get("mirror"))
+    old = before.on(before.leader)
+    new = now.on(now.leader)
+    is_mirror = bool(now.config.get("mirror"))
     if text := lost_messages(now.name, old, new, is_mirror=is_mirror, may_remove=_may_remove(before.config)):
         yield Difference(Kind.MESSAGES, now.name, text, now.leader, leader_lacks=True)
 
@@ -281,7 +286,9 @@ def _followers(
             continue
         now, before = ({each: copies[each].on(each) for each in (server, led.leader)} for copies in (later, earlier))
         # any removal is allowed, because a scaling can change the retention between two readings
-        comparison, copy, leader = Comparison(now, before), now[server], now[led.leader]
+        comparison = Comparison(now, before)
+        copy = now[server]
+        leader = now[led.leader]
         # a leader that is behind cannot confirm that later messages have replaced the removed ones
         is_unconfirmed = comparison.lag(leader, copy) and copy.removed > leader.removed
         short = [server] if is_unconfirmed or comparison.relation(copy, leader) is not Relation.SAME else []
@@ -307,10 +314,12 @@ def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, Consu
 
 
 def _consumers(stream: StreamCopy, earlier: Reading, later: Reading, *, allows_deletion: bool) -> Iterator[Difference]:
-    old, new = _consumer_copies(earlier, stream.name), _consumer_copies(later, stream.name)
+    old = _consumer_copies(earlier, stream.name)
+    new = _consumer_copies(later, stream.name)
     most = max(each.config["num_replicas"] for each in later.copies[stream.name].values())
     for before in stream.consumers:
-        copies, title = new.get(before.name, {}), f"consumer {before.name} of stream {stream.name}"
+        copies = new.get(before.name, {})
+        title = f"consumer {before.name} of stream {stream.name}"
         leader = next((each for server, each in copies.items() if server and each.leader == server), None)
         if not copies:
             if not (allows_deletion or before.config.get("inactive_threshold")):

@@ -84,7 +84,8 @@ def is_host_unreachable(cluster: Cluster, node: Node) -> bool:
 
 def has_moved(cluster: Cluster, node: Node) -> bool:
     """Tell whether a server runs, although a route to it leads to an unreachable host, which is not its own."""
-    dead_ends, files = _dead_ends(cluster, node), node.nats_config
+    dead_ends = _dead_ends(cluster, node)
+    files = node.nats_config
     is_unread = node.directory is not None and isinstance(files, Missing) and files.state is State.UNREACHABLE
     return node.is_up and True in dead_ends and (False in dead_ends or is_unread)
 

@@ -111,7 +111,8 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
 
 def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, ...]:
     """Return the names, the identity and the TLS of routes, if nats.config differs from the server in them."""
-    config, server = node.nats_config, node.server
+    config = node.nats_config
+    server = node.server
     if cluster.size == 1 or not node.is_up or not isinstance(config, Seen):
         return ()
     if not isinstance(server, Seen):

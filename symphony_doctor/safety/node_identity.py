@@ -53,7 +53,8 @@ def made_alone(cluster: Cluster, node: Node) -> dict[StreamKey, str]:
 
     Such a copy has other messages under the same numbers, and no server notices that after the node has rejoined.
     """
-    config, name = node.nats_config, own_name(cluster, node)
+    config = node.nats_config
+    name = own_name(cluster, node)
     has_routes = isinstance(config, Seen) and config.value.cluster is not None and bool(config.value.cluster.routes)
     if has_routes or name is None:
         return {}

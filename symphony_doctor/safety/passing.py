@@ -32,7 +32,9 @@ def seconds_to_wait(
 
     ``reporting`` are the nodes that have listed their streams before, and ``elections`` the seconds for an election.
     """
-    cluster, stop, is_stop = gate.cluster, gate.stopping(names), operation is not Operation.START
+    cluster = gate.cluster
+    stop = gate.stopping(names)
+    is_stop = operation is not Operation.START
     # a restart can give the lead to a copy that lacks messages
     if is_stop and isinstance(cluster.earlier, Missing) and Copies(cluster).doubtful:
         return math.inf

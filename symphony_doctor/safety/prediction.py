@@ -152,7 +152,8 @@ class Prediction(WholeCopies):
         differing = "" if repairs_identity else self._differing_identity
         if differing:
             return f"{differing} differ between the nodes. Repair the identity first"
-        size, majority = self._cluster.size, self._cluster.majority
+        size = self._cluster.size
+        majority = self._cluster.majority
         running = sum(node.is_up for node in self._cluster.nodes) - len(absent_members(self._cluster))
         if needs_quorum and running < majority:
             return f"the quorum is lost or unknown: {running} of {size} nodes are known to be up and connected"

@@ -220,7 +220,8 @@ class _Judge:
         return growth
 
     def _leaves_headroom(self, key: _Key, more: int, limit: int) -> bool:
-        before, after = self._before[key], self._now[key] + more
+        before = self._before[key]
+        after = self._now[key] + more
         if more <= 0 or 100 * after <= (100 - HEADROOM_PERCENT) * limit:
             return True
         return 100 * (after - before) <= HEADROOM_PERCENT * (limit - before)
@@ -334,7 +335,8 @@ class _Judge:
         return Need(Shortage.HA_ASSETS, node.name, sentence, count)
 
     def _data_needs(self, stream: StreamUse, node: NodeRoom) -> Iterator[Need]:
-        limit, key = _space(stream, node).limit, (node.name, None, stream.is_file, _Measure.STORED)
+        limit = _space(stream, node).limit
+        key = (node.name, None, stream.is_file, _Measure.STORED)
         if node.api_level is not None and node.api_level < stream.api_level:
             what = f"JetStream API level {stream.api_level}; it has {node.api_level}"
             yield Need(Shortage.VERSION, node.name, f"{node.name} needs a server with {what}", stream.api_level)

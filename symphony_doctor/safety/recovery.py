@@ -46,7 +46,9 @@ def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
 
     A stream that has lost its leader counts too. Under load, ``now`` needs an earlier sample: see ``ReplicaSync``.
     """
-    node, sync, found = now.node(name), ReplicaSync(now), {}
+    node = now.node(name)
+    sync = ReplicaSync(now)
+    found = {}
     server = node.peer_name if node is not None else name
     for stream in now.streams:
         key = stream.account, stream.name
@@ -68,7 +70,8 @@ def losses(before: Cluster, now: Cluster) -> Iterator[str]:
     Single copies in memory are skipped: the gate reports their loss.
     """
     for stream in before.streams:
-        old, new = led_state(stream), led_state(now.stream(stream.account, stream.name))
+        old = led_state(stream)
+        new = led_state(now.stream(stream.account, stream.name))
         if old is None or new is None or not (stream.config.is_file or old.replicas):
             continue
         # a mirror takes its sequences from its origin, and only a client creates a stream again

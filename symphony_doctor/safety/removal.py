@@ -136,7 +136,8 @@ def find_node(cluster: Cluster, name: str, addresses: Collection[str] = ()) -> N
 
 def former_nodes(cluster: Cluster) -> tuple[Node, ...]:
     """Return the nodes that were removed earlier: down, not peers, and in the routes of no running node."""
-    members, routed = quorum_of(cluster).members, set[str]()
+    members = quorum_of(cluster).members
+    routed = set[str]()
     for node in cluster.nodes:
         if node.is_up and isinstance(node.configured_routes, Seen):
             routed.update(target for route in node.configured_routes.value for target in route.targets)
@@ -168,7 +169,8 @@ def plan_removal(
     others = tuple(each for each in cluster.nodes if each is not node)
     peers = _peers(cluster)
     peer = name if name in peers else peer_id(server)
-    is_up, is_peer = node is not None and node.is_up, peer in peers
+    is_up = node is not None and node.is_up
+    is_peer = peer in peers
     refusal = _obstacle(cluster, node, name, others, peers)
     if refusal := refusal or _remainder_obstacle(name, others, peers - {peer}, shrinks=is_up or is_peer):
         return refusal
@@ -198,7 +200,8 @@ def plan_removal(
 
 def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
     """Return what prevents a removal and shows without the system account, so that no node restarts in vain."""
-    node, stores = find_node(cluster, name), map(meta_store, cluster.nodes)
+    node = find_node(cluster, name)
+    stores = map(meta_store, cluster.nodes)
     peers = {peer for each in stores if isinstance(each, Seen) for peer in each.value.peers}
     if not is_known(cluster, name) and peers.isdisjoint((name, peer_id(name))):
         return Refusal(f"No node {name} was found. The nodes: {join_names(each.name for each in cluster.nodes)}")
@@ -330,7 +333,10 @@ class _Streams:
         *,
         is_peer: bool,
     ) -> None:
-        self._cluster, self._peer, self._remaining, self._has_access = cluster, peer, len(others), has_access
+        self._cluster = cluster
+        self._peer = peer
+        self._remaining = len(others)
+        self._has_access = has_access
         self._is_up = node is not None and node.is_up and is_peer
         self._is_peer = is_peer
         # a node that is down would make the usage of every account unknown
@@ -375,7 +381,8 @@ class _Streams:
         had = replicas = max(1, stream.config.num_replicas)
         mark = mark_in(stream.config)
         if had > self._remaining:
-            treatment, replicas = Treatment.LOWER, replicas_wanted(self._remaining)
+            treatment = Treatment.LOWER
+            replicas = replicas_wanted(self._remaining)
         elif self._is_on_node(stream):
             treatment = Treatment.MOVE if had < TOLERANT and self._is_up else Treatment.REPLACE
         else:

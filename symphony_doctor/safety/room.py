@@ -71,7 +71,8 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
 
         Without ``max_file`` or ``max_mem`` a server takes three quarters of the free disk or of the machine's memory.
         """
-        streams, block = tuple(holds), config.jetstream
+        streams = tuple(holds)
+        block = config.jetstream
 
         def space(key: str, limit: int | None, whole: int | None, *, is_file: bool) -> Space:
             own = [each for each in streams if each.is_file == is_file]
@@ -228,7 +229,8 @@ def _node(node: Node) -> NodeRoom:
 
 
 def _stream(stream: Stream, names: Mapping[str, str]) -> StreamUse:
-    state, settings = stream.state, dict(stream.config.settings)
+    state = stream.state
+    settings = dict(stream.config.settings)
     if state is not None and stream.by_leader and state.leader:
         nodes = {names.get(each, each) for each in (state.leader, *(replica.label for replica in state.replicas))}
     else:

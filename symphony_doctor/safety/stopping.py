@@ -173,7 +173,8 @@ class _Streams:
     """The streams of a cluster, sorted by what the stop of some nodes does to them."""
 
     def __init__(self, cluster: Cluster, nodes: tuple[str, ...], holdings: Holdings, *, is_preview: bool) -> None:
-        self.nodes, self._origins = nodes, holdings.origins
+        self.nodes = nodes
+        self._origins = holdings.origins
         self._stopping = {node.peer_name for node in cluster.nodes if node.name in nodes and not node.is_down}
         self.staying = {node.peer_name for node in cluster.nodes if node.is_up and node.name not in nodes}
         self.unavailable: list[StoppedStream] = []
@@ -188,8 +189,10 @@ class _Streams:
                 self._add(stream, len(stream.assigned.difference(nodes)), stream.config.num_replicas)
 
     def _add_group(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
-        up, needed = group.members & self.staying, group.size // 2 + 1
-        left, at_best = len(up & group.in_sync), len(up & (group.in_sync | group.doubtful))
+        up = group.members & self.staying
+        needed = group.size // 2 + 1
+        left = len(up & group.in_sync)
+        at_best = len(up & (group.in_sync | group.doubtful))
         self.may_catch_up |= left < needed <= len(up)
         self.doubtful += not is_preview and left < needed <= at_best
         # a replica in memory refetches all messages after every start, and is reported as current meanwhile

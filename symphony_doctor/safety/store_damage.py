@@ -73,7 +73,8 @@ class StoreDamages:
     """The damage of each node in one snapshot."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._prediction = cluster, Prediction(cluster)
+        self._cluster = cluster
+        self._prediction = Prediction(cluster)
         self._system = system_account(cluster)
         self._torn: dict[str, StoreDamage] = {}
 
@@ -129,9 +130,12 @@ class StoreDamages:
         directories = node.stream_directories
         if isinstance(directories, Missing) and not directories.is_absence:
             return
-        layout, unlisted, listed_at = _layout(node), unlisted_accounts(directories), read_at(self._cluster, directories)
+        layout = _layout(node)
+        unlisted = unlisted_accounts(directories)
+        listed_at = read_at(self._cluster, directories)
         present = stream_directories(node) - self._without_blocks(node)
-        peer, assignments = self._prediction.peer(node.name), self._prediction.assignments or {}
+        peer = self._prediction.peer(node.name)
+        assignments = self._prediction.assignments or {}
         for stream in self._cluster.streams:
             if not stream.config.is_file or stream.account in unlisted or is_new(stream.state, listed_at):
                 continue

@@ -51,7 +51,8 @@ class WholeCopies(Assignments):
         for stream in self._cluster.streams:
             late = {each.name for each in _late_replicas(stream)}
             for comparison, leader, copy in self._followers(stream) if late else ():
-                name, then = self._samples.server_names[copy.node], comparison.earlier(copy)
+                name = self._samples.server_names[copy.node]
+                then = comparison.earlier(copy)
                 has_more = name in late and copy.last > leader.last and (copy.messages or 0) > (leader.messages or 0)
                 if has_more and comparison.relation(leader, copy) not in {Relation.SAME, Relation.DIVERGED}:
                     has_ended = copy.last_at < self._samples.quiet_since or (

@@ -151,7 +151,8 @@ class Secrets:
         # A mask can bring forth another assignment in text such as `password:token==`.
         for _ in range(_PASSES):
             # what is known goes first: a part of a secret gets the fingerprint of the whole
-            before, masked = masked, secret_values.mask(self._mask_known(masked), self._suspect)
+            before = masked
+            masked = secret_values.mask(self._mask_known(masked), self._suspect)
             if "%" in masked:
                 masked = self._mask_in_urls(masked)
             if masked == before:
@@ -174,7 +175,8 @@ class Secrets:
         if value is None or isinstance(value, bool):
             return value
         # with the name that it stands under, as in the text
-        said, plain = f"{json.dumps(name)}:", value if isinstance(value, str) else json.dumps(value)
+        said = f"{json.dumps(name)}:"
+        plain = value if isinstance(value, str) else json.dumps(value)
         if self.redact(said + json.dumps(value)) == said + json.dumps(value):
             return value
         masked = self.redact(plain)
@@ -213,7 +215,8 @@ class Secrets:
         def shown(text: str) -> str:
             masked = self._apart(text)
             for _ in range(_PASSES):
-                before, masked = masked, self._mask_known(masked, words=False)
+                before = masked
+                masked = self._mask_known(masked, words=False)
                 if masked == before:
                     break
             return self._tasks(masked)

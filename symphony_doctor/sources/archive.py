@@ -126,7 +126,9 @@ def _made(content: IO[bytes], entry: FileEntry, make: Callable[[Read], Any] | No
     """Read a whole file, verify it against its manifest entry, and return the result of ``make``, if any."""
     hashed = _Hashed(content)
     read: Read = hashed.read
-    data, made, problem = b"", None, None
+    data = b""
+    made = None
+    problem = None
     if visit is not None:
         data = b"".join(iter(lambda: hashed.read(_BLOCK), b""))
         read = BytesIO(data).read

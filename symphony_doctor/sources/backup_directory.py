@@ -36,7 +36,8 @@ def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
         return Seen(Backups(where, exists=False), where)
     except OSError as error:
         return read_failure(error, where, "a directory")
-    complete, unusable = list[BackupSummary](), list[BackupSummary]()
+    complete = list[BackupSummary]()
+    unusable = list[BackupSummary]()
     best: dict[tuple[str, str], tuple[SavedStream, StreamBackup]] = {}
     for folder in folders:
         # incomplete backups must leave the time to find a complete one
@@ -49,7 +50,8 @@ def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
             unusable.append(BackupSummary(str(folder), listed.started_at.timestamp(), damage=damage))
             continue
         manifest = listed.backup.manifest
-        time, uses = manifest.started_at.timestamp(), Counter(each.name for each in manifest.accounts)
+        time = manifest.started_at.timestamp()
+        uses = Counter(each.name for each in manifest.accounts)
         (complete if manifest.is_whole else unusable).append(BackupSummary(str(folder), time, manifest.system_account))
         names = {each.id: each.name for each in manifest.accounts if uses[each.name] == 1}
         for each in manifest.streams:

@@ -171,7 +171,8 @@ def open_backup(path: Path, at: datetime | None = None) -> Backup:
     An incomplete one needs its folder or its exact time. No older backup is opened in place of a damaged one.
     Raises ``BadBackupError``.
     """
-    incomplete, reason = None, ""
+    incomplete = None
+    reason = ""
     hint = f"To see all backups, run: {shell_line('symphony-doctor', 'backup', 'list', str(path))}"
     for each in (each for each in list_backups(path) if at is None or each.started_at <= at):
         is_named = each.folder == path
@@ -179,8 +180,10 @@ def open_backup(path: Path, at: datetime | None = None) -> Backup:
             if each.backup is None:
                 raise BadBackupError(each.reason if is_named else f"{each.reason}. {hint}")
             return Backup(each.folder, each.backup.manifest, is_default=not is_named and at is None)
-        incomplete, reason = incomplete or each.backup, reason or each.reason
+        incomplete = incomplete or each.backup
+        reason = reason or each.reason
     if incomplete:
-        reason, hint = "", f"To use an incomplete one, specify {incomplete.folder}"
+        reason = ""
+        hint = f"To use an incomplete one, specify {incomplete.folder}"
     until = f" up to {at:%Y-%m-%d %H:%M:%S %Z}" if at else ""
     raise BadBackupError(reason or f"{path} has no complete backup{until}. {hint}")

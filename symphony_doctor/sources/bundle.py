@@ -113,7 +113,8 @@ def merged(bundles: Iterable[Bundle]) -> Snapshot:
     uses = Counter(found.directory for each in snapshots for found in each.observations if isinstance(found, NodeFiles))
     shared = {name for name, count in uses.items() if count > 1}
     last = max(every, key=lambda each: each.snapshot.observed_at)
-    newest, earlier = last.snapshot, last.snapshot.earlier
+    newest = last.snapshot
+    earlier = last.snapshot.earlier
     if earlier is not None:
         earlier = replace(earlier, observations=tuple(_apart(each, last.path, shared) for each in earlier.observations))
     return Snapshot(

@@ -44,7 +44,8 @@ class PathError(Exception):
 
     def __init__(self, stage: Stage, missing: Missing) -> None:
         super().__init__(missing.why)
-        self.stage, self.missing = stage, missing
+        self.stage = stage
+        self.missing = missing
 
 
 class _UnexpectedError(OSError):
@@ -113,7 +114,8 @@ class Channel:
     async def read(self) -> bytes:
         """Return the next bytes of the NATS protocol; none at the end of the connection."""
         if self._buffer:
-            data, self._buffer = bytes(self._buffer), bytearray()
+            data = bytes(self._buffer)
+            self._buffer = bytearray()
             return data
         return await self._receive()
 
@@ -235,7 +237,10 @@ class Channel:
         greeting.cancel()
         await asyncio.gather(greeting, return_exceptions=True)
         self.close()
-        self._reader, self._writer, self.tls, self.is_tls_first = other._reader, other._writer, other.tls, True
+        self._reader = other._reader
+        self._writer = other._writer
+        self.tls = other.tls
+        self.is_tls_first = True
         self.chain = other.chain
         await self._greet()
         return True
@@ -253,7 +258,8 @@ class Channel:
         words = (await self.readline()).split()
         if len(words) < 2 or not words[0].startswith(b"HTTP/") or not words[1].isdigit():  # noqa: PLR2004
             raise _UnexpectedError("a NATS greeting" if words[:1] == [b"INFO"] else "a response that is not HTTP")
-        found, size = {}, 0
+        found = {}
+        size = 0
         while (line := (await self.readline()).strip()) and (size := size + len(line)) < MAX_LINE_BYTES:
             name, _, value = line.decode("latin-1").partition(":")
             found[name.lower()] = value.strip()

@@ -145,11 +145,13 @@ class Walker:
         return channel
 
     async def _open(self, target: Target, channel: Channel, deadline: Deadline) -> ClientPath:
-        path, failure = _begin(target), None
+        path = _begin(target)
+        failure = None
         try:
             await channel.open(deadline, self._connect_within(target))
         except PathError as error:
-            path, failure = replace(path, wants_certificate=wants_certificate(error.__cause__)), error.missing
+            path = replace(path, wants_certificate=wants_certificate(error.__cause__))
+            failure = error.missing
         response = channel.response
         if failure is None and response is not None and path.protocol is Protocol.HTTP and response.status != _OK:
             failure = Missing.of(Reason.UNEXPECTED_RESPONSE, path.url, f"HTTP {response.status}")

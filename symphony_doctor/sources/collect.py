@@ -77,11 +77,11 @@ async def collect(
     use_daemon_threads()
     read_token, read_config = hosts.readers(fingerprint)
     nodes = _distinct(request.directories)
-    do, seconds = request.control.do, request.seconds
+    do = request.control.do
     await _start_debug_pods(request, nodes, hosts)
     pacer = Pacer(is_gentle=request.is_gentle, jwts=read_token.count if request.extends_timeout else None)
     deadlines = {node.place: pacer.deadline(request.seconds_to_read(node)) for node in nodes}
-    deadline = max(deadlines.values(), key=lambda own: own.seconds, default=pacer.deadline(seconds))
+    deadline = max(deadlines.values(), key=lambda own: own.seconds, default=pacer.deadline(request.seconds))
     here = LocalMachine()
     waits = asyncio.create_task(_local_pressure(nodes, here, deadline))
     describing = asyncio.create_task(_pods(nodes, request))
@@ -114,9 +114,9 @@ async def collect(
             do(
                 "load balancers",
                 f"reading {path}",
-                seconds,
+                request.seconds,
                 # the nodes' files may have taken all of their time
-                partial(load_balancer.collect, path, fingerprint, Deadline.after(seconds)),
+                partial(load_balancer.collect, path, fingerprint, Deadline.after(request.seconds)),
                 partial(load_balancer.unread, path),
             )
             for path in request.load_balancers
@@ -140,7 +140,8 @@ async def collect(
         partial(_remote_pressure, nodes, hosts, deadline),
         partial(_no_remote_pressure, nodes),
     )
-    waiting, pods = await waits | there, await describing
+    waiting = await waits | there
+    pods = await describing
     unknown = unknown_pressure(NO_PROCESS)
     files = [
         replace(
@@ -176,18 +177,28 @@ async def collect(
     )
     if (outline := request.outline) is not None:
         request = replace(request, outline=lambda seen: outline([*balancers, *seen]))
-    if any(isinstance(each.host, ContainerHost) and each.host.is_pod for each in nodes):
-        from symphony_doctor.sources.kubernetes.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
-
-        seen = await query_pods(request, files, nodes, hosts, reading, signers)
-    else:
-        outside = address_map_of(((each.place, each.container) for each in nodes), hosts.addresses)
-        seen = await query_network(request, files, outside, reading, signers)
+    seen = await _query_servers(request, files, nodes, hosts, reading, signers)
     is_unlisted = store_state.is_unlisted(seen)
     if is_unlisted or request.reads_meta_log or store_state.is_needed(files, seen):
         files = await _with_states(files, systems, extended, read_config if is_unlisted else None, seen)
     every = [*await with_stored_copies(verifying, files, seen, hosts, mask), *rest, *seen]
     return with_trust(every, request.tls.authority)
+
+
+async def _query_servers(
+    request: Request,
+    files: list[NodeFiles],
+    nodes: tuple[NodeDirectory, ...],
+    hosts: NodeHosts,
+    reading: Reading,
+    signers: Signers,
+) -> list[Observation]:
+    if any(isinstance(node.host, ContainerHost) and node.host.is_pod for node in nodes):
+        from symphony_doctor.sources.kubernetes.port_forward import query_pods  # noqa: PLC0415 - only where there are pods
+
+        return await query_pods(request, files, nodes, hosts, reading, signers)
+    outside = address_map_of(((node.place, node.container) for node in nodes), hosts.addresses)
+    return await query_network(request, files, outside, reading, signers)
 
 
 async def _start_debug_pods(request: Request, nodes: tuple[NodeDirectory, ...], hosts: NodeHosts) -> None:

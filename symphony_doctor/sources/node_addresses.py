@@ -60,7 +60,8 @@ def is_here(node: NodeFiles, outside: AddressMap) -> bool:
 
 def _client_host(node: NodeFiles, files: list[NodeFiles], outside: AddressMap) -> str | None:
     """Return the host of a node's ports. If the files of two machines lead to one host, SSH knows better."""
-    claimed, machine = _claimed_host(node, files, outside), outside.hosts.get(node.directory)
+    claimed = _claimed_host(node, files, outside)
+    machine = outside.hosts.get(node.directory)
     if machine is None or machine in LOOPBACK_HOSTS or claimed in LOOPBACK_HOSTS:
         return claimed
     elsewhere = (other for other in files if outside.hosts.get(other.directory) != machine)

@@ -29,7 +29,8 @@ class Pacer:
     """The rounds and deadlines of one diagnosis. Unless it ``is_gentle``, no request waits."""
 
     def __init__(self, *, is_gentle: bool = False, jwts: Callable[[], int] | None = None) -> None:
-        self.is_gentle, self._jwts = is_gentle, jwts
+        self.is_gentle = is_gentle
+        self._jwts = jwts
         self.accounts = 0
         """the most that a server has reported"""
         self._rounds: dict[Hashable, asyncio.Event] = {}

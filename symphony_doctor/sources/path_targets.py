@@ -194,9 +194,11 @@ def _websocket(node: Node, cluster: Cluster, outside: AddressMap, page: Endpoint
     listener = node.server.value.listener(Port.WEBSOCKET) if isinstance(node.server, Seen) else None
     configured = node.nats_config.value.websocket if isinstance(node.nats_config, Seen) else None
     if listener is not None:
-        bound, port = listener.host, listener.number
+        bound = listener.host
+        port = listener.number
     elif configured is not None and isinstance(node.server, Missing):
-        bound, port = configured.host or "", configured.port
+        bound = configured.host or ""
+        port = configured.port
     else:
         return None
     # an address that was given for a node without files may be that of a load balancer
@@ -232,11 +234,13 @@ def _only_address(node: Node) -> Endpoint | None:
     """Return the address that a server advertises, unless it advertises those of all its interfaces."""
     if isinstance(node.server, Seen):
         # VARZ has client_advertise in place of the address that the server listens on
-        host, port = node.server.value.client_host, node.server.value.client_port
+        host = node.server.value.client_host
+        port = node.server.value.client_port
         return None if host in ALL_INTERFACES else Endpoint(Protocol.NATS, host.lower(), port)
     if isinstance(node.greeting, Missing) or isinstance(node.nats_config, Missing):
         return None
-    config, urls = node.nats_config.value, node.greeting.value.connect_urls
+    config = node.nats_config.value
+    urls = node.greeting.value.connect_urls
     is_bound = config.client is not None and (config.client.host or "") not in ALL_INTERFACES
     is_single = is_bound or any(each.path == ("client_advertise",) for each in config.settings)
     # a server lists its own address first

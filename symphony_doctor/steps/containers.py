@@ -57,7 +57,8 @@ def run_files_pod(pod: Pod) -> tuple[Command, Command]:
 
 
 def _stop_by_hand(pod: Pod) -> tuple[Command, ...]:
-    (stop, stopped), (run, running) = stop_container(pod), run_files_pod(pod)
+    (stop, stopped) = stop_container(pod)
+    (run, running) = run_files_pod(pod)
     # pasted commands continue after an error, but the files must not be accessible while the server still runs
     return stop, replace(stopped, then=run.arguments), running
 
@@ -154,7 +155,8 @@ class Containers:
 
         ``mv`` copies files out of a volume, and then deletes them there.
         """
-        commands, pod = self.open_volumes(name, paths), self._pods.get(name)
+        commands = self.open_volumes(name, paths)
+        pod = self._pods.get(name)
         outside = [each for each in paths if pod is not None and not _is_on_volume(pod, each)]
         if pod is not None and outside and (len(outside) < len(paths) or name in self._stopped):
             loss = f"{outside[0]} in {pod.name} is not on a persistent volume, so files there would be lost"
@@ -174,7 +176,8 @@ class Containers:
 
     def inside(self, name: str | None, words: tuple[str, ...], *options: str) -> tuple[str, ...]:
         """Return the command that runs a program with the files of a container; empty for a node without one."""
-        pod, is_stopped = self._pods.get(name), name in self._stopped
+        pod = self._pods.get(name)
+        is_stopped = name in self._stopped
         if pod is None:
             return ()
         if pod.namespace:

@@ -69,7 +69,8 @@ def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[N
 
     A bundle has no services, but names containers and units.
     """
-    service, pod = services.get(node.directory or "", "") if node is not None else "", pod_of(node)
+    service = services.get(node.directory or "", "") if node is not None else ""
+    pod = pod_of(node)
     if pod is not None and not service:
         if pod.namespace:
             return Manager(Program.KUBERNETES, ("kubectl", "-n", pod.namespace), (pod.name,), is_here=True)

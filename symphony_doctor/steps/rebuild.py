@@ -23,7 +23,8 @@ _FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPAR
 
 def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     """Return the repair of everything on a node that its peers know; ``None`` if there is nothing, or an obstacle."""
-    files, data = file_repair(cluster, node), data_repair(cluster, node)
+    files = file_repair(cluster, node)
+    data = data_repair(cluster, node)
     if files.obstacle or data.obstacle or not (files.steps or data.steps or data.needs_start):
         return None
     if needs_replacement(cluster, node) or _start_loses_data(cluster, node, files, data):

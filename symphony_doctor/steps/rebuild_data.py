@@ -125,5 +125,6 @@ def _resolver_directory(node: Node, source: Node) -> str:
     resolver = node.nats_config.value.resolver if isinstance(node.nats_config, Seen) else None
     if resolver is not None and resolver.directory is not None:
         return node.account_files.where
-    theirs, home = source.account_files.where, source.host_directory or ""
+    theirs = source.account_files.where
+    home = source.host_directory or ""
     return posixpath.relpath(theirs, home) if theirs.startswith(f"{home}/") else theirs

@@ -33,7 +33,8 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
         return Part(obstacle=f"{node.name} has another identity")
     if unknown_streams(cluster, node):
         return Part(obstacle=f"{node.name} has streams that the cluster does not know, and would delete them")
-    name, routes = own_name(cluster, node), route_plan(cluster, node)
+    name = own_name(cluster, node)
+    routes = route_plan(cluster, node)
     if name is None or routes is None:
         return Part(obstacle=f"the peers of {node.name} do not show its server name and its address")
     files = tuple(damaged.file for damaged in damage)

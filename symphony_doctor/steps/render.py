@@ -145,7 +145,9 @@ class _Pass:
     """One pass over the steps of a remedy."""
 
     def __init__(self, renderer: Renderer, containers: Containers, account: str) -> None:
-        self._renderer, self._containers, self._account = renderer, containers, account
+        self._renderer = renderer
+        self._containers = containers
+        self._account = account
         self._directories: set[tuple[str | None, str]] = set()
         self._logins: set[str | None] = set()
         self._is_relative = False
@@ -186,7 +188,8 @@ class _Pass:
             case Move():
                 return self._move(step)
             case MoveTorn():
-                store, target = self._path(step.node, step.store), self._path(step.node, step.target)
+                store = self._path(step.node, step.store)
+                target = self._path(step.node, step.target)
                 words = ("sh", "-c", MOVE_EXISTING, "sh", store, target, *step.parts)
                 return self._change(step.node, words, store, target)
             case ChangeOwner():
@@ -261,7 +264,8 @@ class _Pass:
         return *before, Command(self._containers.inside(node, words) or ("sudo", *words))
 
     def _move(self, step: Move) -> Iterator[Command]:
-        path, target = self._path(step.node, step.path), self._path(step.node, step.target)
+        path = self._path(step.node, step.path)
+        target = self._path(step.node, step.target)
         parent = posixpath.dirname(target)
         if isinstance(step.target, Aside) and step.target.below and (step.node, parent) not in self._directories:
             self._directories.add((step.node, parent))
@@ -269,7 +273,8 @@ class _Pass:
         yield from self._change(step.node, ("mv", "-T", path, target), path, target)
 
     def _copy(self, step: CopyFiles) -> Iterator[Command]:
-        path, target = self._path(step.node, step.path), self._path(step.to, step.target)
+        path = self._path(step.node, step.path)
+        target = self._path(step.to, step.target)
         is_local = step.to == step.node or self._share_machine(step.node or "", step.to)
         if is_local and not step.members:
             yield from self._change(step.node, ("cp", "-a", "-T", path, target), path, target)
@@ -298,7 +303,8 @@ class _Pass:
         return one.shares_machine_with(other) or (is_compose and self._renderer.pods.keys().isdisjoint(names))
 
     def _copy_configuration(self, step: CopyConfiguration) -> Iterator[Command]:
-        node, source = step.node, step.source
+        node = step.node
+        source = step.source
         theirs, own = ([self._renderer.path(name, file) for file in CONFIGURATION] for name in (source, node))
         if node in self._renderer.pods and source in self._renderer.pods:
             self._containers.require_changeable(node, own)
@@ -326,7 +332,8 @@ class _Pass:
 
     def _edit(self, step: Edit) -> Iterator[Command]:
         files = [self._renderer.path(step.node, file) for file in step.files]
-        node, change = self._renderer.cluster.node(step.node or ""), step.change
+        node = self._renderer.cluster.node(step.node or "")
+        change = step.change
         if node is not None and change is not None and change.key:
             change = located(change, node, self._renderer.cluster)
         yield from self._containers.open_volumes(step.node, files)
@@ -355,10 +362,12 @@ class _Pass:
         if step.name == "--":
             yield Command(("nats", *step.words, "--"), withheld="the nats command line does not accept this name")
             return
-        access, account = self._renderer.access, step.account or self._account
+        access = self._renderer.access
+        account = step.account or self._account
         node = step.node
         if access.is_firewalled:
-            access, node = access.on_node(), step.node or self._renderer.node_for_nats
+            access = access.on_node()
+            node = step.node or self._renderer.node_for_nats
         server, forward = self._containers.forward(step.server or access.server)
         yield from forward
         login = access.credentials if step.is_system else access.accounts.get(account, ())
@@ -402,7 +411,8 @@ class _Pass:
         return Command((_DOCTOR, *FIX_REPLICAS, *permits, *self._renderer.surroundings.options), asks=True)
 
     def _doctor(self, step: Doctor) -> Command:
-        access, options = self._renderer.access, self._renderer.surroundings.options
+        access = self._renderer.access
+        options = self._renderer.surroundings.options
         own = access.accounts.get(step.account or self._account, ())
         sudo = ("--sudo",) if "--sudo" in options else ()
         if step.command == "join" and any(word.startswith("--replace") for word in step.arguments):

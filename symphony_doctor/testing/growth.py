@@ -62,7 +62,9 @@ def instructions(work: Callable[[], T]) -> tuple[int, T]:
     def trace(frame: FrameType, event: str, _argument: object) -> Any:  # noqa: ANN401 - a trace function
         nonlocal count
         # from Python 3.13 on, the first call of a function reports instructions only if f_trace is set before
-        frame.f_trace, frame.f_trace_opcodes, frame.f_trace_lines = trace, True, False
+        frame.f_trace = trace
+        frame.f_trace_opcodes = True
+        frame.f_trace_lines = False
         count += event == "opcode"
         return trace
 

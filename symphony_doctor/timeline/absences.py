@@ -213,7 +213,8 @@ def stalled_periods(
     ends = sorted(each.at for each in down)
     meta = history.of(EntryKind.NO_META_LEADER)
     for entry in history.of(EntryKind.STALLED):
-        before, after = bisect_right(bounds, entry.at), bisect_right(bounds, entry.until)
+        before = bisect_right(bounds, entry.at)
+        after = bisect_right(bounds, entry.until)
         begin = max(_last_contact(history.name, entry.at, too_few, witnesses), bounds[max(0, before - 1)])
         # an estimate does not precede a logged end that is as likely to have come first
         begin = max((begin, *ends[bisect_right(ends, begin) : bisect_right(ends, min(entry.at, begin + _VAGUE))]))
@@ -223,7 +224,8 @@ def stalled_periods(
         is_whole = any(each.at < until - _AT_ONCE and each.until > begin for each in meta)
         if not is_whole and (elected := witnesses.elections_in(entry.until, until)):
             # a server that still has its meta leader does not log that it follows a new leader of a stream
-            until, is_open = elected[0][0], False
+            until = elected[0][0]
+            is_open = False
         yield Absence(Event(begin, EventKind.NO_QUORUM, history.name, is_estimated=True), until, is_open, is_whole)
 
 

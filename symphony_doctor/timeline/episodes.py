@@ -149,14 +149,16 @@ def _events(histories: Sequence[NodeHistory], witnesses: Witnesses) -> Iterator[
 
 
 def _own_events(history: NodeHistory) -> Iterator[Event]:
-    node, skew = history.node, clock_offset(history.node) or 0.0
+    node = history.node
+    skew = clock_offset(history.node) or 0.0
     for entry in history.entries:
         if entry.kind in _AS_EVENTS:
             yield Event(entry.at, _AS_EVENTS[entry.kind], history.name, entry.about or entry.text)
         elif entry.kind is EntryKind.READY:
             yield Event(entry.at, EventKind.STARTED, history.name)
     if isinstance(node.server, Seen):
-        started, loaded = node.server.value.started_at - skew, node.server.value.config_loaded_at - skew
+        started = node.server.value.started_at - skew
+        loaded = node.server.value.config_loaded_at - skew
         if not history.covers(started + _SAME):
             yield Event(started, EventKind.STARTED, history.name)
         if loaded - started > _SAME and not history.covers(loaded):

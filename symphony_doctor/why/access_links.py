@@ -47,14 +47,16 @@ _USUAL_ENDS: Final = {"Client Closed", "Read Error", "Write Error", "Server Shut
 
 def account(context: RequestContext) -> Iterator[Note]:
     """Judge whether each node has a valid JWT of the account."""
-    key, cluster = context.complaint.account, context.cluster
+    key = context.complaint.account
+    cluster = context.cluster
     if not key:
         owners = [context.name(each.account) for each in context.complaint.streams(cluster)]
         yield unseen("account was named; use --account" + f" with one of {first_few(owners, 3)}" * bool(owners))
         return
     yield from context.found("AC001 AC003 AC008 AC009! AC012 AC002? AC010?")
     lacking = gaps((node.name, node.accounts) for node in cluster.nodes if not node.is_down)
-    known, states = cluster.account(key), context.live.in_effect(key)
+    known = cluster.account(key)
+    states = context.live.in_effect(key)
     if known is None and not states and cluster.accounts and context.live.user is None:
         names = (it for each in cluster.accounts for it in [each.key if is_account_key(key) else each.name])
         title = f"{'No node that was read' if lacking else 'No node'} has an account {key}"
@@ -78,7 +80,8 @@ def account(context: RequestContext) -> Iterator[Note]:
 
 def _jetstream(context: RequestContext) -> Iterator[Note]:
     """Judge whether the account may use JetStream and has room, if the request needs that."""
-    key, cluster = context.complaint.account, context.cluster
+    key = context.complaint.account
+    cluster = context.cluster
     known = cluster.account(key)
     uses_jetstream = (
         context.complaint.stream or context.complaint.subject.startswith("$JS.") or "AC004" in context.error.checks
@@ -99,7 +102,8 @@ def _jetstream(context: RequestContext) -> Iterator[Note]:
 
 def login(context: RequestContext) -> Iterator[Note]:
     """Judge the doctor's own logins, and the recent ones of the account's clients."""
-    live, known = context.live, context.cluster.account(context.complaint.account)
+    live = context.live
+    known = context.cluster.account(context.complaint.account)
     is_of_login = context.error.links.startswith("login")
     used = sum(each.client_connections for each in live.in_effect(context.complaint.account).values())
     if known and 0 <= known.token.max_connections <= used:
@@ -162,14 +166,16 @@ def _closed(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt | None]]:
 
 def permission(context: RequestContext) -> Iterator[Note]:
     """Judge the violations that the servers have logged, and the permissions of the user."""
-    rights, user = context.live.permissions, context.live.user
+    rights = context.live.permissions
+    user = context.live.user
     yield from _violations(context)
     if rights is None or user is None:
         yield unseen("server reports the permissions of this user" if user else NO_USER)
         return
     allowed = []
     for verb, subject, is_sure in _needed(context, rights):
-        subjects, is_inbox = getattr(rights, verb), subject.startswith("_INBOX")
+        subjects = getattr(rights, verb)
+        is_inbox = subject.startswith("_INBOX")
         if subjects.permits(subject):
             allowed.append(subject.removesuffix(".x.*"))
             continue
@@ -192,7 +198,9 @@ def _permit(verb: str, subject: str) -> str:
 
 
 def _violations(context: RequestContext) -> Iterator[Note]:
-    about, live, since = context.complaint, context.live, context.cluster.observed_at - _RECENT
+    about = context.complaint
+    live = context.live
+    since = context.cluster.observed_at - _RECENT
     logs = ((node.name, log) for node in context.cluster.nodes for log in items_of(node.log))
     denied = [(node, it) for node, log in logs for it in log.since(since).events if it.kind is LogKind.CLIENT_DENIED]
     own, everyone = (context.client_names(of_user=each) if denied else set() for each in (True, False))
@@ -223,11 +231,9 @@ def _violations(context: RequestContext) -> Iterator[Note]:
 
 def _needed(context: RequestContext, rights: Permissions) -> Iterator[tuple[str, str, bool]]:
     """Yield the subjects that the request can need, each with whether it surely does."""
-    about, stream, subject = (
-        context.complaint,
-        context.complaint.stream,
-        context.complaint.traced_subject(context.cluster),
-    )
+    about = context.complaint
+    stream = context.complaint.stream
+    subject = context.complaint.traced_subject(context.cluster)
     allowed = rights.subscribe.allow or ()
     is_reader = not about.error and any(overlap(each, subject) for each in allowed)
     if subject and (is_reader or re.search(r"(?i)subscription (to|violation)", about.error)):
@@ -238,7 +244,8 @@ def _needed(context: RequestContext, rights: Permissions) -> Iterator[tuple[str,
         has_prefix = any(each.startswith("_") or "inbox" in each.lower() for each in allowed)
         yield "subscribe", "_INBOX.x.*", bool(about.error) and not has_prefix
     for consumer in (each for each in items_of(consumers_of(context)) if stream and each.name == about.consumer):
-        target, pull = consumer.config.get("deliver_subject"), f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer.name}"
+        target = consumer.config.get("deliver_subject")
+        pull = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer.name}"
         yield ("subscribe", str(target), False) if target else ("publish", pull, False)
         yield "publish", f"$JS.ACK.{stream}.{consumer.name}.1.1.1.1.1", False
     if stream.startswith("KV_") and subject.startswith("$KV."):

@@ -105,7 +105,8 @@ class RequestContext(Struct, frozen=True):
 
     def client_names(self, *, of_user: bool = True) -> set[str]:
         """Return the names and keys of the subscribers and the account's clients; with ``--as``, those ``of_user``."""
-        live, accounts = self.live, {self.complaint.account, *(each.account for each in self.live.hops)}
+        live = self.live
+        accounts = {self.complaint.account, *(each.account for each in self.live.hops)}
         serving = {(it.name, it.jwt) for hop in live.hops for _, it in clients_in(hop.clients)}
         own = {(it.name, it.jwt) for each in (live.clients, live.closed) for _, it in clients_in(each)}
         if live.user is not None and of_user:

@@ -40,7 +40,8 @@ def _result(sequence: int) -> str:
 
 
 def _replicas(context: RequestContext, entry: Entry, info: StreamInfo) -> Iterator[Note]:
-    last, reads = entry.last.get(), items_of(entry.direct_reads)
+    last = entry.last.get()
+    reads = items_of(entry.direct_reads)
     expected = last.sequence if last else 0
     if differing := [read for read in reads if read.sequence != expected]:
         yield _difference(context, entry, differing, expected)
@@ -115,7 +116,9 @@ def _origin(context: RequestContext, entry: Entry, origin: OriginEntry) -> Note:
     if isinstance(origin.last, Missing):
         reason = origin.last
         return Note(f"{name} was not read: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
-    original, copy, now = origin.last.value, entry.last.get(), now_of(context, entry)
+    original = origin.last.value
+    copy = entry.last.get()
+    now = now_of(context, entry)
     is_mirror = entry.info.get().config.mirror is not None
     copied = copy.sequence if copy else 0
     if copy is not None and not is_mirror:
@@ -138,7 +141,8 @@ def _origin(context: RequestContext, entry: Entry, origin: OriginEntry) -> Note:
 
 
 def _behind_origin(context: RequestContext, entry: Entry, name: str, original: Revision, copied: int) -> Note:
-    info, age = entry.info.get(), age_of(original, now_of(context, entry))
+    info = entry.info.get()
+    age = age_of(original, now_of(context, entry))
     title = f"{entry.stream} lacks revision {original.sequence} of {label_of(context)}, which {name} has"
     detail = f"It was {original.operation} there {age}. The copy has {_result(copied)}."
     if info.config.mirror is not None and info.state.last_seq >= original.sequence:
@@ -152,9 +156,11 @@ def _behind_origin(context: RequestContext, entry: Entry, name: str, original: R
 def _mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
     """Yield what the sequences of the bucket's mirrors prove. Only a user of its account can ask one for the key."""
     mirrors = [stream for stream in context.cluster.streams if _is_mirror_of(context, stream)]
-    behind, unknown = [], []
+    behind = []
+    unknown = []
     for mirror in mirrors:
-        state, name = retention.led_state(mirror), f"{mirror.name} of account {context.name(mirror.account)}"
+        state = retention.led_state(mirror)
+        name = f"{mirror.name} of account {context.name(mirror.account)}"
         is_filtered = any(path.startswith(("mirror.filter", "mirror.subject")) for path, _ in mirror.config.settings)
         if state is not None and state.last_sequence >= last.sequence:
             continue

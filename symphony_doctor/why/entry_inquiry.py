@@ -47,7 +47,8 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
         store = reader.of_stream(f"OBJ_{complaint.bucket}")
         store_info = await store.info(_in_any_bucket(subject_of(store.stream, name)))
         if isinstance(store_info, Seen):
-            reader, info = store, store_info
+            reader = store
+            info = store_info
     if isinstance(info, Missing) and info.reason is not Reason.NOT_ALLOWED:
         return info
     if isinstance(info, Missing):
@@ -82,7 +83,8 @@ def _in_any_bucket(subject: str) -> str:
 
 
 def _stored_subject(stream: str, name: str, info: StreamInfo) -> str:
-    own, mirror = subject_of(stream, name), info.config.mirror
+    own = subject_of(stream, name)
+    mirror = info.config.mirror
     if mirror is None or own in info.state.subjects:
         return own
     keeps_subjects = not mirror.subject_transforms and mirror.name.startswith(("KV_", "OBJ_"))

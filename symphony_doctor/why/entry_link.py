@@ -81,7 +81,8 @@ def _is_object(context: RequestContext) -> bool:
 
 
 def _judge(context: RequestContext) -> Iterator[Note]:
-    complaint, entry = context.complaint, context.live.entry
+    complaint = context.complaint
+    entry = context.live.entry
     if context.stream and context.stream.name.startswith("KV_") and not is_valid_key(complaint.entry):
         yield failed(f"{complaint.entry} is not a valid key", "Use a key without spaces and without empty parts")
     elif entry is None and not (complaint.account and complaint.stream.startswith(("KV_", "OBJ_"))):
@@ -144,7 +145,8 @@ def _absent(context: RequestContext, entry: Entry) -> Note:
 def _possible_removals(entry: Entry) -> str:
     if isinstance(entry.info, Missing):
         return "It was never written, or was removed without a marker, or this replica or mirror lacks it."
-    config, state = entry.info.value.config, entry.info.value.state
+    config = entry.info.value.config
+    state = entry.info.value.state
     if state.messages == state.last_seq:
         return (
             "The sequences have no gap, so no expiry or purge has removed it. "
@@ -160,7 +162,8 @@ def _possible_removals(entry: Entry) -> str:
 
 
 def _removed(context: RequestContext, entry: Entry, marker: Revision) -> Note:
-    now, label = now_of(context, entry), label_of(context)
+    now = now_of(context, entry)
+    label = label_of(context)
     title = f"{label[0].upper()}{label[1:]} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
     detail = f"The marker is revision {marker.sequence} of {clock(marker.stored_at)} UTC."
     values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
@@ -189,7 +192,8 @@ def _history(entry: Entry, now: float) -> str:
 
 
 def _present(context: RequestContext, entry: Entry, last: Revision) -> Iterator[Note]:
-    now, description = now_of(context, entry), last.description
+    now = now_of(context, entry)
+    description = last.description
     facts = [f"revision {last.sequence} written {age_of(last, now)}"]
     if description is not None and description.link_bucket:
         facts.append(f"a link to {_target(description)}")
@@ -233,7 +237,8 @@ def _lifetime(revision: Revision, config: InfoConfig) -> float:
 
 
 def _without_lifetime(context: RequestContext, entry: Entry, last: Revision, story: str) -> Iterator[Note]:
-    allows_ttl, name = entry.info.get().config.allow_msg_ttl, f"{label_of(context)} in {entry.stream}"
+    allows_ttl = entry.info.get().config.allow_msg_ttl
+    name = f"{label_of(context)} in {entry.stream}"
     if allows_ttl and not last.ttl:
         fix = "If it should expire, send Nats-TTL with every write: an update does not keep the TTL of the create"
         detail = f"The bucket allows a TTL for each key, and has no max_age. {story}"

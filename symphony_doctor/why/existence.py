@@ -32,7 +32,8 @@ def listed_streams(context: RequestContext) -> set[str]:
 
 def gaps_in_streams(context: RequestContext) -> list[Note]:
     """Return the reasons why the account may have streams whose names are unknown."""
-    listing, nodes = _listing(context), context.cluster.nodes
+    listing = _listing(context)
+    nodes = context.cluster.nodes
     if listing is not None and isinstance(listing.streams, Seen):
         return []
     if not nodes:

@@ -17,7 +17,8 @@ _MAX_NAMED: Final = 3
 
 def filling_of_account(context: RequestContext, *, is_file: bool, replicas: int) -> Filling:
     """Return the largest streams in one kind of storage, and the remedy. ``replicas`` names the tier, or is 0."""
-    states, are_all_seen = [], not gaps_in_streams(context) and not unanswered_streams(context)
+    states = []
+    are_all_seen = not gaps_in_streams(context) and not unanswered_streams(context)
     for stream in context.cluster.streams:
         is_counted = stream.config.is_file is is_file and replicas in {0, stream.config.num_replicas}
         if stream.account == context.complaint.account and is_counted:

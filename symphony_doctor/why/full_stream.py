@@ -111,7 +111,9 @@ def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) 
 
 def filling_of(context: RequestContext, state: StreamState, limit: str) -> Filling:
     """Return what fills the stream of the complaint. ``limit`` is ``max_bytes`` or ``max_msgs``."""
-    name, contents, found = state.config.name, context.live.contents or context.live.lacking, None
+    name = state.config.name
+    contents = context.live.contents or context.live.lacking
+    found = None
     if retention.removes_acknowledged(state.config):
         found = _of_queue(context, state, contents)
     elif name.startswith("OBJ_") and isinstance(contents, Contents):
@@ -135,7 +137,8 @@ def _counts(contents: Contents | Missing) -> dict[str, int]:
 
 def _most_frequent(counts: Mapping[str, int]) -> str:
     """Name the subjects with the most messages. If none stands out, name their common beginnings."""
-    total, groups = sum(counts.values()), Counter(counts)
+    total = sum(counts.values())
+    groups = Counter(counts)
     depth = min(8, max((subject.count(".") for subject in counts), default=0))
     while depth > 0 and max(groups.values()) < _NOTABLE * total:
         groups = Counter()
@@ -228,7 +231,8 @@ def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, 
 
 
 def _of_bucket(state: StreamState, contents: Contents, limit: str) -> Filling | None:
-    bucket, samples = own_name(state.config.name), contents.samples
+    bucket = own_name(state.config.name)
+    samples = contents.samples
     markers = [sample for sample in samples if sample.operation is not Operation.WRITTEN]
     old = state.messages - contents.subject_count
     share = len(markers) / max(1, len(samples))

@@ -93,13 +93,15 @@ def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> 
     if len(starts) < len(peers):
         yield unchecked(f"{stream.name} is in memory, and the restarts of its nodes are unknown")
         return
-    first_start, last_start = min(starts.values()), max(starts.values())
+    first_start = min(starts.values())
+    last_start = max(starts.values())
     oldest_trace = state.first_at if state.messages else state.last_at
     if state.last_sequence and 0 < oldest_trace < last_start:
         return  # a message, or at least its sequence, has survived
     is_together = last_start - first_start < timing.HEARTBEAT or _were_all_down(context, set(starts))
     is_certain = is_together or _has_consumer_ahead(context, stream, state)
-    names, age = join_names(sorted(starts)), duration(context.cluster.observed_at - last_start)
+    names = join_names(sorted(starts))
+    age = duration(context.cluster.observed_at - last_start)
     title = f"Stream {stream.name} is in memory, and has no message from before {names} restarted"
     if is_certain:
         how = " together" if is_together and len(starts) > 1 else ""

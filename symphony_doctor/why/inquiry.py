@@ -58,14 +58,18 @@ NO_USER: Final = Missing.of(Reason.NOT_GIVEN, detail="credentials of the user; u
 _ACCOUNT_INFO: Final = "$JS.API.INFO"
 _NOT_ENABLED_FOR_ACCOUNT: Final = 10039
 _LOADING: Final = 1.0
-_MAX_HOPS, _MAX_CLIENTS = 8, 200
+_MAX_HOPS = 8
+_MAX_CLIENTS = 200
 
 
 class Inquiry:
     """The requests about one complaint. Responses are added to ``live``; ``stack`` closes the connections."""
 
     def __init__(self, request: Request, cluster: Cluster, live: LiveEvidence, stack: AsyncExitStack) -> None:
-        self._request, self._cluster, self._live, self._stack = request, cluster, live, stack
+        self._request = request
+        self._cluster = cluster
+        self._live = live
+        self._stack = stack
         self._access = repair_access_of(request, RepairOptions(), cluster)
         self._nodes = [node for node in cluster.nodes if not node.is_down]
         self._system: dict[str, Client] = {}
@@ -83,7 +87,8 @@ class Inquiry:
 
     async def follow(self, complaint: Complaint, given: Credentials | None) -> None:
         """Read the state of the account and the way of the subject. Then act as the ``given`` user, or an own one."""
-        live, account = self._live, complaint.account
+        live = self._live
+        account = complaint.account
         await self.log_in_to_system()
         closed = self.ask_each_server("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
         live.closed, _ = await asyncio.gather(closed, self._account(account))
@@ -113,7 +118,8 @@ class Inquiry:
         return all(isinstance(listing.streams, Seen) for listing in self._cluster.listings)
 
     async def _read_consumers(self, complaint: Complaint, listing: str, clients: dict[str, Client]) -> None:
-        live, account = self._live, complaint.account
+        live = self._live
+        account = complaint.account
         if self._system:
             if not any(each.account == account for each in reported_consumers(*self._nodes)) and not complaint.consumer:
                 return
@@ -144,7 +150,8 @@ class Inquiry:
         if (given := self._access.given.get(account)) and given.label not in refused:
             return given
         with suppress(RepairRefused):
-            seed, inbox = await self._access.signer(account, self._cluster), new_inbox()
+            seed = await self._access.signer(account, self._cluster)
+            inbox = new_inbox()
             rights = (*publish, f"{inbox}.>"), (f"{inbox}.>", *subscribe)
             made = make_user(account, seed, *rights, time.time(), LIFETIME + seconds)
             return Credentials(made=made, label="symphony.config", inbox_prefix=inbox)
@@ -170,7 +177,8 @@ class Inquiry:
         return failure
 
     async def _as_user(self, account: str, given: Credentials | None, subjects: list[str]) -> dict[str, Client]:
-        live, owner = self._live, self._cluster.account(account)
+        live = self._live
+        owner = self._cluster.account(account)
         if given is not None and (user := user_in(sign_in(given)["user_jwt_cb"]().decode())):
             live.user, live.permissions = user, permissions_in(rights_of(user, live.claims.get(account, {})))
             given = replace(given, permissions=live.permissions or Permissions())
@@ -185,7 +193,8 @@ class Inquiry:
             # a server can refuse a valid user while it first loads the account
             await asyncio.sleep(_LOADING)
             logins, more = await self.log_in(acting, refusing)
-            live.logins, clients = live.logins | logins, clients | more
+            live.logins = live.logins | logins
+            clients = clients | more
         if given is not None and clients:
             live.permissions = next(iter(clients.values())).permissions
         elif account not in live.claims:
@@ -233,10 +242,12 @@ class Inquiry:
 
     async def _follow_subject(self, account: str, subject: str) -> bool:
         """Follow mappings and imports. Tell whether the whole way is known and leads to no API of the servers."""
-        live, states = self._live, await self._account(account)
+        live = self._live
+        states = await self._account(account)
         mapped = ((source, it.subject) for each in states for source, some in each.mappings.items() for it in some)
         first = dict.fromkeys(_renamed(subject, *each) for each in mapped if covers(each[0], subject)) or [subject]
-        context, is_known = [(account, each) for each in first], True
+        context = [(account, each) for each in first]
+        is_known = True
         for key, name in islice(context, _MAX_HOPS):
             states = await self._account(key)
             is_known &= bool(states)
@@ -278,9 +289,11 @@ def _imported(states: Iterable[AccountState], subject: str) -> Iterator[tuple[st
 
 def _renamed(subject: str, source: str, destination: str) -> str:
     """Apply a mapping. A function other than ``wildcard`` leaves a wildcard."""
-    tokens, pattern = subject.split("."), source.split(".")
+    tokens = subject.split(".")
+    pattern = source.split(".")
     values = [token for token, each in zip(tokens, pattern, strict=False) if each == "*"]
-    numbered, in_order = {str(at): each for at, each in enumerate(values, 1)}, iter(values)
+    numbered = {str(at): each for at, each in enumerate(values, 1)}
+    in_order = iter(values)
 
     def value(match: re.Match[str]) -> str:
         if match[0] == ">":

@@ -20,7 +20,8 @@ _NOT_REPORTED = "a refused publish or an unanswered request causes no advisory"
 
 def advisories(context: RequestContext) -> Iterator[Note]:
     """Yield the refused requests with their clients, the other advisories, the pulls, and the counters."""
-    found, listened = context.live.advisories, context.live.listened
+    found = context.live.advisories
+    listened = context.live.listened
     if found is None or listened is None:
         return
     events = items_of(found)

@@ -87,7 +87,8 @@ async def listen_to(
     outer_start = await read_counters(inquiry, about.account)
     inner_start = outer_start and await read_counters(inquiry, about.account)
     if isinstance(client, Missing):
-        inquiry.live.advisories, is_steady = client, False
+        inquiry.live.advisories = client
+        is_steady = False
         hint = " Use --as CREDS." if client == NO_USER else ""
         say(f"{_invitation(seconds)}\nWithout a login, the requests of the account are not seen.{hint}")
         # the logs and the closed connections record an attempt too
@@ -193,7 +194,8 @@ def with_refusal(about: Complaint, live: LiveEvidence) -> Complaint:
     """Keep the advisories about the request, and take the error and the names from the most telling refusal."""
     if not isinstance(live.advisories, Seen):
         return about
-    wanted, events = known_error(about.error), live.advisories.value
+    wanted = known_error(about.error)
+    events = live.advisories.value
     errors = {each: known_error(each) or KnownError() for each in {it.error for it in events}}
     events[:] = (
         it
@@ -202,7 +204,8 @@ def with_refusal(about: Complaint, live: LiveEvidence) -> Complaint:
     )
     # clients ask whether a stream exists before they create it
     events.sort(key=lambda it: (not it.error, errors[it.error] != wanted, errors[it.error].is_routine))
-    first, is_publish = next(iter(events), None), about.subject and not about.subject.startswith("$")
+    first = next(iter(events), None)
+    is_publish = about.subject and not about.subject.startswith("$")
     if (
         not first
         or not first.error

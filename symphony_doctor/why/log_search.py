@@ -59,7 +59,8 @@ def search(
     for node in cluster.nodes:
         # a path in a bundle is not one of this machine
         for log in (each for each in items_of(node.log) if each in kept or not bundles):
-            path, files = Path(log.path), kept.get(log, LOCAL)
+            path = Path(log.path)
+            files = kept.get(log, LOCAL)
             if (text := tail_of(path, 0.0, files) or tail_of(path, None, files)) is not None:
                 texts.append((node.name, text))
     found = {}

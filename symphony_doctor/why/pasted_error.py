@@ -75,10 +75,12 @@ def _lines_of(pasted: str) -> list[str]:
 
 def _numbers_of_messages(lines: Sequence[str]) -> Iterator[int]:
     """Yield the index of each line that is neither a frame nor source code, whose names are those of variables."""
-    frame_column, frame_number = None, 0
+    frame_column = None
+    frame_number = 0
     for number, line in enumerate(lines):
         if frame := _PYTHON_FRAME.search(line):
-            frame_column, frame_number = frame.start(), number
+            frame_column = frame.start()
+            frame_number = number
             continue
         if frame_column is not None:
             # the column also works behind the prefix of a log; a chat removes the indentation

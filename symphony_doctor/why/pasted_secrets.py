@@ -36,7 +36,8 @@ def _mask_if_seed(match: re.Match[str]) -> str:
 
 
 def _masked(text: str, spans: list[tuple[int, int]]) -> str:
-    parts, position = [], 0
+    parts = []
+    position = 0
     for start, end in spans:
         parts += [text[position:start], MASK]
         position = end

@@ -55,7 +55,8 @@ def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, i
     subscribers = Counter(subscription.subject for subscription in after.of_account)
     counts = {}
     for subscription, messages in after.of_account.items():
-        subject, earlier = subscription.subject, before.of_account.get(subscription)
+        subject = subscription.subject
+        earlier = before.of_account.get(subscription)
         is_consumer = subject.startswith(prefix) and not subject.endswith((".*", ".>")) and subscribers[subject] == 1
         if is_consumer and earlier is not None and earlier <= messages:
             counts[subject.removeprefix(prefix)] = messages - earlier

@@ -32,7 +32,8 @@ def refused_pulls(context: RequestContext, *, is_sure: bool) -> Iterator[Note]:
 
 def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
     """Yield the pulls that had no responders during `--listen`, unless the request is known to be another one."""
-    about, listened = context.complaint, context.live.listened
+    about = context.complaint
+    listened = context.live.listened
     is_publish = about.subject and not about.subject.startswith("$")
     if listened is None or not listened.unreceived or is_publish:
         return
@@ -49,7 +50,8 @@ def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
 
 def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
     """Yield what can explain why a pull consumer delivers nothing, if no pull was seen to break a rule."""
-    about, listened = context.complaint, context.live.listened
+    about = context.complaint
+    listened = context.live.listened
     is_publish = about.subject and not about.subject.startswith("$JS.") and not about.consumer
     watched = listened.consumers.get(consumer.name) if listened else None
     if is_publish or consumer.paused or consumer.config.get("deliver_subject") or (watched and watched.refusals):

@@ -26,7 +26,8 @@ PULLS: Final = "$JS.API.CONSUMER.MSG.NEXT"
 _MAX_CONSUMERS: Final = 10
 _MAX_PULLS: Final = 1000
 """A server delays the publishers of a subscriber that is far behind. So many pulls fit into every buffer."""
-_CHECK_EVERY, _LEADER_TIMEOUT = 0.5, 1.0
+_CHECK_EVERY = 0.5
+_LEADER_TIMEOUT = 1.0
 _NOT_FOUND: Final = frozenset({10014, 10059})
 """The error codes for a missing consumer and a missing stream."""
 _SHORTEST_ACK: Final = len("$JS.ACK...1.1.1.1700000000000000000.0")
@@ -62,7 +63,10 @@ class StreamWatch:
     """Watches the ``named`` consumer, else the first consumers of a stream. The results are added to ``listened``."""
 
     def __init__(self, client: Client, stream: str, named: str, listened: Listened) -> None:
-        self._client, self._stream, self._named, self._listened = client, stream, named, listened
+        self._client = client
+        self._stream = stream
+        self._named = named
+        self._listened = listened
         self._watches: dict[str, _ConsumerWatch] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._is_stopped = False
@@ -131,7 +135,10 @@ class StreamWatch:
 class _ConsumerWatch:
     def __init__(self, client: Client, stream: str, name: str, listened: Listened) -> None:
         self.started = asyncio.Event()
-        self._client, self._stream, self._name, self._listened = client, stream, name, listened
+        self._client = client
+        self._stream = stream
+        self._name = name
+        self._listened = listened
         self._seen = listened.consumers[name]
         self._subject = f"{PULLS}.{stream}.{name}"
         self._subscription = ""
@@ -209,10 +216,13 @@ class _ConsumerWatch:
             self._subscription = ""
 
     def _keep(self, state: ConsumerState) -> None:
-        seen, earlier = self._seen, self._seen.state
+        seen = self._seen
+        earlier = self._seen.state
         if earlier is not None and earlier.config != state.config:
             # the refusals are past, and the last of them were judged by an outdated configuration
-            seen.refusals, seen.refused, seen.was_full = {}, {}, False
+            seen.refusals = {}
+            seen.refused = {}
+            seen.was_full = False
         has_delivered = earlier and earlier.delivered.get("consumer_seq") != state.delivered.get("consumer_seq")
         if has_delivered or not state.num_pending:
             self._byte_limits.clear()
@@ -220,7 +230,8 @@ class _ConsumerWatch:
         seen.state = state
 
     def _receive(self, body: bytes, reply: str) -> None:
-        seen, pull = self._seen, pull_in(body)
+        seen = self._seen
+        pull = pull_in(body)
         seen.pulls += 1
         if seen.pulls == _MAX_PULLS:
             seen.lacking = seen.lacking or Missing.of(Reason.NOT_READ, "further pulls", "were not compared")
@@ -250,7 +261,8 @@ class _ConsumerWatch:
         self._keep(state)
         if state.num_waiting or not self._byte_limits or min(self._byte_limits) <= 0:
             return
-        largest, size = max(self._byte_limits), await self._least_size_of_next(state)
+        largest = max(self._byte_limits)
+        size = await self._least_size_of_next(state)
         if size > largest:
             reason = f"their max_bytes is {largest}, and the next message needs at least {size} bytes"
             refusal = PullRefusal(

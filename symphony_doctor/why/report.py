@@ -85,7 +85,9 @@ def to_document(result: Result) -> str:
 
 def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
     """Return the links, then the cause. If both do not fit, the links that did not fail share lines."""
-    page, end, links = ReportPage(width), _conclusion(result, width, verbose=verbose), result.answer.links
+    page = ReportPage(width)
+    end = _conclusion(result, width, verbose=verbose)
+    links = result.answer.links
     names = (
         f"{kind} {name}" for kind, name in asdict(result.complaint).items() if name and kind not in {"error", "bucket"}
     )
@@ -151,7 +153,9 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) ->
 
 
 def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = False) -> ReportPage:
-    page, answer, report = ReportPage(width), result.answer, result.report
+    page = ReportPage(width)
+    answer = result.answer
+    report = result.report
     first, *others = problems_of(report, verbose=True) or [None]
     if first is not None:
         page.first_command = first_command(report) if first.code and report.next_reads_nodes else None

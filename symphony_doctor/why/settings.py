@@ -36,7 +36,8 @@ def requested_consumers(context: RequestContext) -> Seen[list[ConsumerState]] | 
 
 def consumers_of(context: RequestContext) -> Evidence[list[ConsumerState]]:
     """Return the consumers of the stream. A diagnosis, and so a bundle, has only a part of their configuration."""
-    about, nodes = context.complaint, context.cluster.nodes
+    about = context.complaint
+    nodes = context.cluster.nodes
     reasons = (it if isinstance(it := node.jetstream, Missing) else it.value.consumers_lacking for node in nodes)
     if (live := requested_consumers(context)) is not None:
         # a consumer with one replica can be on a node that is down
@@ -92,7 +93,9 @@ def _shown(key: str, value: str) -> str:
 
 
 def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
-    about, live, claims = context.complaint, context.live, context.live.claims.get(context.complaint.account, {})
+    about = context.complaint
+    live = context.live
+    claims = context.live.claims.get(context.complaint.account, {})
     streams = [each for each in context.cluster.streams if each.account == about.account]
     refused = next((each.request for each in items_of(live.advisories or live.lacking) if each.error), "")
     # in a cluster, headers precede the request
@@ -112,7 +115,8 @@ def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
             yield "consumer", consumer.config | {"name": consumer.name, "waiting_pulls": consumer.num_waiting}
     used = Counter[str]()
     for stream in sorted(streams, key=lambda it: it.name.startswith(("KV_", "OBJ_"))):
-        config, state = stream.config, stream.state
+        config = stream.config
+        state = stream.state
         yield "streams", [f"{stream.name} ({it})" for it in own_subjects(config) for x in subjects if overlap(it, x)]
         size = max(state.stored_bytes if state else 0, retention.number(config, "max_bytes"))
         used[f"used_or_reserved_{config.storage}_bytes"] += size * config.num_replicas

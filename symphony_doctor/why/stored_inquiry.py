@@ -24,13 +24,16 @@ class StoredInquiry:
     def __init__(
         self, complaint: Complaint, cluster: Cluster, log_in: Callable[[str], Awaitable[Client | Missing]]
     ) -> None:
-        self._complaint, self._cluster, self._log_in = complaint, cluster, log_in
+        self._complaint = complaint
+        self._cluster = cluster
+        self._log_in = log_in
         self._user: Client | None = None
         self._own: dict[str, Client | Missing] = {}
 
     async def read(self, live: LiveEvidence, user: Client | None) -> None:
         """Add the responses to ``live``. ``user`` is logged in to the account of the complaint."""
-        complaint, self._user = self._complaint, user
+        complaint = self._complaint
+        self._user = user
         if not (complaint.account and complaint.stream):
             return
         refusals = [login.failure for login in live.logins.values() if login.failure]

@@ -32,7 +32,8 @@ _CONSUMER = "JS028 CO006 CO001 CO005 CO004 CO007 CO003?"
 
 def stream(context: RequestContext) -> Iterator[Note]:
     """Judge whether the stream exists, has a leader, and would store a message."""
-    about, found = context.complaint, context.stream
+    about = context.complaint
+    found = context.stream
     yield from context.found(_STREAM) if about.stream or not about.subject else ()
     # wrong content causes no error, except those whose entries name these checks
     yield from context.found("JS016 JS025 JS026", is_sure=not about.error)
@@ -65,7 +66,8 @@ def _leaderless(context: RequestContext, name: str, *, is_sure: bool) -> Iterato
 
 
 def _absent(context: RequestContext) -> Iterator[Note]:
-    about, streams = context.complaint, context.cluster.streams
+    about = context.complaint
+    streams = context.cluster.streams
     others = first_few((context.name(each.account) for each in streams if each.name == about.stream), 3)
     if others and not about.account:
         yield unseen(f"account was named, and {others} have this stream")
@@ -95,7 +97,9 @@ def _absent(context: RequestContext) -> Iterator[Note]:
 
 
 def _stores(context: RequestContext, found: Stream, state: StreamState) -> Iterator[Note]:
-    config, name, subject = found.config, f"Stream {found.name}", context.complaint.subject
+    config = found.config
+    name = f"Stream {found.name}"
+    subject = context.complaint.subject
     is_read = bool(context.complaint.consumer) or subject.startswith("$JS.")
     subjects = [each.subject for each in context.live.hops] or [subject]
     is_taken = any(overlap(it, each) for it in own_subjects(config) for each in subjects)
@@ -198,7 +202,8 @@ def mirror(context: RequestContext) -> Iterator[Note]:
 
 def consumer(context: RequestContext) -> Iterator[Note]:
     """Judge whether the consumer exists and delivers; without a name, each consumer of the stream."""
-    about, every = context.complaint, consumers_of(context)
+    about = context.complaint
+    every = consumers_of(context)
     # the fault of some consumer need not be that of this request
     is_sure = bool(about.consumer) or not (about.error or about.subject)
     found = [each for each in items_of(every) if about.consumer in {"", each.name}]
@@ -228,7 +233,9 @@ def consumer(context: RequestContext) -> Iterator[Note]:
 
 
 def _delivers(context: RequestContext, found: ConsumerState) -> Iterator[Note]:
-    name, config, is_named = f"Consumer {found.name}", found.config, bool(context.complaint.consumer)
+    name = f"Consumer {found.name}"
+    config = found.config
+    is_named = bool(context.complaint.consumer)
     if found.is_of_follower:
         yield unseen(f"response from a leader of {found.name}")
         return

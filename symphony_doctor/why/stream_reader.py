@@ -28,7 +28,9 @@ READ_REQUESTS: Final = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*", "$J
 MAX_SUBJECTS: Final = 20_000
 """The most subjects that are listed. A server collects and sorts all subjects for each page, and blocks writes."""
 
-_NO_MESSAGE, _NO_STREAM, _NOT_FOUND = 10037, 10059, 404
+_NO_MESSAGE = 10037
+_NO_STREAM = 10059
+_NOT_FOUND = 404
 _LONGEST_SUBJECT: Final = 2048
 """Bytes that are safe in a protocol line. A server closes the connection at 4 KB."""
 

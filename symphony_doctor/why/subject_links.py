@@ -39,7 +39,8 @@ DOMAIN = "Check that a server has this jetstream.domain, or remove the domain fr
 
 def imports(context: RequestContext) -> Iterator[Note]:
     """Judge whether the imports of the subject are in effect on each node; without a subject, all imports."""
-    about, hops = context.complaint, context.live.hops
+    about = context.complaint
+    hops = context.live.hops
     if about.stream and not about.subject:
         return
     if not about.account or not context.live.in_effect(about.account):
@@ -66,7 +67,8 @@ def _not_imported(context: RequestContext, subject: str) -> Iterator[Note]:
 
 def imports_of(context: RequestContext, account: str, subject: str, kind: str = "") -> Iterator[Note]:
     """Compare the declared imports of a subject with those in effect. Yield nothing if none is declared."""
-    declared, states = context.live.declared(account), context.live.in_effect(account)
+    declared = context.live.declared(account)
+    states = context.live.in_effect(account)
     if declared is None:
         yield unseen(f"JWT of {context.name(account)} was read" if context.live.accounts else context.live.lacking)
         return
@@ -100,7 +102,8 @@ def _is_same(active: Share, declared: Share) -> bool:
 
 def subscriber(context: RequestContext) -> Iterator[Note]:
     """Judge whether a client or a stream receives the subject."""
-    about, live = context.complaint, context.live
+    about = context.complaint
+    live = context.live
     if not about.subject:
         yield from [unseen("subject was named; use --subject")] * (not about.stream)
         return
@@ -190,7 +193,8 @@ def _replies(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscr
     """Yield the signs that a subscriber does not respond. They matter only if the message is a request."""
     user = user_in(peer.jwt)
     rights = rights_of(user, context.live.claims.get(hop.account, {})) if user else {}
-    reply, allowed = "_INBOX" if hop.account == context.complaint.account else "_R_", permissions_in(rights)
+    reply = "_INBOX" if hop.account == context.complaint.account else "_R_"
+    allowed = permissions_in(rights)
     if context.complaint.stream or not context.complaint.error:
         return
     for export in (context.live.declared(hop.account) or AccountState()).exports if reply == "_R_" else ():
@@ -208,7 +212,8 @@ def _replies(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscr
 
 def _importers(context: RequestContext) -> list[Note]:
     """Return notes on a stream export: its subscribers are in other accounts, under any subject."""
-    declared, subject = context.live.declared(context.complaint.account), context.complaint.subject
+    declared = context.live.declared(context.complaint.account)
+    subject = context.complaint.subject
     is_exported = declared and any(it.type == "stream" and overlap(it.subject, subject) for it in declared.exports)
     if not is_exported:
         return []
@@ -219,7 +224,8 @@ def _importers(context: RequestContext) -> list[Note]:
 
 
 def _unserved(context: RequestContext, last: Hop, *, is_sure: bool) -> Note:
-    about, live = context.complaint, context.live
+    about = context.complaint
+    live = context.live
     place = last.account and f" in account {context.name(last.account)}"
     title = f"No client or stream subscribes to {last.subject}{place}"
 

@@ -33,7 +33,8 @@ def rights_of(user: Jwt, account: Mapping[str, Any]) -> dict[str, Any]:
         if isinstance(key, dict) and key.get("key") == user.issuer and isinstance(key.get("template"), dict):
             text = json.dumps(key["template"]).replace("{{subject()}}", user.subject)
             return dict(json.loads(text.replace("{{name()}}", json.dumps(user.name)[1:-1])))
-    own, defaults = dict(claims_of(user).get("nats") or {}), account.get("default_permissions")
+    own = dict(claims_of(user).get("nats") or {})
+    defaults = account.get("default_permissions")
     return own | defaults if isinstance(defaults, dict) and not any(map(own.get, ("pub", "sub", "resp"))) else own
 
 
@@ -47,8 +48,10 @@ def permissions_in(rights: Mapping[str, Any]) -> Permissions | None:
 
 def refusal_reasons(cluster: Cluster, user: Jwt, account: Mapping[str, Any], at: float) -> Iterator[tuple[str, str]]:
     """Yield reasons why a server has refused a user, each with its remedy. The first is the most certain."""
-    name, token = user.name or user.subject, token_of(user)
-    own, owner = claims_of(user).get("nats") or {}, cluster.account(token.account or "")
+    name = user.name or user.subject
+    token = token_of(user)
+    own = claims_of(user).get("nats") or {}
+    owner = cluster.account(token.account or "")
     if owner is None and (
         signer := next((it for it in cluster.accounts if user.issuer in it.token.signing_keys), None)
     ):

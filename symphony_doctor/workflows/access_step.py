@@ -57,7 +57,8 @@ def with_ssh(session: ChangeSession, refusal: Refusal, options: Iterable[str] = 
 
 def needing_keys(session: ChangeSession, accounts: Iterable[str]) -> set[str]:
     """Return the accounts that allow a login only with a temporary signing key, if the seeds can make one."""
-    access, cluster = session.access, session.cluster
+    access = session.access
+    cluster = session.cluster
     can_sign = access.holders(trusted_signers(cluster), cluster)
     return {each for each in {*accounts} if can_sign and not access.has_key(each, cluster)}
 
@@ -94,7 +95,9 @@ async def get_system_account(
     ``wanted`` options. ``is_alone`` is for the primary of a join. The ``lost`` nodes never return.
     Raises ``RepairRefused`` or ``DoctorError``.
     """
-    cluster, options, dialogue = session.cluster, session.options, session.dialogue
+    cluster = session.cluster
+    options = session.options
+    dialogue = session.dialogue
     if not lacks_system_account(cluster, session.access):
         return
     needed = [] if options.system_key or dialogue.can_ask else ["--system-key"]

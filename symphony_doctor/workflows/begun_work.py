@@ -27,7 +27,8 @@ class FixWork:
     """The work of one call of `fix`, which grows with each plan that is confirmed."""
 
     def __init__(self, session: ChangeSession) -> None:
-        self._session, self._file = session, WorkFile(session.journal, session.dialogue.warn)
+        self._session = session
+        self._file = WorkFile(session.journal, session.dialogue.warn)
         self._work: Work | None = None
 
     @contextmanager
@@ -66,7 +67,9 @@ def restart_work(
 
 def _fix_work(session: ChangeSession, whole: WholePlan, earlier: Work | None) -> Work:
     """Return the work of a plan, together with that of the ``earlier`` rounds of the same call."""
-    cluster, options, steps = session.cluster, session.options, whole.plan.steps
+    cluster = session.cluster
+    options = session.options
+    steps = whole.plan.steps
     earlier = earlier or Work(command="fix", identity=identity_of(cluster), at=0.0)
     edited = with_new_files(steps)
     controlled = {restart.node for restart in whole.restarts if restart.command}

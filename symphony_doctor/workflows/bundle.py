@@ -118,7 +118,8 @@ def readable_texts(
         yield _file(each, secrets.redact(each.text), secrets.redact(each.origin))
     by_name = {name: folders.get(names.name(name) if names else name, "other") for name in node_folders(cluster)}
     for each in _log_tails(cluster, by_name, logs, since):
-        text, origin = secrets.redact(each.text), secrets.redact(each.origin)
+        text = secrets.redact(each.text)
+        origin = secrets.redact(each.origin)
         yield _file(each, names.text(text) if names else text, names.name(origin) if names else origin)
     for each in answers.files(server_folders(shown, folders)):
         text = secrets.redact_json(each.text)
@@ -174,7 +175,8 @@ def register(request: Request, secrets: Secrets) -> None:
 
 def collection_of(request: Request, cluster: Cluster) -> Collection:
     """Return how a command on this machine reaches the same cluster, with the rights that a repair needs."""
-    options, called = options_of(request, cluster), launcher()
+    options = options_of(request, cluster)
+    called = launcher()
     installed = [node for node in cluster.nodes if isinstance(node.instance, Seen)]
     has_local_service = any(not is_remote(node.directory or "") for node in installed)
     if "--sudo" in options:
@@ -310,7 +312,8 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     texts, omitted_texts = clean(texts, secrets)
     findings, omitted_findings = clean([as_json], secrets)
     pages, omitted_pages = clean([as_text, _report_file(REPORT_HTML, "html", report)], secrets)
-    needed, wanted = [*needed, *findings], [*pages, *texts]
+    needed = [*needed, *findings]
+    wanted = [*pages, *texts]
     needed.append(
         mask_report((*needed, *wanted), lambda mark: str(secrets.kind_of(mark) or "secret of a different run"))
     )

@@ -100,7 +100,8 @@ def _place_for(found: ReportedFinding, places: Sequence[_Place]) -> _Place:
 
 
 def _place_of(origin: Origin, cluster: Cluster, *, is_alone: bool) -> _Place:
-    collection, nodes = origin.collection, {}
+    collection = origin.collection
+    nodes = {}
     for node in cluster.nodes:
         bundle, _, place = (node.directory or "").rpartition(BUNDLE_MARK)
         is_own = bundle == str(origin.path) if bundle else is_alone or place in collection.places
@@ -149,7 +150,8 @@ def _planned(report: Report, cluster: Cluster, place: _Place) -> Report:
         replace(node, directory=place.nodes[node.name].place) if node.name in place.nodes else node
         for node in cluster.nodes
     )
-    cluster, options = replace(cluster, nodes=tuple(nodes)), place.collection.options
+    cluster = replace(cluster, nodes=tuple(nodes))
+    options = place.collection.options
     logins = tuple(map(_login_to, place.collection.accounts))
     # without an environment, no program of this machine is asked about a container
     request = Request(

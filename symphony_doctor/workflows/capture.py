@@ -46,7 +46,10 @@ class Capturer:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise InputError(f"--capture: {directory}: {os_error_message(error)}") from None
-        self._directory, self._keep, self._request, self._secrets = directory, keep, request, secrets
+        self._directory = directory
+        self._keep = keep
+        self._request = request
+        self._secrets = secrets
         self._healthy: Report | None = None
         self._seen_at: dict[str, float] = {}
 

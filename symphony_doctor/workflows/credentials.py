@@ -34,7 +34,8 @@ async def find_signer(session: ChangeSession) -> Signer | None:
 
 async def _working_seed(session: ChangeSession, account: str) -> str | None:
     """Return a seed that needs no change. While no server is up, nothing can be tried."""
-    access, cluster = session.access, session.cluster
+    access = session.access
+    cluster = session.cluster
     try:
         seed = await access.signer(account, cluster)
     except RepairRefused:

@@ -89,7 +89,8 @@ def for_people(
     from symphony_doctor.workflows.fix.directions import with_direction_commands
     from symphony_doctor.workflows.fix.offers import with_fix_commands
 
-    services, options = services_in(cluster, request), options_of(request, cluster)
+    services = services_in(cluster, request)
+    options = options_of(request, cluster)
     given = given and replace(given, value_of="")
     report = with_fix_commands(report, cluster, request, options, services, given=given, attempted=attempted)
     return with_direction_commands(report, cluster, request, options, services, given)
@@ -119,7 +120,8 @@ async def diagnose_with_snapshot(
     caller that waits for findings to end leaves it off: its next round is the second sample. If it is ``stoppable``,
     Ctrl-C returns what is there, marked as interrupted. ``hosts`` are connections to use again.
     """
-    sampler, reasons = Sampler(request, tuple(checks), secrets, hosts, stoppable), tuple(problems)
+    sampler = Sampler(request, tuple(checks), secrets, hosts, stoppable)
+    reasons = tuple(problems)
     codes = {each.code for each in sampler.checks if confirms and not wait}
     codes -= {each.code for each in before.findings} if before is not None else set()
     # the pauses are not those of `poll`, because Ctrl-C must end them
@@ -141,7 +143,8 @@ async def diagnose_with_snapshot(
 
 async def _diagnose_once(sampler: Sampler, codes: Collection[str], problems: Iterable[str]) -> tuple[Report, Cluster]:
     found = await sampler.judge(codes)
-    cluster, judging = found.cluster, sampler.request.judging
+    cluster = found.cluster
+    judging = sampler.request.judging
     # only remedies need the search for the nodes' services
     has_findings = any(each.findings for each in found.outcomes)
     surroundings = surroundings_of(sampler.request, cluster) if has_findings else None
@@ -193,7 +196,8 @@ def options_of(request: Request, cluster: Cluster) -> tuple[str, ...]:
 
 def access_of(request: Request, cluster: Cluster) -> Access:
     """Return how NATS was reached, as options of the nats command line; a password is never one of them."""
-    who, tls = request.credentials, request.tls
+    who = request.credentials
+    tls = request.tls
     options = (
         ("--tlsca", tls.authority),
         ("--tlscert", tls.certificate),

@@ -89,11 +89,13 @@ def _require_ports(snapshot: Snapshot) -> None:
 
 def _given_more_time(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> set[str]:
     """Return the places of the nodes whose files timed out, and that get another try."""
-    slow_reads, places = request.slow_reads, set[str]()
+    slow_reads = request.slow_reads
+    places = set[str]()
     if slow_reads is None or request.control.is_over:
         return places
     for files in (seen for seen in snapshot.observations if isinstance(seen, NodeFiles)):
-        place, reason = files.directory, timeout_in(files)
+        place = files.directory
+        reason = timeout_in(files)
         has_answered = place in hosts.addresses or isinstance(files.nats_config, Seen)
         if reason is None and has_answered:
             slow_reads.note_success(place)
@@ -257,7 +259,8 @@ def _unchanging(observations: Iterable[Observation]) -> Iterator[Observation]:
 @contextmanager
 def _stop() -> Iterator[asyncio.Event]:
     """Give what the first Ctrl-C sets. What it did before, it does again from then on, and at the end."""
-    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    stop = asyncio.Event()
     before = signal.getsignal(signal.SIGINT)
 
     def restore() -> None:

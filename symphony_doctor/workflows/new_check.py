@@ -103,7 +103,8 @@ def write_in_directory(directory: Path, code: str, name: str, checks: Iterable[C
     ``checks`` have their codes and names already. Raises ``UsageError`` and ``InputError``.
     """
     _refuse(code, name, checks)
-    check, proofs = directory / f"{_module(name)}.py", directory / "tests" / f"test_{_module(name)}.py"
+    check = directory / f"{_module(name)}.py"
+    proofs = directory / "tests" / f"test_{_module(name)}.py"
     _write({check: _check(code, name, f"\nAPI_VERSION = {VERSION}\n"), proofs: _proofs(code, is_built_in=False)})
     return check, proofs
 

@@ -48,7 +48,8 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
 
 
 def _to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
-    verification, reasons = request.verification, {gap.missing.reason for gap in gaps}
+    verification = request.verification
+    reasons = {gap.missing.reason for gap in gaps}
     again = (*(_RUN if verification is None else (PROGRAM, "verify", *verification.names)), *request.options)
     if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0 and "--sudo" not in again:
         # unlike sudo in front, the option keeps the user's settings, and sudo need not find the program

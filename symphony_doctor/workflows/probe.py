@@ -44,7 +44,8 @@ from symphony_doctor.workflows.diagnose import judge
 from symphony_doctor.workflows.gather import observe, pause_or_stop, until_stopped
 
 _CLIENT_CHECKS: Final = frozenset({"PR001", "PR002", "PR003", "PR004"})
-_BUCKET_CHECK, _OIDC_CHECK = "PR003", "PR005"
+_BUCKET_CHECK = "PR003"
+_OIDC_CHECK = "PR005"
 _PAUSE: Final = 1.0
 
 
@@ -52,7 +53,9 @@ async def probe_cluster(
     request: Request, checks: Sequence[Check], secrets: Secrets, *, problems: Iterable[str] = (), wait: float = 0.0
 ) -> Report:
     """Probe the cluster; with ``wait`` again until it passes. Only the steps that ``checks`` judge are made."""
-    request, reasons, until = replace(request, read_logs=False), tuple(problems), time.monotonic() + wait
+    request = replace(request, read_logs=False)
+    reasons = tuple(problems)
+    until = time.monotonic() + wait
     before: Report | None = None
     while True:
         work = partial(_observe_and_probe, secrets=secrets, codes=frozenset(each.code for each in checks))
@@ -94,7 +97,8 @@ async def _providers(request: Request, cluster: Cluster, codes: frozenset[str]) 
 async def _as_client(request: Request, cluster: Cluster, codes: frozenset[str]) -> ProbeResults:
     if codes.isdisjoint(_CLIENT_CHECKS):
         return ProbeResults()
-    access, name = repair_access_of(request, RepairOptions(), cluster), buckets.new_name()
+    access = repair_access_of(request, RepairOptions(), cluster)
+    name = buckets.new_name()
     addresses = public_addresses(cluster, request.urls)
     user = _given_user(request, cluster) or await _own_user(access, cluster, name)
     if user is None:
@@ -128,10 +132,8 @@ async def _own_user(access: RepairAccess, cluster: Cluster, bucket: str) -> Cred
     except RepairRefused:
         return None
     inbox = new_inbox()
-    publish, subscribe = (
-        (USER_INFO, "_INBOX.>", *buckets.subjects(bucket)),
-        (f"{inbox}.>", buckets.presence_subject(bucket)),
-    )
+    publish = (USER_INFO, "_INBOX.>", *buckets.subjects(bucket))
+    subscribe = (f"{inbox}.>", buckets.presence_subject(bucket))
     made = make_user(account, seed, publish, subscribe, time.time(), LIFETIME)
     return Credentials(made=made, label="symphony.config", inbox_prefix=inbox)
 

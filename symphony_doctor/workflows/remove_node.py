@@ -74,8 +74,11 @@ class NodeRemoval:
     _change: Change
 
     def __init__(self, name: str, session: ChangeSession, consent: Consent) -> None:
-        self._name, self._session, self._consent = name, session, consent
-        self._options, self._tell = session.options, session.dialogue.tell
+        self._name = name
+        self._session = session
+        self._consent = consent
+        self._options = session.options
+        self._tell = session.dialogue.tell
         self._addresses: set[str] = set()
         self._advice: list[str] = []
         self._records: tuple[Record, ...] = ()
@@ -121,7 +124,8 @@ class NodeRemoval:
 
     async def _survey(self) -> None:
         """Observe the cluster, and leave out the directories of nodes that were removed earlier."""
-        cluster, name = await self._session.observe(), self._name
+        cluster = await self._session.observe()
+        name = self._name
         if not any(each.is_up for each in cluster.nodes):
             raise NoEvidenceError(f"Could not connect to any node. Use {doctor_command('run')} to find out why")
         if lacks_system_account(cluster, self._session.access):
@@ -130,7 +134,8 @@ class NodeRemoval:
         self._book = RemovalJournal(self._session.journal, name, system_account(cluster) or "")
         if not (is_known(cluster, name) or self._book.is_continued):
             raise UsageError(f"The cluster has no node {name}. Its nodes: {join_names(n.name for n in cluster.nodes)}")
-        node, former = find_node(cluster, name, self._book.progress.addresses), former_nodes(cluster)
+        node = find_node(cluster, name, self._book.progress.addresses)
+        former = former_nodes(cluster)
         self._addresses = {*self._book.progress.addresses, *(dropped_routes(cluster) if node in former else ())}
         files = f"Its files stay in {node.directory}" if node is not None and node.directory else "Its files stay"
         self._advice = [
@@ -141,7 +146,9 @@ class NodeRemoval:
         await self._leave_out({each.directory for each in former})
 
     async def _get_access(self) -> None:
-        session, name, node = self._session, self._name, find_node(self._cluster, self._name)
+        session = self._session
+        name = self._name
+        node = find_node(self._cluster, self._name)
         if session.shells and (refusal := early_obstacle(self._cluster, name)):
             raise NoEvidenceError(refusal.reason)
         lost = [name] if node is None else [] if node.is_up else [node.name]
@@ -217,11 +224,14 @@ class NodeRemoval:
 
     def _propose_pauses(self, removal: Removal) -> None:
         if self._session.dialogue.can_ask and not self._consent.pauses and self._paused(removal):
-            self._consent, self._session.is_confirmed = replace(self._consent, pauses=True), False
+            self._consent = replace(self._consent, pauses=True)
+            self._session.is_confirmed = False
 
     def _lacking_consent(self, removal: Removal) -> Iterator[str]:
         """Yield what the options do not allow, and the command that would."""
-        session, cluster, access = self._session, self._cluster, self._session.access
+        session = self._session
+        cluster = self._cluster
+        access = self._session.access
         accounts = dict.fromkeys(each.account for each in removal.streams if each.changes)
         if lacking := [each for each in accounts if not access.can(each, cluster)]:
             more = f" ({plural(len(lacking), 'account')} in all)" if len(lacking) > 1 else ""
@@ -237,7 +247,8 @@ class NodeRemoval:
 
     def _preflight(self, removal: Removal) -> Iterator[str]:
         """Yield what would keep the plan from being completed."""
-        gate, node = Gate(self._cluster, is_preview=True), find_node(self._cluster, self._name)
+        gate = Gate(self._cluster, is_preview=True)
+        node = find_node(self._cluster, self._name)
         stopped = [*([node.name] if node is not None and removal.is_up else []), *removal.restarts]
         for name in stopped:
             # with a node down, the quorum is judged after the removal of its peer
@@ -348,7 +359,8 @@ class NodeRemoval:
 
     async def _remove_peer(self, removal: Removal) -> Removal:
         """Remove the peer of the node, which is down, and leave its directory out from then on."""
-        name, node = removal.node, find_node(self._cluster, self._name, self._addresses)
+        name = removal.node
+        node = find_node(self._cluster, self._name, self._addresses)
         if (removal.doubts and self._accepted is None) or not {*removal.lost} <= (self._accepted or set()):
             what = first_few([each.words for each in removal.lost], 3) or "some data"
             self._book.update(f"{name} must start again", is_emptied=False)
@@ -385,7 +397,8 @@ class NodeRemoval:
 
     async def _retire(self, removal: Removal) -> None:
         """Keep the node from starting again, or tell the operator to do so."""
-        name, shell = removal.node, self._controls(removal).get(removal.node)
+        name = removal.node
+        shell = self._controls(removal).get(removal.node)
         try:
             done = await self._change.retire(shell) if shell is not None else ""
         except NodeFailed as error:

@@ -155,7 +155,8 @@ class StreamWork(Struct, frozen=True):
         accounts = by_key((each.account, each) for each in streams)
         if not accounts:
             return []
-        turns, seconds = asyncio.Semaphore(_ACCOUNTS_AT_ONCE), max(self.keys.seconds, _ALL_STREAMS)
+        turns = asyncio.Semaphore(_ACCOUNTS_AT_ONCE)
+        seconds = max(self.keys.seconds, _ALL_STREAMS)
         async with self.clients() as clients:
             system = await clients.system((*ledger.SYSTEM_SUBJECTS, f"{evacuation.MOVE}.*.*"))
             servers = Servers(system, sum(node.is_up for node in self.cluster.nodes), seconds)

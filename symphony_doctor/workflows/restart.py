@@ -42,7 +42,8 @@ from symphony_doctor.workflows.access_step import (
 )
 from symphony_doctor.workflows.begun_work import restart_work
 
-FAILED, INCOMPLETE = 1, 3
+FAILED = 1
+INCOMPLETE = 3
 
 _ELECTIONS: Final = 2 * timing.ELECTION
 """Seconds for which the gate waits for leaders: a refusal halfway costs more than the wait."""
@@ -103,7 +104,9 @@ class RollingRestart:
     """One call of ``restart``."""
 
     def __init__(self, session: ChangeSession, options: RestartOptions) -> None:
-        self._session, self._options, self._tell = session, options, session.dialogue.tell
+        self._session = session
+        self._options = options
+        self._tell = session.dialogue.tell
         session.elections = min(options.within, _ELECTIONS)
         self._nodes: dict[str, NodeResult] = {}
         self._consent = options.consent
@@ -111,7 +114,8 @@ class RollingRestart:
 
     async def run(self) -> Result:
         """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
-        session, options = self._session, self._options
+        session = self._session
+        options = self._options
         _, cluster = await session.diagnose()
         shells = session.shells
         unread = [name for name in options.names if name not in shells and cluster.node(name)]
@@ -150,15 +154,19 @@ class RollingRestart:
             return self._result(FAILED, f"{error}.")
 
     def _record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
-        options, identity = self._options, identity_of(cluster)
+        options = self._options
+        identity = identity_of(cluster)
         return open_record(
             self._session.journal, names, options.command, identity=identity, now=time.time(), resumes=options.resumes
         )
 
     def _needed(self, names: Sequence[str]) -> list[str]:
         """Return the options that these restarts need for their pauses and their access, beyond the given ones."""
-        session, cluster, given = self._session, self._session.cluster, self._options.consent
-        gate, up = Gate(cluster, is_preview=True), [each for each in cluster.nodes if each.name in names and each.is_up]
+        session = self._session
+        cluster = self._session.cluster
+        given = self._options.consent
+        gate = Gate(cluster, is_preview=True)
+        up = [each for each in cluster.nodes if each.name in names and each.is_up]
         serving = [each.name for each in up if gate.serves((each.name,))]
         pauses = any(gate.stopping((name,)).stopped_consumers for name in serving) or any(
             each.stream.config.num_replicas < TOLERANT and name in each.stream.listed_by | each.stream.assigned
@@ -178,9 +186,12 @@ class RollingRestart:
 
     def _plan_access(self, turns: Sequence[str]) -> str:
         """Plan the key and the consent that options give or a terminal proposes. Return the node of the key."""
-        session, cluster, given = self._session, self._session.cluster, self._consent
+        session = self._session
+        cluster = self._session.cluster
+        given = self._consent
         proposed = self._needed(turns) if session.dialogue.can_ask else []
-        pauses, unknown = "--allow-pause" in proposed, "--allow-unknown" in proposed
+        pauses = "--allow-pause" in proposed
+        unknown = "--allow-unknown" in proposed
         self._consent = replace(given, pauses=given.pauses or pauses, unknown=given.unknown or unknown)
         if (session.options.system_key or "--system-key" in proposed) and lacks_system_account(cluster, session.access):
             if isinstance(key := plan_key(cluster, session.access, session.shells, turns), Refusal):
@@ -191,11 +202,15 @@ class RollingRestart:
 
     def _next_step(self, names: Sequence[str]) -> str:
         """Return the command with all options that these restarts need; if none would work, the one that shows why."""
-        session, cluster, ssh = self._session, self._session.cluster, ssh_option(self._session)
+        session = self._session
+        cluster = self._session.cluster
+        ssh = ssh_option(self._session)
         names = [name for name in in_order(cluster, names) if ssh or name in session.shells]
-        needed, gate = self._needed(names), Gate(cluster, is_preview=True)
+        needed = self._needed(names)
+        gate = Gate(cluster, is_preview=True)
         sees = self._consent.unknown or session.options.system_key or bool({*needed} - {"--allow-pause"})
-        consent, away = Consent(pauses=True, unknown=sees, losses=frozenset(names)), _away(cluster)
+        consent = Consent(pauses=True, unknown=sees, losses=frozenset(names))
+        away = _away(cluster)
         # while a node is away, only its own restart can be judged
         judged = [name for name in names if name in away] or names
         if any(name not in session.shells or lacking_files(cluster, node_of(cluster, name)) for name in names):
@@ -239,7 +254,8 @@ class RollingRestart:
     ) -> None:
         shown: set[Objection] = set()
         cluster = self._session.cluster
-        leader, lines = meta_leader(cluster), [f"Restart {plural(len(objections), 'node')}, one at a time:"]
+        leader = meta_leader(cluster)
+        lines = [f"Restart {plural(len(objections), 'node')}, one at a time:"]
         for at, (name, found) in enumerate(objections.items(), 1):
             roles = ["meta leader"] * (name == leader) + ["down"] * (not node_of(cluster, name).is_up)
             roles += ["cut off"] * (node_of(cluster, name).is_up and name in _away(cluster))
@@ -277,7 +293,8 @@ class RollingRestart:
     def _refusal(self, objections: Mapping[str, Sequence[Objection]], turns: Sequence[str]) -> str:
         """Return the lines on what prevents the plan; empty if at most a loss must be confirmed."""
         given = replace(self._consent, losses=frozenset(objections))
-        lines, away = dict[str, None](), _away(self._session.cluster)
+        lines = dict[str, None]()
+        away = _away(self._session.cluster)
         needed = [] if self._session.dialogue.can_ask else self._needed(turns)
         # the gate would refuse halfway, after a node that is away has returned
         for name in turns[1:] if needed and turns[0] in away else ():
@@ -347,7 +364,8 @@ class RollingRestart:
         return self._summary()
 
     def _summary(self) -> Result:
-        cluster, restarted = self._session.cluster, self._in_state(State.RESTARTED)
+        cluster = self._session.cluster
+        restarted = self._in_state(State.RESTARTED)
         versions = sorted({version for node in cluster.nodes if (version := _version(cluster, node.name))})
         text = f"Restarted {listing(restarted)}." + (f" The servers run {listing(versions)}." if versions else "")
         if unreachable := self._in_state(State.UNREACHABLE):

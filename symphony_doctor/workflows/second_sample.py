@@ -62,9 +62,11 @@ class Sampler(Struct, frozen=True):
 
     async def judge(self, codes: Collection[str]) -> Judged:
         """Run all checks, and confirm the findings of those with the ``codes``."""
-        request, began = self.request, now()
+        request = self.request
+        began = now()
         seen, stopped = await until_stopped(self._gather, request, stoppable=self.stoppable)
-        taken_at, cluster = now(), cluster_of(seen)
+        taken_at = now()
+        cluster = cluster_of(seen)
         first = Judged(self._run(self.checks, cluster), cluster, is_interrupted=stopped)
         is_slow = taken_at - began >= request.seconds and not request.is_gentle
         # a node that hangs would take as long again; a cluster that is only slow has the most passing states
@@ -86,7 +88,8 @@ class Sampler(Struct, frozen=True):
         seen, stopped = await until_stopped(partial(self._again, seen, needs), request, stoppable=self.stoppable)
         if stopped:
             return replace(first, is_interrupted=True)
-        taken_at, second = now(), replace(cluster_of(seen), earlier=cluster.earlier)
+        taken_at = now()
+        second = replace(cluster_of(seen), earlier=cluster.earlier)
         later = with_earlier(second, cluster)
         compared = {each.check.code: each for each in self._run(comparing, later)}
         outcomes = tuple(compared.get(each.check.code, each) for each in first.outcomes)

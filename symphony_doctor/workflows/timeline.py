@@ -38,13 +38,15 @@ async def past_of(
 
 def _period(since: str, until: str, now: float) -> tuple[float, float]:
     """Return the begin and the end. A duration or a time of day counts from the other end of the period."""
-    first, last = read_time(since, now), read_time(until, now)
+    first = read_time(since, now)
+    last = read_time(until, now)
     is_duration = first.form in {TimeForm.DURATION, TimeForm.NUMBER}
     if last.form is TimeForm.TIME_OF_DAY and not is_duration:
         last = read_time(until, max(0.0, first.start) + DAY - 1)
     elif is_duration or first.form is TimeForm.TIME_OF_DAY:
         first = read_time(since, max(0.0, min(now, last.start)))
-    begin, end = max(0.0, first.start), min(now, last.start)
+    begin = max(0.0, first.start)
+    end = min(now, last.start)
     if begin >= end:
         raise UsageError("--since must be before --until, and before the time of the evidence")
     return begin, end

@@ -37,7 +37,8 @@ def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
 
 
 def _of_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
-    down, waiting = _left_down(work, cluster), _not_restarted(work, cluster)
+    down = _left_down(work, cluster)
+    waiting = _not_restarted(work, cluster)
     states = []
     if down:
         states.append(_still_down(down))

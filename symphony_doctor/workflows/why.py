@@ -98,7 +98,8 @@ async def find_cause(
             )
     about = _resolved(about, user, cluster)
     if request.network and not report.is_interrupted and await inquire(cluster, lambda it: it.follow(about, user)):
-        report, live = replace(report, is_interrupted=True), LiveEvidence(Missing.of(Reason.INTERRUPTED))
+        report = replace(report, is_interrupted=True)
+        live = LiveEvidence(Missing.of(Reason.INTERRUPTED))
     return _result(
         RequestContext(about, error, cluster, report, live),
         request,
@@ -137,10 +138,13 @@ def _result(context: RequestContext, request: Request, given: Complaint, user: C
     lowered = {each.code for each in _ONE_ATTEMPT}
     usual = (it for it in report.roots if it.code not in lowered and not has_mute(it, request.judging.mutes))
     others = sum(each.severity > Severity.INFO and each.id not in roots for each in usual)
-    error, meaning, settings = context.error, "", ""
+    error = context.error
+    meaning = ""
+    settings = ""
     if not any(each.finding.title == error.cause for each in causes):
         patterns = error.shows or ("" if causes else _OF_CONSUMER if context.complaint.consumer else _OF_STREAM)
-        meaning, settings = error.meaning, in_effect(context, patterns)
+        meaning = error.meaning
+        settings = in_effect(context, patterns)
     step = _next_step(replace(context, report=report), request, given, user)
     report = replace(report, findings=(*(by_id[root] for root in roots), *related))
     named = replace(context.complaint, account=context.name())

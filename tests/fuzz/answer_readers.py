@@ -117,10 +117,8 @@ def asked(endpoint: str, data: bytes) -> ServerAnswers:
 
 def _held(data: bytes) -> None:
     """Read who holds which accounts, and the accounts themselves."""
-    reading, heard = (
-        Reading(TokenReader(), StreamConfigReader(secrets().fingerprint), secrets().fingerprint),
-        {SERVER: sound()},
-    )
+    reading = Reading(TokenReader(), StreamConfigReader(secrets().fingerprint), secrets().fingerprint)
+    heard = {SERVER: sound()}
 
     async def ask() -> None:
         await resolver_claims.resolver_accounts([_connection({}, data)], heard, 5)
@@ -198,10 +196,8 @@ def _remote_answer() -> tuple[bytes, ...]:
 
 def _certificates() -> tuple[bytes, ...]:
     """Return a certificate in DER and in PEM, the same in every run."""
-    key, name = (
-        Ed25519PrivateKey.from_private_bytes(bytes(32)),
-        x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "a")]),
-    )
+    key = Ed25519PrivateKey.from_private_bytes(bytes(32))
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "a")])
     names = x509.SubjectAlternativeName([x509.DNSName("a.b"), x509.IPAddress(IPv4Address("127.0.0.1"))])
     made = (
         x509.CertificateBuilder()

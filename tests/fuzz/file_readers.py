@@ -129,7 +129,8 @@ def _archive(data: bytes) -> None:
 def _report(data: bytes) -> None:
     path = written(data, "report.json")
     read_saved(path)
-    now, before = read_report(path), read_report(written(samples.bundled("report.json")[0], "before.json"))
+    now = read_report(path)
+    before = read_report(written(samples.bundled("report.json")[0], "before.json"))
     found = compare(before, now)
     list_comparison(before, now, found)
     comparison_json(before, now, found)

@@ -91,7 +91,8 @@ def main() -> int:
     parser.add_argument("--files", type=int, default=10_000)
     parser.add_argument("--seed", type=int, default=0, help="the first seed; the files have seeds from it on")
     asked = parser.parse_args()
-    server, begun = find_server(), time.monotonic()
+    server = find_server()
+    begun = time.monotonic()
     kinds: Counter[str] = Counter()
     first: dict[str, Judged] = {}
     valued = 0

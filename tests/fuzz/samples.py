@@ -27,7 +27,8 @@ def _seed(kind: Kind, number: int) -> str:
 @cache
 def identity() -> Identity:
     """Return an identity that is made of fixed seeds."""
-    operator, signing = _seed(Kind.OPERATOR, 1), _seed(Kind.OPERATOR, 2)
+    operator = _seed(Kind.OPERATOR, 1)
+    signing = _seed(Kind.OPERATOR, 2)
     accounts = {}
     for name, number, limits in (("SYS", 3, None), ("symphony", 4, jwt_make.UNLIMITED_JETSTREAM)):
         seed = _seed(Kind.ACCOUNT, number)

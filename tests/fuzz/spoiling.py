@@ -50,7 +50,8 @@ def spoil(random: Random, data: bytes) -> bytes:
 
 
 def _bytes(random: Random, data: bytes) -> bytes:
-    at, other = random.randrange(len(data) + 1), random.randrange(len(data) + 1)
+    at = random.randrange(len(data) + 1)
+    other = random.randrange(len(data) + 1)
     until = min(len(data), at + random.choice((1, 1, 2, 5, 20, 200)))
     return random.choice(
         (
@@ -66,7 +67,8 @@ def _bytes(random: Random, data: bytes) -> bytes:
 
 def _lines(random: Random, data: bytes) -> bytes:
     lines = data.split(b"\n")
-    at, other = random.randrange(len(lines)), random.randrange(len(lines))
+    at = random.randrange(len(lines))
+    other = random.randrange(len(lines))
     kind = random.randrange(5)
     if kind == 0:
         lines.insert(other, lines[at])
@@ -96,7 +98,8 @@ def _reshaped(random: Random, document: Any) -> bytes:
     if not places:
         return random.choice(WRONG).encode()
     within, key = _found(document, random.choice(places))
-    wrong, kind = random.choice(WRONG), random.randrange(10)
+    wrong = random.choice(WRONG)
+    kind = random.randrange(10)
     if kind == 0:
         del within[key]
     elif kind == 1 and isinstance(within, dict):

@@ -55,7 +55,8 @@ class Started:
 
 def server_refusal(server: Path, folder: Path) -> str | None:
     """Start the server in a folder with its nats.config; stop it as soon as it is ready."""
-    output, log = folder / "output.txt", folder / "nats.log"
+    output = folder / "output.txt"
+    log = folder / "nats.log"
     # JetStream without a store_dir writes into the temporary directory
     environment = {"PATH": os.defpath, "HOME": str(folder), "TMPDIR": str(folder)}
     with output.open("wb") as written:

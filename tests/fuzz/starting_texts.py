@@ -33,7 +33,8 @@ class Material:
 def material() -> Material:
     """Make it once a run: only the choice of settings depends on the seed."""
     authority = trustme.CA()
-    certificate, other = authority.issue_cert("127.0.0.1"), authority.issue_cert("127.0.0.1")
+    certificate = authority.issue_cert("127.0.0.1")
+    other = authority.issue_cert("127.0.0.1")
     identity = create_identity()
     return Material(
         identity,

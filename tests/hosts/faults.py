@@ -157,7 +157,8 @@ def bundle_name(access: str, place: str) -> str:
 def views(fault: str) -> dict[str, tuple[str, str]]:
     """Return the access and the place of each run that proves a row of the table, by the name of its bundle."""
     places = _places(fault)
-    weak, strong = ACCESS[:2], ACCESS[2:]
+    weak = ACCESS[:2]
+    strong = ACCESS[2:]
     runs = {(access, place) for access, place in places.items() if place != NEVER}
     runs |= {(each, ANY) for each in weak} | {(each, SSH) for each in strong}
     # "any node" includes the node with the fault, whose evidence differs most
@@ -167,7 +168,8 @@ def views(fault: str) -> dict[str, tuple[str, str]]:
 
 def assert_as_documented(fault: str, size: int, access: str, place: str, done: Done) -> None:
     """Assert that a fault is found as the table has it, and that nothing false is reported."""
-    places, report = _places(fault), done.report
+    places = _places(fault)
+    report = done.report
     codes = {FAULTS[fault].code, SAME.get(fault, FAULTS[fault].code)}
     found = {code for code, _ in roots(done)}
     assert found <= codes | SYMPTOMS.get(fault, set()), (access, place, done.out)

@@ -189,7 +189,8 @@ class HostLab(Lab):
         return self.jump_host
 
     def _power_on(self, host: str, files: dict[str, str], binds: dict[Path, str]) -> Machine:
-        namespace, key = self.network.namespace(host), self.root.parent / "key"
+        namespace = self.network.namespace(host)
+        key = self.root.parent / "key"
         self._power[host] = self._booted.enter_context(contextlib.ExitStack())
         machine = self._power[host].enter_context(booted(host, self.root.parent / host, namespace, key, files, binds))
         # see ``block``

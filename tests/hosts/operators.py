@@ -143,7 +143,8 @@ class Operator:
 def _converse(process: subprocess.Popen[bytes], answers: Mapping[str, str], deadline: float) -> str:
     """Return all that a process prints, and answer its questions."""
     assert process.stdout is not None
-    output, answered = b"", 0
+    output = b""
+    answered = 0
     while select.select([process.stdout], [], [], max(0, deadline - time.monotonic()))[0]:
         if not (chunk := os.read(process.stdout.fileno(), 65536)):
             return _plain(output)

@@ -59,7 +59,8 @@ def starts(lab: HostLab) -> list[int]:
 
 @pytest.mark.extended
 def test_a_key_is_added_with_one_restart_and_removed_again(lab: HostLab) -> None:
-    node1, (before,) = lab["node1"], system_jwts(lab)
+    node1 = lab["node1"]
+    (before,) = system_jwts(lab)
     pids = [node.pid for node in lab.nodes]
     for options, status in (("--dry-run", 0), ("", 1)):
         done = node1.doctor(f"credentials {options}")
@@ -123,7 +124,8 @@ AWAY = {
 @pytest.mark.parametrize("fault", AWAY)
 def test_a_rolling_restart_gets_the_key_from_the_node_that_is_away(lab: HostLab, fault: str) -> None:
     lab["node3"].sh(AWAY[fault])
-    node1, before = lab["node1"], starts(lab)
+    node1 = lab["node1"]
+    before = starts(lab)
     assert offered(node1.doctor("restart node1 --yes")) == "run --ssh"
     unknown = " --allow-unknown" * (fault == "cut-off")
     assert offered(node1.doctor("restart node3 --yes")) == f"restart node3 --yes --ssh{unknown}"

@@ -78,7 +78,8 @@ def test_the_service_writes_the_metrics(lab: HostLab, documented: Documented) ->
 
 def _fire(lab: HostLab, name: str) -> None:
     """Let a timer elapse now, and wait until its service has succeeded."""
-    node1, ended = lab["node1"], f"systemctl show --value -p InactiveEnterTimestampMonotonic {name}"
+    node1 = lab["node1"]
+    ended = f"systemctl show --value -p InactiveEnterTimestampMonotonic {name}"
     soon = f"/etc/systemd/system/{name}.timer.d/soon.conf"
     node1.write(soon, "[Timer]\nOnActiveSec=1\nAccuracySec=1\nRandomizedDelaySec=0\n")
     node1.sh(
@@ -89,7 +90,8 @@ def _fire(lab: HostLab, name: str) -> None:
 
 
 def test_the_service_saves_a_backup(lab: HostLab, documented: Documented) -> None:
-    node1, inventory = lab["node1"], "/root/.config/symphony-doctor.toml"
+    node1 = lab["node1"]
+    inventory = "/root/.config/symphony-doctor.toml"
     for unit in (ROOT / "docs/systemd").iterdir():
         node1.write(f"/etc/systemd/system/{unit.name}", unit.read_text())
     for name in ("symphony-doctor", "symphony-doctor-backup"):

@@ -245,7 +245,8 @@ def test_fix_scales_a_bucket_with_the_credentials_of_its_owner_alone(lab: HostLa
 @pytest.mark.parametrize("is_by_id", [False, True], ids=["as offered", "by the ID of the finding"])
 def test_the_command_that_the_report_offers_repairs_the_finding(lab: HostLab, *, is_by_id: bool) -> None:
     lab.set_system_seed(is_there=True)
-    here, diagnosis = lab["node1"], "run --json --ssh --timeout 30s --select CF008"
+    here = lab["node1"]
+    diagnosis = "run --json --ssh --timeout 30s --select CF008"
     with lab.following():
         asyncio.run(lab.break_("config-drift", "node1"))
         (finding,) = here.doctor(diagnosis).report["findings"]

@@ -38,11 +38,13 @@ async def lead(lab, node):
 def test_js037_fault_on_a_running_and_on_a_stopped_node(tmp_path):
     """A running server keeps its process, an undo restores the owners, and a killed repair is continued."""
     with lab_of_hosts(tmp_path) as lab:
-        node1, node2 = lab["node1"], lab["node2"]
+        node1 = lab["node1"]
+        node2 = lab["node2"]
         with writing(lab, "node3") as acknowledged:
             time.sleep(3)  # the start of a process is known to a second
             node2.sh(f"mkdir /root-only; ln -s /root-only {HOME}/accounts/link; chown -hR 0 {HOME}/accounts")
-            before, pid = foreign_entries(node2), pid_of(node2)
+            before = foreign_entries(node2)
+            pid = pid_of(node2)
             assert roots(node1.doctor(DIAGNOSIS)) == [("JS037", ["node2"])]
             assert "another user owns" in node1.doctor("ok-to-stop node2 --ssh").out
 
@@ -64,7 +66,8 @@ def test_js037_fault_on_a_running_and_on_a_stopped_node(tmp_path):
 def test_js038_fault_under_a_running_leader(tmp_path):
     """The rebuild is killed after the stop and continued. An undo does not bring the torn parts back."""
     with lab_of_hosts(tmp_path) as lab:
-        node1, node2 = lab["node1"], lab["node2"]
+        node1 = lab["node1"]
+        node2 = lab["node2"]
         asyncio.run(lead(lab, "node2"))
         with writing(lab, "node3") as acknowledged:
             node2.sh(f"rm -r {STORE}/*/streams/KV_ext_*/msgs {HOME}/accounts")

@@ -13,7 +13,8 @@ from .repairing import DIAGNOSIS, kill_repair_when, offered_fix, repair
 # nats-py leaves a socket open when a server that runs alone refuses the writer
 pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")]
 
-NATS, SYMPHONY = "/opt/symphony/nats.config", "/opt/symphony/symphony.config"
+NATS = "/opt/symphony/nats.config"
+SYMPHONY = "/opt/symphony/symphony.config"
 WRITTEN = [("alice", f"KV_{bucket}") for bucket in buckets.EXTENSION_BUCKETS]
 IS_STOPPED = "! systemctl is-active --quiet symphony"
 
@@ -35,7 +36,9 @@ def states_of(site):
 def test_broken_files_are_derived_after_a_kill_and_can_be_put_back(tmp_path):
     with lab_of_hosts(tmp_path, base=Site) as site:
         with in_use(site, WRITTEN) as acknowledged:
-            node1, node2, before = site["node1"], site["node2"], states_of(site)
+            node1 = site["node1"]
+            node2 = site["node2"]
+            before = states_of(site)
             node2.sh(
                 f"sed -i -e '1i # rack 7' -e 's/^  no_tls: true/& \"/' -e '/^cluster/,/^}}/d' {NATS}; : > {SYMPHONY}"
             )

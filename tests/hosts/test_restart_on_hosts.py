@@ -27,7 +27,8 @@ def processes(lab: HostLab) -> dict[str, str]:
 
 def test_an_upgrade_runs_on_each_host_while_its_service_is_stopped(lab: HostLab, documented: Documented) -> None:
     lab.set_system_seed(is_there=True)
-    here, before = lab["node1"], processes(lab)
+    here = lab["node1"]
+    before = processes(lab)
     for machine in lab.machines.values():
         machine.write("/run/upgrade", 'systemctl is-active --quiet symphony || echo "$1" >> /run/upgraded\n')
 
@@ -44,7 +45,8 @@ def test_an_upgrade_runs_on_each_host_while_its_service_is_stopped(lab: HostLab,
 
 def test_without_ssh_and_the_system_account_it_restarts_its_own_node_and_says_so(lab: HostLab) -> None:
     lab.set_system_seed(is_there=False)
-    here, before = lab["node1"], processes(lab)
+    here = lab["node1"]
+    before = processes(lab)
 
     refused = here.doctor("restart --yes")
     print(refused.out)  # noqa: T201

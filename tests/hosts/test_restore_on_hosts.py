@@ -104,7 +104,8 @@ def test_the_offered_commands_bring_a_deleted_role_back_to_its_users(tmp_path: P
         return re.findall(r"(?m)^ +(symphony-doctor .*)", screen)
 
     with lab_of_hosts(tmp_path) as lab:
-        node1, role = lab["node1"], asyncio.run(_role(lab, "alice"))
+        node1 = lab["node1"]
+        role = asyncio.run(_role(lab, "alice"))
         with lab.following():
             _in_terminal(node1, "symphony-doctor backup save /var/backups/symphony --ssh", "[y/N]", "y")
         asyncio.run(_role(lab, "symphony", deletes=True))

@@ -23,7 +23,8 @@ def test_two_faults_take_one_confirmation_and_one_restart(tmp_path):
     with lab_of_hosts(tmp_path) as lab:
         (faulty,) = asyncio.run(lab.break_("config-drift")).nodes
         asyncio.run(lab.break_("r1-bucket"))
-        node1, pids = lab["node1"], [node.pid for node in lab.nodes]
+        node1 = lab["node1"]
+        pids = [node.pid for node in lab.nodes]
 
         refused = node1.doctor("fix --select JS001 --yes")
         assert (refused.status, "Access:" in refused.out) == (1, False)

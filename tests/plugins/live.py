@@ -80,5 +80,6 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     report = yield
     if report.when == "teardown" and _is_tapped(item):
         report.clusters = len(item.config.stash[EVIDENCE].labs())
-        report.notes, _MADE_AGAIN.reasons = [*_MADE_AGAIN.reasons, *item.stash.get(_NOTES, ())], []
+        report.notes = [*_MADE_AGAIN.reasons, *item.stash.get(_NOTES, ())]
+        _MADE_AGAIN.reasons = []
     return report

@@ -96,7 +96,8 @@ def _with_own_assignments(full: Snapshot) -> Snapshot:
 def _with_meta_logs(full: Snapshot, *, has_configs: bool) -> Snapshot:
     """Add the meta log as the servers report it. A run reads it from the disks only if it cannot ask them."""
     cluster = cluster_of(full)
-    quorum, prediction = quorum_of(cluster), Prediction(cluster)
+    quorum = quorum_of(cluster)
+    prediction = Prediction(cluster)
     peers = (
         *map(prediction.peer, sorted(quorum.members)),
         *(each.peer_id for each in (*quorum.removed, *quorum.remote)),

@@ -15,7 +15,8 @@ from tests.support.recordings import recording
 def test_the_last_line_names_a_dead_peer(fault: str, view: str) -> None:
     recorded = recording(f"hosts/{fault}")
     command = ("timeline", "--bundle", recorded.bundle(view))
-    text, nodes = call(*command).stdout, json.loads(call(*command, "--json").stdout)["nodes"]
+    text = call(*command).stdout
+    nodes = json.loads(call(*command, "--json").stdout)["nodes"]
     assert "No outage" not in text
     assert f"Still absent: {', '.join(recorded.made.nodes)}" in text.splitlines()[-1]
     assert tuple(each["name"] for each in nodes if each["is_absent"]) == recorded.made.nodes

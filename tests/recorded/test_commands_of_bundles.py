@@ -95,7 +95,8 @@ def test_of_several_bundles_the_node_with_the_fault_gets_the_command(tmp_path: P
 def one_for_each_node(folder: Path, fault: str) -> list[Path]:
     """Split a view through SSH into the bundles that each node would collect alone."""
     whole = read_bundle(recording(f"hosts/{fault}").bundle("symphony-seed-ssh"))
-    every, paths = whole.snapshot.observations, []
+    every = whole.snapshot.observations
+    paths = []
     for files in (found for found in every if isinstance(found, NodeFiles)):
         own = [found for found in every if getattr(found, "directory", None) == files.directory]
         shared = [found for found in every if not getattr(found, "directory", None)]

@@ -56,7 +56,8 @@ def test_proof(recorded: Recording, name: str) -> None:
 
 @pytest.mark.parametrize(("recorded", "name"), bundles("healthy"), ids=str)
 def test_healthy(recorded: Recording, name: str) -> None:
-    done, size = recorded.diagnose(name), recorded.record["size"]
+    done = recorded.diagnose(name)
+    size = recorded.record["size"]
     assert [each["code"] for each in above_info(done.report)] == ([] if size % 2 else ["QU003"])
     assert (done.status, len(done.report["cluster"]["nodes"])) == (0, size)
 

@@ -94,7 +94,8 @@ def test_peers_that_may_have_the_jwt_are_read_first(fault: str, code: str) -> No
 
 
 def test_a_jwt_is_copied_only_if_the_files_show_enough() -> None:
-    cluster, key = seen("missing-jwt", "monitoring-port-ssh"), recording("hosts/missing-jwt").made.account
+    cluster = seen("missing-jwt", "monitoring-port-ssh")
+    key = recording("hosts/missing-jwt").made.account
     store = cluster.node("node2").store
     deleted = Seen(replace(store.value, deleted_accounts=(cluster.account(key).token,)), store.where)
     (step,) = push.plan({"account": key}, cluster)

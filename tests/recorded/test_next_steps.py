@@ -37,7 +37,8 @@ def healthy(view="symphony-seed-any-node", lacking=None):
 
 @pytest.mark.parametrize(("fault", "view"), VIEWS)
 def test_the_first_command_leads_to_the_repair(fault, view):
-    operator, options = Operator(fault, view), ["--ssh"] * view.endswith("ssh")
+    operator = Operator(fault, view)
+    options = ["--ssh"] * view.endswith("ssh")
     lines = lines_of(operator, *options)
     screen = Screen(" ".join(("run", *options)), "\n".join(lines))
     assert screen.flaws == [], screen.text

@@ -26,7 +26,10 @@ from tests.support import virtual_time
 from tests.support.recordings import recording
 
 REQUEST = Request(servers=(Address("127.0.0.1", 1),))
-HEALTHY, DOWN, WORSE, BLIND = "healthy/lab-3", "lab/dead-node", "lab/quorum-lost", "blind"
+HEALTHY = "healthy/lab-3"
+DOWN = "lab/dead-node"
+WORSE = "lab/quorum-lost"
+BLIND = "blind"
 
 
 @cache

@@ -50,7 +50,8 @@ def test_a_leader_that_was_asked_did_not_respond() -> None:
 
 
 def test_the_meta_log_gives_the_same_removal_as_the_leader() -> None:
-    with_leader, with_files = seen("ghost-peer", "system-account-ssh"), seen("ghost-peer")
+    with_leader = seen("ghost-peer", "system-account-ssh")
+    with_files = seen("ghost-peer")
     for node in with_leader.nodes:
         with_files = changed(with_files, node.name, nats_config=node.nats_config)
     stored, reported = (
@@ -121,7 +122,8 @@ def test_stores_show_another_history(own: tuple[int, int], others: tuple[int, in
     """Each copy has its last sequence and the age of that message."""
     cluster = seen("config-split", "symphony-seed-ssh")
     for node in cluster.nodes:
-        store, (last, age) = node.store.value, own if node.name == "node2" else others
+        store = node.store.value
+        (last, age) = own if node.name == "node2" else others
         position = replace(store.positions[0], last_sequence=last, written_at=cluster.observed_at - age)
         cluster = changed(cluster, node.name, store=replace(node.store, value=replace(store, positions=(position,))))
     assert [each.nodes for each in judge("JS016", cluster).findings] == nodes

@@ -42,7 +42,8 @@ def findings_of_streams(bundle):
 
 @pytest.mark.extended
 def test_a_finding_about_the_named_stream_is_in_the_answer():
-    asked, missed = set(), []
+    asked = set()
+    missed = []
     for bundle in FAULTS:
         for code, finding in findings_of_streams(bundle).items():
             asked.add(code)

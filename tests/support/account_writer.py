@@ -41,7 +41,8 @@ class AccountWriter:
         if self._reads_resolvers:
             reply = await self._system.request(f"$SYS.REQ.ACCOUNT.{self.account}.CLAIMS.LOOKUP", timeout=30)
             self._claims = claims_of(decode(reply.data))
-        user, claims = new_user(), self._claims["nats"]
+        user = new_user()
+        claims = self._claims["nats"]
         claims |= changes | {"revocations": {**claims.get("revocations", {}), user: int(time.time())}}
         jwt = jwt_make.encode(self._claims, self.seed, issued_at=int(time.time()))
         await self._system.request(self._subject, jwt.encode(), timeout=30)

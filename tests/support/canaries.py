@@ -69,7 +69,8 @@ class Canaries:
 
     def user_jwt(self, where: str) -> str:
         """A user's JWT, which with its seed is a login; planted is what only it has: claims and signature."""
-        account, user = create_seed(Kind.ACCOUNT), create_seed(Kind.USER)
+        account = create_seed(Kind.ACCOUNT)
+        user = create_seed(Kind.USER)
         claims = jwt_make.user_claims(nkey.public_of_seed(user), "canary")
         text = jwt_make.encode(claims, account, issued_at=1_790_000_000)
         self._plant(where, "user JWT", text.split(".")[2])

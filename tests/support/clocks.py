@@ -15,7 +15,9 @@ from pathlib import Path
 import pytest
 
 _NAME = b"__vdso_clock_gettime"
-_SECTION, _SYMBOL, _SYMBOLS = struct.Struct("<IIQQQQIIQQ"), struct.Struct("<IBBHQQ"), 11
+_SECTION = struct.Struct("<IIQQQQIIQQ")
+_SYMBOL = struct.Struct("<IBBHQQ")
+_SYMBOLS = 11
 
 
 def shift_clock(pid: int, seconds: int) -> None:

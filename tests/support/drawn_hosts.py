@@ -36,7 +36,8 @@ class DrawnHost:
         self._write("/usr/lib/systemd/system/cron.service", "[Service]\nExecStart=/usr/sbin/cron -f\n")
         (root / "lib").symlink_to("usr/lib")
         count = self._random.choice((1, 1, 2))
-        units, homes = self._random.sample(UNITS, count), self._random.sample(HOMES, count)
+        units = self._random.sample(UNITS, count)
+        homes = self._random.sample(HOMES, count)
         if count == 1 and self._random.random() < 0.4:
             homes = [self._random.choice(("/opt/symphony", "/etc/symphony"))]
         self.nodes = [self._instance(100 + index, units[index], homes[index]) for index in range(count)]
@@ -94,7 +95,8 @@ class DrawnHost:
         self._link(f"/etc/systemd/system/multi-user.target.wants/{unit}.service", file)
 
     def _add_lookalikes(self, node: DrawnNode) -> None:
-        draw, directory = self._random, shlex.quote(node.directory)
+        draw = self._random
+        directory = shlex.quote(node.directory)
         if draw.random() < 0.5:
             backup = f"[Service]\nType=oneshot\nExecStart=/usr/bin/tar -c {directory}\n"
             self._write("/etc/systemd/system/symphony-backup.service", backup)

@@ -55,12 +55,17 @@ class Stream:
     """``members`` has the time from which each replica is current, and ``consumers`` configuration and position."""
 
     def __init__(self, version, config, messages=(), consumers=()):
-        self.version, self.config, self.messages, self.consumers = version, config, list(messages), dict(consumers)
-        self.created, self.leader = _time(), NODES[0]
+        self.version = version
+        self.config = config
+        self.messages = list(messages)
+        self.consumers = dict(consumers)
+        self.created = _time()
+        self.leader = NODES[0]
         self.members = dict.fromkeys(NODES[: config["num_replicas"]], 0.0)
 
     def update(self, config):
-        version, wanted = version_numbers(self.version), config["num_replicas"]
+        version = version_numbers(self.version)
+        wanted = config["num_replicas"]
         order = sorted(NODES, key=lambda each: (each != self.leader, each not in self.members))
         self.config, self.members = config, {each: self.members.get(each, now() + 0.6) for each in order[:wanted]}
         empty = sum(since > now() for since in self.members.values())
@@ -72,7 +77,8 @@ class Stream:
             self.consumers = {name: [it, at if it["num_replicas"] else 0] for name, (it, at) in self.consumers.items()}
 
     def info(self):
-        count, metadata = len(self.messages), {**self.config["metadata"], "_nats.ver": self.version}
+        count = len(self.messages)
+        metadata = {**self.config["metadata"], "_nats.ver": self.version}
         state = {"messages": count, "bytes": count, "first_seq": 1, "last_seq": count}
         return {
             "config": {**self.config, "metadata": metadata},
@@ -107,14 +113,25 @@ class FakeServers:
     With ``acts``, the server has got them. With ``declares``, the writer creates the stream once it is missing.
     """
 
-    is_closed, reason, last_error, max_payload = False, None, None, 150
+    is_closed = False
+    reason = None
+    last_error = None
+    max_payload = 150
 
     def __init__(self, version="2.15.1", name=NAME):
-        self.version, self.stream, self.upload = version, None, None
+        self.version = version
+        self.stream = None
+        self.upload = None
         self.trial = FakeServers(version, trial_name(NAME)) if name == NAME else None
         self.name = name
-        self.lost, self.acts, self.writes, self.declares = (), False, False, False
-        self.requests, self.acknowledged, self.inboxes, self.numbers = [], [], {}, itertools.count()
+        self.lost = ()
+        self.acts = False
+        self.writes = False
+        self.declares = False
+        self.requests = []
+        self.acknowledged = []
+        self.inboxes = {}
+        self.numbers = itertools.count()
 
     def create(self, messages=(), **settings):
         self.stream = Stream(self.version, {**CONFIG, **settings}, messages, {"reader": [READER, 2]})
@@ -145,7 +162,8 @@ class FakeServers:
         for each in () if is_lost else responses:
             self._send(reply, each if isinstance(each, bytes) else json.dumps(each).encode())
         if self.declares and self.stream is None and not self.is_uploading():
-            self.stream, self.declares = Stream(self.version, CONFIG), False
+            self.stream = Stream(self.version, CONFIG)
+            self.declares = False
         if self.writes and self.stream and "orders" in self.stream.config["subjects"]:
             self.acknowledged.append(f"written{next(self.numbers)}")
             self.stream.messages.append(self.acknowledged[-1])
@@ -184,7 +202,8 @@ class FakeServers:
 
     def _monitoring(self, node):
         """Return VARZ, JSZ and the JSZ of the account in one."""
-        stream, account = self.stream, {"id": USER}
+        stream = self.stream
+        account = {"id": USER}
         if stream and node in stream.members:
             account["stream_detail"] = [{**stream.info(), "consumer_detail": [*map(stream.consumer, stream.consumers)]}]
         meta = _group(dict.fromkeys(NODES, 0), NODES[0])
@@ -231,5 +250,6 @@ class FakeServers:
         upload.data, upload.at = upload.data + chunk, now()
         if chunk:
             return b""
-        self.stream, self.upload = Stream(self.version, upload.config, *read_archive(io.BytesIO(upload.data))), None
+        self.stream = Stream(self.version, upload.config, *read_archive(io.BytesIO(upload.data)))
+        self.upload = None
         return self.stream.info()

@@ -53,7 +53,8 @@ def save_instance(path: Path) -> Path:
         _add(archive, "bin/symphony", _INSTANCE_PROGRAM)
         for name in ("bin", "opt", "opt/symphony", "var", "var/lib", "var/lib/symphony"):
             directory = tarfile.TarInfo(name)
-            directory.type, directory.mode = tarfile.DIRTYPE, 0o755
+            directory.type = tarfile.DIRTYPE
+            directory.mode = 0o755
             directory.uid = directory.gid = INSTANCE_USER if name.endswith("symphony") else 0
             archive.addfile(directory)
     settings = {"Env": ["PATH=/bin"], "User": f"{INSTANCE_USER}:{INSTANCE_USER}"}
@@ -97,15 +98,18 @@ def _layer() -> bytes:
         for name in applets:
             if name != "busybox":
                 link = tarfile.TarInfo(f"bin/{name}")
-                link.type, link.linkname = tarfile.SYMTYPE, "busybox"
+                link.type = tarfile.SYMTYPE
+                link.linkname = "busybox"
                 archive.addfile(link)
         directory = tarfile.TarInfo("tmp")
-        directory.type, directory.mode = tarfile.DIRTYPE, 0o1777
+        directory.type = tarfile.DIRTYPE
+        directory.mode = 0o1777
         archive.addfile(directory)
     return written.getvalue()
 
 
 def _add(archive: tarfile.TarFile, name: str, content: bytes) -> None:
     member = tarfile.TarInfo(name)
-    member.size, member.mode = len(content), 0o755
+    member.size = len(content)
+    member.mode = 0o755
     archive.addfile(member, io.BytesIO(content))

@@ -21,7 +21,8 @@ async def limit_account(lab, **limits):
 
 
 def log_in(lab, payload=-1, **options):
-    account, seed = lab.keys.users[0], nkey.create_seed(nkey.Kind.USER)
+    account = lab.keys.users[0]
+    seed = nkey.create_seed(nkey.Kind.USER)
     claims = jwt_make.user_claims(nkey.public_of_seed(seed), "user", **options)
     claims["nats"]["payload"] = payload
     user = MadeUser(account.key, jwt_make.encode(claims, account.seed, issued_at=int(time.time())), seed)

@@ -19,7 +19,8 @@ CREATED = "2019-01-01T00:00:00Z"
 
 def saved_stream(name: str, messages: int, last: int = 0, *, account: str = "A", **config: Any) -> SavedStream:
     """Return a stream without gaps, by default of alice."""
-    last, at = last or messages, datetime.fromisoformat(CREATED)
+    last = last or messages
+    at = datetime.fromisoformat(CREATED)
     counts = (messages, 100 * messages, last - messages + 1, last)
     return SavedStream(account, name, {"name": name, **config}, *counts, at, created=CREATED, fingerprint="exact")
 

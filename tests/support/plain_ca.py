@@ -9,8 +9,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 
 def plain_ca() -> trustme.CA:
-    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=Plain CA")
-    now, day = datetime.now(UTC), timedelta(days=1)
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name.from_rfc4514_string("CN=Plain CA")
+    now = datetime.now(UTC)
+    day = timedelta(days=1)
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), now - day, now + 3650 * day)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)

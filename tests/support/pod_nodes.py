@@ -13,7 +13,8 @@ PODS = ("symphony-0", "symphony-1", "symphony-2")
 def configure(data: Path, origin: Path) -> None:
     """Give each pod the directory of the node with its name or its number, with routes to the other pods."""
     for number, pod in enumerate(PODS, 1):
-        source, target = origin / pod, data / pod
+        source = origin / pod
+        target = data / pod
         if not source.exists():
             source = origin / f"node{number}"
         others = "\n".join(f"nats-route://{name}:6222" for name in PODS if name != pod)

@@ -61,7 +61,8 @@ async def add_tenant(
     lab: Lab, name: str, limits: JetStreamLimits | None, *, connections: int = -1, deny: Iterable[str] = ()
 ) -> Path:
     """Create an account, and return the credentials of an API key of it."""
-    now, seed = int(time.time()), create_seed(Kind.ACCOUNT)
+    now = int(time.time())
+    seed = create_seed(Kind.ACCOUNT)
     claims = jwt_make.account_claims(public_of_seed(seed), name, jetstream=limits)
     claims["nats"]["limits"]["conn"] = connections
     jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=now)
@@ -106,7 +107,8 @@ class Relay:
 @contextlib.asynccontextmanager
 async def relay(lab: Lab, marker: bytes = WRITE) -> AsyncIterator[Relay]:
     """Start a relay to the first node."""
-    made, tasks = Relay(marker), set()
+    made = Relay(marker)
+    tasks = set()
 
     async def pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_held: bool) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError):

@@ -37,7 +37,8 @@ MEMORY = 2 << 30
 
 _SEED = re.compile(r"\bS[NCOAUX][A-Z2-7]{56}\b")
 _PR_CAPBSET_DROP = 24
-_CAP_DAC_OVERRIDE, _CAP_DAC_READ_SEARCH = 1, 2
+_CAP_DAC_OVERRIDE = 1
+_CAP_DAC_READ_SEARCH = 2
 
 
 def free_port() -> int:
@@ -111,7 +112,8 @@ def doctor(
     what a run may wait for is asserted of ``Done.waited``, which needs ``counts_waits``.
     """
     own = {"NO_COLOR": "1", **(environment or {})}
-    command, place = [str(each) for each in arguments], directory or Path.cwd()
+    command = [str(each) for each in arguments]
+    place = directory or Path.cwd()
     command += () if counts_waits else _patience(command)
     has_new_python = any(name[:6] == "PYTHON" and os.environ.get(name) != value for name, value in own.items())
     is_own = is_new or powerless or has_new_python or "SYMPHONY_DOCTOR_PROGRAM" in os.environ
@@ -129,7 +131,9 @@ def doctor(
                 env={**os.environ, **own},
                 preexec_fn=bounds(powerless=powerless),
             )
-            status, out, err = done.returncode, done.stdout.decode(), done.stderr.decode()
+            status = done.returncode
+            out = done.stdout.decode()
+            err = done.stderr.decode()
         else:
             status, out, err = _forked(command, {**os.environ, **own}, place, within)
         waited = None if sums is None else max(map(float, sums.read().split()), default=0.0)

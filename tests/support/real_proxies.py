@@ -141,7 +141,8 @@ class Proxy:
     """
 
     def __init__(self, program: str, lab: Lab, folder: Path, template: str = "", **lines: str) -> None:
-        self.program, self.lab = program, lab
+        self.program = program
+        self.lab = lab
         self.options = lines.get("options", "").split()
         self.executable = program_path(program)
         self.folder = Path(tempfile.mkdtemp(dir=folder))
@@ -167,7 +168,8 @@ class Proxy:
         """Add or set the line that a remedy quotes, at the line that it names."""
         match = re.search(r":(\d+) on the load balancer: (add|set) `([^`]+)`", finding["remedies"][0]["title"])
         assert match, finding["remedies"]
-        lines, at = self.file.read_text().split("\n"), int(match[1]) - 1
+        lines = self.file.read_text().split("\n")
+        at = int(match[1]) - 1
         if match[2] == "add":
             lines.insert(at + 1, match[3])
         else:

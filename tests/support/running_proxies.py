@@ -101,7 +101,9 @@ class Proxy:
     """One program in front of a lab with TLS. Its certificate is of the lab's CA."""
 
     def __init__(self, program: str, lab: Lab, folder: Path) -> None:
-        self.program, self.lab, self.folder = program, lab, folder
+        self.program = program
+        self.lab = lab
+        self.folder = folder
         with Reservation(2) as reserved:
             self.web, self.nats = reserved.ports
         self.file = folder / ("Caddyfile" if program == "caddy" else f"{program}.conf")

@@ -23,9 +23,11 @@ def scan(content: bytes) -> Iterator[Suspect]:
     """Yield what looks like a secret in a file: as it stands, in base64 and in URL encoding, in this order."""
     # the tag after a command that ends with `--creds FILE` is not a part of that value
     text = content.decode("utf-8", "replace").replace("</code>", " </code>")
-    line, at = 1, 0
+    line = 1
+    at = 0
     for span in secret_values.find(text):
-        line, at = line + text.count("\n", at, span.start), span.start
+        line = line + text.count("\n", at, span.start)
+        at = span.start
         is_encoded = secret_values.decoded(text[span.start : span.end]) is not None
         yield Suspect(line, span.kind, "base64" if is_encoded else "plain")
     if "%" in text:

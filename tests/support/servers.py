@@ -13,7 +13,9 @@ import pytest
 
 from symphony_doctor.lab.server import find_server
 
-OLDEST, MIDDLE, NEWEST = "2.10.26", "2.12.8", "newest"
+OLDEST = "2.10.26"
+MIDDLE = "2.12.8"
+NEWEST = "newest"
 BETWEEN = ("2.11.11", "2.14.6")
 """The other release series. Only the tests that write a server's files use them."""
 

@@ -21,7 +21,8 @@ class FakeSession(ChangeSession):
 
     def __init__(self, folder, seen=None, look=None, *, shells=(), yes=True):
         seen = seen or (NO_FINDINGS, healthy())
-        self.said, self.shells = [], {each.name: each for each in shells}
+        self.said = []
+        self.shells = {each.name: each for each in shells}
         dialogue = Dialogue(Secrets(bytes(16)), yes, out=self.said.append, err=self.said.append)
         super().__init__(Request(), RepairOptions(journal=folder), dialogue, _Observer(look or (lambda: seen)), [None])
         self.report = seen[0]

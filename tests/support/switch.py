@@ -22,7 +22,8 @@ from typing import Any
 
 _ALL = 0x0003  # ETH_P_ALL
 _OUTGOING = 4  # PACKET_OUTGOING: what the switch itself has sent
-_ARP, _IPV4 = 0x0806, 0x0800
+_ARP = 0x0806
+_IPV4 = 0x0800
 _TCP = 6
 _MAX_BYTES = 65536
 

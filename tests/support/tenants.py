@@ -23,9 +23,12 @@ class Tenant:
     """whether each question is repeated without each response, and may then only get a weaker answer"""
 
     def __init__(self, lab, stack):
-        self.lab, self.stack, self.name = lab, stack, f"tenant{next(_NUMBERS)}"
+        self.lab = lab
+        self.stack = stack
+        self.name = f"tenant{next(_NUMBERS)}"
         self.seed = create_seed(Kind.ACCOUNT)
-        self.key, self.issued_at = public_of_seed(self.seed), int(time.time()) - 1000
+        self.key = public_of_seed(self.seed)
+        self.issued_at = int(time.time()) - 1000
         self.creds = self.user("owner")
 
     async def push(self, limits=None, **nats):

@@ -51,7 +51,9 @@ class Installation(ABC):
     """the option with which the doctor finds the nodes"""
 
     def __init__(self, lab: Lab, folder: Path, layout: str) -> None:
-        self.lab, self.folder, self.layout = lab, folder, layout
+        self.lab = lab
+        self.folder = folder
+        self.layout = layout
         self.name = f"site{next(_NUMBERS)}"
         self.data = "/var/lib/symphony" if layout == DATA_ONLY else "/opt/symphony"
         self.command = ["symphony", "-c", f"{'/etc/symphony' if layout == DATA_ONLY else self.data}/nats.config"]
@@ -114,7 +116,8 @@ class ComposeProject(Installation):
 
     def __init__(self, daemon: Daemon, lab: Lab, folder: Path, layout: str) -> None:
         super().__init__(lab, folder, layout)
-        self.daemon, self.environment = daemon, daemon.environment
+        self.daemon = daemon
+        self.environment = daemon.environment
 
     def address(self, node: str) -> str:
         return f"10.92.0.{2 + PODS.index(node)}"
@@ -178,7 +181,8 @@ class StatefulSet(Installation):
 
     def __init__(self, kubernetes: Kubernetes, lab: Lab, folder: Path, layout: str) -> None:
         super().__init__(lab, folder, layout)
-        self.kubernetes, self.environment = kubernetes, kubernetes.environment
+        self.kubernetes = kubernetes
+        self.environment = kubernetes.environment
         self.access = f"--kubernetes={self.name}"
         self._volumes: dict[str, Path] = {}
 
@@ -223,7 +227,8 @@ class StatefulSet(Installation):
         for node in PODS:
             self._provide_volume(node)
             self._fill(node, self.volume(node))
-        metadata, labels = {"name": "symphony", "namespace": self.name}, {"app.kubernetes.io/name": "symphony"}
+        metadata = {"name": "symphony", "namespace": self.name}
+        labels = {"app.kubernetes.io/name": "symphony"}
         claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}
         workload = {
             "replicas": len(PODS), "serviceName": "symphony", "podManagementPolicy": "Parallel",

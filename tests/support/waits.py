@@ -23,7 +23,9 @@ _SHORTEST = 0.5
 @contextlib.contextmanager
 def counted(tell: Callable[[float], object]) -> Iterator[None]:
     """Call ``tell`` with the seconds waited so far, whenever they grow."""
-    call_at, sleep, waited = asyncio.BaseEventLoop.call_at, time.sleep, 0.0
+    call_at = asyncio.BaseEventLoop.call_at
+    sleep = time.sleep
+    waited = 0.0
 
     def advance_to(end: float) -> None:
         nonlocal waited

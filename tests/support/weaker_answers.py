@@ -31,7 +31,9 @@ class _Run:
     """One run of `why` on a fixed diagnosis, in which the requests that are ``dropped`` time out."""
 
     def __init__(self, arguments, snapshot=None, dropped=()):
-        self.snapshot, self.requests, self._dropped = snapshot, {}, dropped
+        self.snapshot = snapshot
+        self.requests = {}
+        self._dropped = dropped
         gather = second_sample.gather
 
         async def gather_once(*given):
@@ -124,7 +126,8 @@ def _notes(answer, state):
 def stronger_statements(full, partial):
     """Yield what an answer with less evidence claims beyond the full one."""
     states = {link["name"]: link["state"] for link in full["links"]}
-    blamed, blamed_now = _blamed_links(full), _blamed_links(partial)
+    blamed = _blamed_links(full)
+    blamed_now = _blamed_links(partial)
     for link in partial["links"]:
         name = link["name"]
         if link["state"] == "passed" and name not in blamed_now and (name in blamed or states.get(name) == "not seen"):
@@ -143,7 +146,8 @@ def stronger_statements(full, partial):
 def violations(arguments):
     """Return the number of answers with a dropped response, and what they claim beyond the full answer."""
     full = _Run(arguments)
-    found, count = {}, 0
+    found = {}
+    count = 0
     for dropped, answer in _partial_answers(arguments, full):
         count += 1
         for statement in stronger_statements(full.answer, answer):

@@ -21,7 +21,8 @@ def edited(edit: Edit, *nodes: str, seconds: float = 60, cluster: Cluster | None
     for name in nodes:
         node = result.node(name)
         assert node is not None
-        config, server = node.nats_config.get(), node.server.get()
+        config = node.nats_config.get()
+        server = node.server.get()
         written = replace(edit(config), digest="sha256:new", written_at=server.config_loaded_at + seconds)
         result = changed(result, name, nats_config=Seen(written, node.nats_config.where))
     return result

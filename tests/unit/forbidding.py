@@ -34,7 +34,8 @@ def another_node_is_down(name: str) -> Cluster:
 
 def with_single_copy(name: str, storage: str) -> Cluster:
     cluster = healthy()
-    node, state = cluster.node(name), replace(stream_state("ONLY", USER, (name,), storage=storage), messages=5)
+    node = cluster.node(name)
+    state = replace(stream_state("ONLY", USER, (name,), storage=storage), messages=5)
     return changed(
         cluster,
         name,

@@ -88,7 +88,8 @@ def test_missing_evidence_never_looks_like_health(kind: Kind, nodes: list[str] |
 
 def fault_without(kind: Kind, outcome: Outcome) -> str | None:
     """Return what is wrong with the outcome of a check that ran without a kind of evidence."""
-    code, result = outcome.check.code, outcome.result
+    code = outcome.check.code
+    result = outcome.result
     if kind not in outcome.check.needs:
         return None if result.status is Status.PASSED else f"{code} reads {kind}, which it does not declare: {result}"
     is_skipped = result.status is Status.SKIPPED and "taken away by a test" in result.reason and result.unproven

@@ -136,7 +136,8 @@ def test_a_snapshot_that_ended_early_is_recognized() -> None:
 
 @pytest.mark.parametrize("has_recipient", [True, pytest.param(False, marks=pytest.mark.thorough)])
 def test_the_identity_needs_its_secret(copy: Path, *, has_recipient: bool) -> None:
-    key, other = pyrage.x25519.Identity.generate(), pyrage.x25519.Identity.generate()
+    key = pyrage.x25519.Identity.generate()
+    other = pyrage.x25519.Identity.generate()
     encryption = Encryption((str(key.to_public()),)) if has_recipient else Encryption(passphrase=str(key))
     manifest = open_backup(copy).manifest
     files = {each.member: b"a seed" for each in manifest.nodes[0].files}
@@ -157,7 +158,8 @@ def test_a_reserve_of_the_disk_is_not_usable(tmp_path: Path, monkeypatch: pytest
 
 
 def test_linked_streams_do_not_count_for_the_estimate() -> None:
-    now, gigabyte = 0.0, 2**30
+    now = 0.0
+    gigabyte = 2**30
     progress = Progress(2, 104 * gigabyte, lambda: now)
     progress.end("linked", 100 * gigabyte)
     progress.advance("copied", gigabyte, 4 * gigabyte)

@@ -91,7 +91,8 @@ def test_verify_tests_a_passphrase(tmp_path, used, is_normalized):
 
 
 def test_verify_tests_a_key(tmp_path):
-    key, other = pyrage.x25519.Identity.generate(), pyrage.x25519.Identity.generate()
+    key = pyrage.x25519.Identity.generate()
+    other = pyrage.x25519.Identity.generate()
     folder = backup_with(tmp_path, Encryption((str(key.to_public()),)), is_normalized=True)
     for tried, status in ((key, 0), (other, 1)):
         done = call("backup", "verify", folder, "--json", "--key", file_with(tmp_path, f"\ufeff{tried}\r\n".encode()))

@@ -19,7 +19,8 @@ from symphony_doctor.workflows.diagnose import new_secrets
 from tests.support.program import call
 from tests.unit.reports import builder
 
-HEALTHY, BROKEN = builder.report(), builder.report(builder.account_missing())
+HEALTHY = builder.report()
+BROKEN = builder.report(builder.account_missing())
 
 
 def capturer(folder: Path, keep: int = 10) -> Capturer:

@@ -19,7 +19,8 @@ from symphony_doctor.workflows.diagnose import new_secrets
 
 from .engine.builder import CLUSTER, check
 
-LONG, WORD = "hunter2-Zq9fXw31LmT8", "orange"
+LONG = "hunter2-Zq9fXw31LmT8"
+WORD = "orange"
 SEED = "SUAIBDPBAUTWCWBKIO6XHQNINK5FWJW4OHLXC3HQ2KFE4PEJUA44CNHTC4"
 
 

@@ -18,7 +18,9 @@ RESTART = PlannedRestart("node2", "restart")
 
 class Person:
     def __init__(self, *, answer=True):
-        self.answer, self.questions, self.warnings = answer, 0, []
+        self.answer = answer
+        self.questions = 0
+        self.warnings = []
         self.warn = self.warnings.append
 
     def agrees(self):

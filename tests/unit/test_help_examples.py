@@ -51,7 +51,9 @@ def parse(line: str) -> None:
             return
         inner = command.get_command(context, rest[0])
         assert inner is not None, f"there is no command {rest[0]!r}"
-        command, context, arguments = inner, click.Context(inner, parent=context), rest[1:]
+        command = inner
+        context = click.Context(inner, parent=context)
+        arguments = rest[1:]
 
 
 @pytest.mark.parametrize("name", COMMANDS)

@@ -170,7 +170,9 @@ def test_a_replica_that_advances_need_not_be_called_current() -> None:
 
 # Remedies
 
-STOP, START, RESTART = Operation.STOP, Operation.START, Operation.RESTART
+STOP = Operation.STOP
+START = Operation.START
+RESTART = Operation.RESTART
 
 
 def test_replicated_memory_is_lost_only_if_all_its_nodes_are_down_together() -> None:

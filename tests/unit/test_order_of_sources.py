@@ -38,7 +38,8 @@ def in_another_cluster(node: Node) -> Node:
 
 
 def named_as_node1(node: Node) -> Node:
-    server, greeting = node.server.get(), node.greeting.get()
+    server = node.server.get()
+    greeting = node.greeting.get()
     return replace(
         node,
         server=Seen(replace(server, server_name="node1"), "VARZ"),
@@ -131,7 +132,8 @@ def test_the_order_of_observations_changes_neither_snapshot_nor_report(
 ) -> None:
     other = data.draw(st.permutations(every))
 
-    one, two = assemble(every, NOW, scope), assemble(other, NOW, scope)
+    one = assemble(every, NOW, scope)
+    two = assemble(other, NOW, scope)
 
     assert one == two
     assert isinstance(hash(one), int)

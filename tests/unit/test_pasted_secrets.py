@@ -45,7 +45,8 @@ def test_a_secret_in_an_error_is_masked_and_is_not_a_name(monkeypatch, tmp_path,
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("symphony_doctor.cli.request.discover", lambda *_, **__: ())
     error = f"nats: timeout: stream='{SECRETS[secret]}'"
-    screen, document = call("why", error, *cluster, "-v"), call("why", error, *cluster, "--json")
+    screen = call("why", error, *cluster, "-v")
+    document = call("why", error, *cluster, "--json")
     assert_is_masked(screen.stdout + screen.stderr + document.stdout + document.stderr)
     assert "timeout" in json.loads(document.stdout)["request"]["error"]
 

@@ -239,7 +239,8 @@ def test_every_spelling_is_masked_with_what_belongs_to_it(
 @pytest.mark.parametrize("safe", ["", "/", "!'()*&"])
 def test_url_encoding_is_seen_through_however_often_it_was_done(times: int, safe: str, secrets: Secrets) -> None:
     """Also of a seed that nobody has seen before, and of letters that need no encoding."""
-    known, seed = "p@ss w/rd&Ö7!x", nkey.create_seed(Kind.USER)
+    known = "p@ss w/rd&Ö7!x"
+    seed = nkey.create_seed(Kind.USER)
     secrets.fingerprint(known)
     for secret in (known, seed):
         spelt = quote(secret, safe=safe) if secret is known else "".join(f"%{ord(each):02x}" for each in secret)
@@ -293,7 +294,9 @@ def test_whatever_is_registered_is_found_as_it_is(secret: str, before: str, afte
 
 
 def test_parts_of_long_secrets_are_noticed(secrets: Secrets) -> None:
-    seed, key, token = nkey.create_seed(Kind.USER), pem(), jwts()[2]
+    seed = nkey.create_seed(Kind.USER)
+    key = pem()
+    token = jwts()[2]
     for secret in (seed, key, token):
         secrets.fingerprint(secret)
     assert secrets.leaks(seed[:30])
@@ -410,7 +413,8 @@ def test_a_key_of_a_run_has_at_least_16_bytes() -> None:
 
 
 def test_the_kind_of_a_secret_is_told_by_its_own_fingerprint(secrets: Secrets) -> None:
-    password, seed = secrets.fingerprint("Tr0ub4dor&3"), secrets.fingerprint(nkey.create_seed(Kind.USER))
+    password = secrets.fingerprint("Tr0ub4dor&3")
+    seed = secrets.fingerprint(nkey.create_seed(Kind.USER))
     assert secrets.kind_of(seed) is SecretKind.SEED
     assert secrets.kind_of(password) is SecretKind.PASSWORD
     assert secrets.kind_of("secret:00000000") is None

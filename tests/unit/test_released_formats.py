@@ -98,7 +98,8 @@ def test_the_state_of_a_lab() -> None:
 
 @pytest.mark.parametrize("name", sorted(each.stem for each in CLUSTERS.glob("*.json")))
 def test_a_baseline_of_a_release_matches_the_same_faults(name: str) -> None:
-    before, now = read_report(CLUSTERS / f"{name}.json"), report_of(CLUSTERS / f"{name}.tar.gz")
+    before = read_report(CLUSTERS / f"{name}.json")
+    now = report_of(CLUSTERS / f"{name}.tar.gz")
     found = compare(before, convert(now))
     assert (found.gone, found.changed, found.unknown) == ((), (), ())
     assert {each.code for each in narrowed(now, before).findings}.isdisjoint(each.code for each in before.findings)

@@ -122,7 +122,8 @@ def test_a_rehearsal_lists_the_restarts_in_their_order_with_the_commands_and_the
 
 @pytest.mark.parametrize("agreed", [True, False])
 def test_nothing_is_restarted_without_agreement(agreed: bool, tmp_path: Path) -> None:  # noqa: FBT001
-    cluster, ran = healthy(3), tmp_path / "ran"
+    cluster = healthy(3)
+    ran = tmp_path / "ran"
     seen = (report((RESTART,)), cluster)
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
     session = FakeSession(
@@ -136,7 +137,8 @@ def test_nothing_is_restarted_without_agreement(agreed: bool, tmp_path: Path) ->
 
 
 def test_all_planned_nodes_start_although_an_unselected_check_reports_the_last(tmp_path: Path) -> None:
-    ran, third = tmp_path / "ran", replace(START, node="node3")
+    ran = tmp_path / "ran"
+    third = replace(START, node="node3")
     later = report((third,))
     later = replace(later, findings=(replace(later.findings[0], code="YY001"),))
     states = [(report((START, third)), healthy()), (later, healthy()), (NO_FINDINGS, healthy())]
@@ -157,7 +159,8 @@ def test_an_election_is_waited_for(tmp_path: Path) -> None:
     electing = replace(first, jetstream=Missing.of(Reason.STREAM_LEADER_CHANGED, "JSZ", name="KV_a"))
     seen = (report((RESTART,)), replace(cluster, nodes=(electing, *others)))
 
-    ran, looks = tmp_path / "ran", iter([seen])
+    ran = tmp_path / "ran"
+    looks = iter([seen])
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, f"echo {{action}} >> {ran}")
     session = FakeSession(tmp_path, seen, lambda: next(looks, (NO_FINDINGS, cluster)), shells=[shell])
     asyncio.run(restart_nodes(session, (), confirmed=[PlannedRestart("node1", "restart")]))

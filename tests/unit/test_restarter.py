@@ -137,7 +137,8 @@ def test_a_restart_is_finished_when_another_one_has_started_its_last_node(tmp_pa
 
 
 def test_the_name_of_a_node_stays_one_word_of_the_command(tmp_path: Path) -> None:
-    name, folder = "a {directory}; $(b) 'c'", tmp_path / "d e"
+    name = "a {directory}; $(b) 'c'"
+    folder = tmp_path / "d e"
     folder.mkdir()
     asyncio.run(shell(folder, name).maintain("printf %s {node} > {directory}/name"))
     assert (folder / "name").read_text() == name
@@ -153,7 +154,8 @@ def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.
     monkeypatch.setattr("symphony_doctor.changes.restarter._STALLED", -1.0)
     problem = f"JetStream stream '{USER} > CACHE' is not current: group node unhealthy"
     stalled = changed(cache(1500, node2=300), "node2", health=Seen(Health(ok=False, problems=(problem,)), "HEALTHZ"))
-    samples, moves = [stalled, stalled, cache(1500)], list[Lead]()
+    samples = [stalled, stalled, cache(1500)]
+    moves = list[Lead]()
 
     async def mover(_keys, _: Cluster, leads: Sequence[Lead]) -> Moved:
         moves.extend(leads)

@@ -45,7 +45,8 @@ def mirror(name: str, of: str = SHARES, api: str = "sym.API", storage: str = "me
 
 def plan_of(*mirrors: StreamRecord, confirmed: str = "", locked: str = "") -> RestorePlan:
     """Return the plan for a system bucket that was deleted at sequence 20, and saved at 10."""
-    now, streams = datetime.now(UTC), (saved_stream(SHARES, 10, account=SYMPHONY),)
+    now = datetime.now(UTC)
+    streams = (saved_stream(SHARES, 10, account=SYMPHONY),)
     manifest = Manifest(
         started_at=now, finished_at=now, accounts=(SavedAccount(SYMPHONY, "symphony"),), streams=streams
     )

@@ -41,7 +41,8 @@ def live(saved: SavedStream, messages: int = 10, first: int = 1, last: int = 10,
 
 
 def plan_of(backup: Backup, *streams: StreamRecord, history: History | None = None, **options: Any) -> RestorePlan:
-    found, selection = {each.key: each for each in streams}, Selection(**options)
+    found = {each.key: each for each in streams}
+    selection = Selection(**options)
     lacks = {it.key: lacks_messages(backup, it, found[it.key]) for it in backup.manifest.streams if it.key in found}
     situation = Situation(
         backup.manifest, {}, healthy(), found, history or History(), frozenset(), lambda *_: "", lacks=lacks
@@ -116,7 +117,8 @@ def test_an_older_backup_is_named_for_what_was_lost_before_the_last_one(tmp_path
     older = save(tmp_path, 26, stream("GONE"), stream("PURGED"), *(stream(x, **it) for x, it in ordinary.items()))
     backup = save(tmp_path, 2, stream("PURGED", 0, 10), *(stream(x, 0, 10, **it) for x, it in ordinary.items()))
     command = f"backup restore {older.folder} --account symphony --stream GONE --stream PURGED --yes"
-    running, new = plan_of(backup, *(live(each, 0, 11) for each in backup.manifest.streams)), plan_of(backup)
+    running = plan_of(backup, *(live(each, 0, 11) for each in backup.manifest.streams))
+    new = plan_of(backup)
     for plan in (running, new):
         assert (len(plan.others), command in screen(backup, plan)) == (2, True)
     assert (running.is_complete, new.is_complete) == (False, True)
@@ -133,7 +135,8 @@ def test_a_newer_backup_is_named_if_it_has_more_than_the_cluster_will(tmp_path: 
 
 def test_one_word_replaces_only_the_buckets_of_a_new_cluster(tmp_path: Path) -> None:
     saved = [stream(each) for each in (*SYSTEM_BUCKETS, "KV_api_keys", "ORDERS")]
-    backup, new = save(tmp_path, 2, *saved), [live(each, 1, 1, 1, created=LATER) for each in saved]
+    backup = save(tmp_path, 2, *saved)
+    new = [live(each, 1, 1, 1, created=LATER) for each in saved]
     assert not (plan := plan_of(backup, *new)).changes
     assert screen(backup, plan).endswith(f"--yes --yes-destructive {RECREATED} --yes-destructive ORDERS")
     plan = plan_of(backup, *new, confirmed={RECREATED})
@@ -155,5 +158,6 @@ def test_an_offer_keeps_an_account_with_the_name_of_the_directory(tmp_path: Path
 
 def test_a_fuller_backup_is_named_also_where_counts_prove_no_loss(tmp_path: Path) -> None:
     config = BUCKET | {"max_msgs_per_subject": 5}
-    older, saved = save(tmp_path, 26, stream("KV_a", 10, 10, **config)), stream("KV_a", 1, 11, **config)
+    older = save(tmp_path, 26, stream("KV_a", 10, 10, **config))
+    saved = stream("KV_a", 1, 11, **config)
     assert [each.folder for each in plan_of(save(tmp_path, 2, saved), live(saved, 1, 11, 11)).others] == [older.folder]

@@ -50,7 +50,8 @@ def test_a_stream_without_room_is_refused_alone() -> None:
 
 
 def test_consumers_with_their_own_replicas_bound_the_stream() -> None:
-    queue, plain = stream("QUEUE", consumer=1, retention="workqueue"), stream("PLAIN", consumer=1)
+    queue = stream("QUEUE", consumer=1, retention="workqueue")
+    plain = stream("PLAIN", consumer=1)
     assert replicas(queue, plain, stream("WIDE", consumer=5)) == [1, 3, 0]
 
 

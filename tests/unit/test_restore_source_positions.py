@@ -25,12 +25,14 @@ from tests.support.made_backups import saved_stream
 def test_a_source_gets_a_start_if_a_rejected_stream_can_have_moved_it_back(
     monkeypatch: pytest.MonkeyPatch, version: tuple[int, ...], stored: int, starts: list[int], *, is_put_back: bool
 ) -> None:
-    wanted, former = saved_stream("LOG", 5), saved_stream("LOG", 5)
+    wanted = saved_stream("LOG", 5)
+    former = saved_stream("LOG", 5)
     config = {"name": "SUM", "retention": "limits", "sources": [{"name": "LOG"}]}
     follower = MagicMock(account=wanted.account, key=(wanted.account, "SUM"), config=config)
     plan = MagicMock(version=version, streams=[MagicMock(saved=wanted)], followers=[follower], recreated={})
     plan.index = OriginIndex({})
-    client, clients = AsyncMock(), MagicMock(enter_async_context=AsyncMock())
+    client = AsyncMock()
+    clients = MagicMock(enter_async_context=AsyncMock())
     client.stream.return_value = MagicMock(config=config, sources=(), version="")
     clients.connect.return_value.__aenter__.return_value = client
     monkeypatch.setattr(restore_following, "last_copied", AsyncMock(side_effect=[[(3, False)], [(stored, False)]]))

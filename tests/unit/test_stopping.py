@@ -25,7 +25,8 @@ def changed(cluster: Cluster, **streams: object) -> Cluster:
 
 def test_one_of_three_can_be_stopped_and_two_cannot() -> None:
     cluster = healthy(3)
-    one, two = stopping(cluster, ["node2"]), stopping(cluster, ["node2", "node1"])
+    one = stopping(cluster, ["node2"])
+    two = stopping(cluster, ["node2", "node1"])
     assert (one.is_safe, one.unknown, one.peers_left, one.peers_needed) == (True, (), 2, 2)
     assert (two.is_safe, two.keeps_quorum) == (False, False)
     assert next(stopping_lines(one, 3)) == "Yes: node2 can be stopped now."

@@ -29,8 +29,10 @@ def of_struct(*fields: tuple[str, object] | tuple[str, object, object]) -> set[s
     return set(python_facts(defstruct("Value", fields, module="tests"), "Value"))  # type: ignore[arg-type]
 
 
-NODE, FORMAT = click.Option(["--node"]), click.Option(["--format"], type=click.Choice(["json", "html"]))
-COMMAND, STRUCT = of_command(NODE, FORMAT), of_struct(("a", int), ("b", int, 0))
+NODE = click.Option(["--node"])
+FORMAT = click.Option(["--format"], type=click.Choice(["json", "html"]))
+COMMAND = of_command(NODE, FORMAT)
+STRUCT = of_struct(("a", int), ("b", int, 0))
 
 
 @pytest.mark.parametrize(

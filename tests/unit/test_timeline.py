@@ -203,7 +203,8 @@ def test_rotated_logs_are_read_and_the_rest_is_called_missing(tmp_path: Path) ->
 
 def test_files_that_end_before_the_period_are_not_read(tmp_path: Path) -> None:
     options = nodes(tmp_path)
-    old, older = tmp_path / "node1" / "nats.log.1", tmp_path / "node1" / "nats.log.2"
+    old = tmp_path / "node1" / "nats.log.1"
+    older = tmp_path / "node1" / "nats.log.2"
     old.write_text(lines((-9000, "Symphony is idle")))
     os.utime(old, (NIGHT.timestamp() - 9000,) * 2)
     older.write_text(lines((0, "Reloaded server configuration")))

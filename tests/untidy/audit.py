@@ -197,7 +197,8 @@ def _changes(before: Json, after: Json) -> Json:
         metadata = {key: value for key, value in config.get("metadata", {}).items() if not key.startswith("_nats.")}
         return {key: value for key, value in {**config, "metadata": metadata}.items() if value}
 
-    old, new = settings(before), settings(after)
+    old = settings(before)
+    new = settings(after)
     return {key: (old.get(key), new.get(key)) for key in sorted({*old, *new}) if old.get(key) != new.get(key)}
 
 
@@ -251,7 +252,8 @@ def _may_be_gone(record: StreamRecord, message: Message, stored: list[Message]) 
 
 async def _drain(site: Site, client: Client, name: Name, consumer: str, within: float) -> list[str]:
     """Consume all that is left: a consumer that skipped a message never delivers it."""
-    record, where = site.records[name].consumers[consumer], f"{_label(name)}: consumer {consumer}"
+    record = site.records[name].consumers[consumer]
+    where = f"{_label(name)}: consumer {consumer}"
     record.held.clear()
 
     async def rest() -> list[str]:

@@ -44,7 +44,8 @@ class BusyBucket:
     def __init__(self, client, name, seed, size, value_size, **config):
         self.client, self.name, self.stream = client, name, f"{self.kind}_{name}"
         self.random = random.Random(f"{seed} {name}")  # noqa: S311
-        self.value_size, self.config = value_size, config
+        self.value_size = value_size
+        self.config = config
         self.history = config.get("max_msgs_per_subject", 1)
         self.keys = [f"k{number}" for number in range(size // value_size // self.history)]
         self.writes = defaultdict(list)
@@ -91,7 +92,8 @@ class BusyBucket:
         return self.random.randbytes(size * 3 // 4).ljust(size)
 
     async def _recorded(self, key, value):
-        sent, digest = time.time(), value and digest_of(value)
+        sent = time.time()
+        digest = value and digest_of(value)
         try:
             await (self.put(key, value) if value else self.delete(key))
         except RefusedError:
@@ -112,7 +114,8 @@ class BusyBucket:
         await self.publish(f"$KV.{self.name}.{key}", value)
 
     async def delete(self, key):
-        subject, draw = f"$KV.{self.name}.{key}", self.random.random()
+        subject = f"$KV.{self.name}.{key}"
+        draw = self.random.random()
         if draw < 0.3:
             await self.purge(subject)
         elif draw < 0.6 and self.history == 1:
@@ -172,7 +175,8 @@ class BusyObjectStore(BusyBucket):
         return f"$O.{self.name}.M.{base64.urlsafe_b64encode(key.encode()).decode()}"
 
     async def put(self, key, value):
-        nuid, starts = self.random.randbytes(11).hex(), range(0, len(value), CHUNK)
+        nuid = self.random.randbytes(11).hex()
+        starts = range(0, len(value), CHUNK)
         try:
             for start in starts:
                 await self.publish(f"$O.{self.name}.C.{nuid}", value[start : start + CHUNK])
@@ -195,7 +199,8 @@ class BusyObjectStore(BusyBucket):
         _, data = await self.message(last_by_subj=self._description(key))
         if not data or (description := json.loads(data)).get("deleted"):
             return None
-        sequence, content = 0, b""
+        sequence = 0
+        content = b""
         for _ in range(description["chunks"]):
             subject = f"$O.{self.name}.C.{description['nuid']}"
             sequence, chunk = await self.message(seq=sequence + 1, next_by_subj=subject)

@@ -30,7 +30,8 @@ async def write(client: Client, stream: Stream, record: StreamRecord, *, size: i
     """Publish the next message once, and record it. Raises one of ``FAILURES`` unless it is acknowledged."""
     record.published += 1
     number = record.published
-    subject, data = stream.subject_of(number), f"{stream.name}:{number}:".encode() + b"x" * size
+    subject = stream.subject_of(number)
+    data = f"{stream.name}:{number}:".encode() + b"x" * size
     is_marker = stream.keys and number % _DELETES_EVERY == 0
     headers = {"KV-Operation": "DEL"} if is_marker else stream.headers
     record.uncertain.add((subject, data))

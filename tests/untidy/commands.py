@@ -73,7 +73,9 @@ async def run(
             await stop_when()
             process.send_signal(stop_with)
 
-    stopping, began, lines = asyncio.create_task(stop()), time.monotonic(), []
+    stopping = asyncio.create_task(stop())
+    began = time.monotonic()
+    lines = []
     print("$", *command[1:])  # noqa: T201
     try:
         assert process.stdout is not None

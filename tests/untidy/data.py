@@ -120,8 +120,11 @@ async def add_accounts(lab: Lab) -> None:
     now = int(time.time())
     async with lab.system_client() as system:
         for name, limits in ACCOUNTS.items():
-            seed, user, scoped = create_seed(Kind.ACCOUNT), create_seed(Kind.USER), create_seed(Kind.ACCOUNT)
-            key, is_scoped = public_of_seed(seed), name == "tiered"
+            seed = create_seed(Kind.ACCOUNT)
+            user = create_seed(Kind.USER)
+            scoped = create_seed(Kind.ACCOUNT)
+            key = public_of_seed(seed)
+            is_scoped = name == "tiered"
             scope = scoped_key(public_of_seed(scoped), "app", publish=[">"], subscribe=[">"])
             claims = jwt_make.account_claims(key, name, jetstream=limits, signing_keys=[scope] if is_scoped else [])
             jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=now)

@@ -26,7 +26,8 @@ async def limit(lab, name, jetstream=(), tier=0, **others):
     if all(each.name != name for each in lab.keys.users):
         lab.add_account(name)
     key = next(each.key for each in lab.keys.users if each.name == name)
-    claims, limits = jwt_make.account_claims(key, name), {**_UNLIMITED, **dict(jetstream)}
+    claims = jwt_make.account_claims(key, name)
+    limits = {**_UNLIMITED, **dict(jetstream)}
     claims["nats"]["limits"] |= others | ({"tiered_limits": {f"R{tier}": limits}} if tier else limits)
     jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=int(time.time()))
     async with lab.system_client() as system:
@@ -37,7 +38,9 @@ async def content(lab, account):
     """Return all that a client sees of the stream, apart from times and replicas."""
     async with lab.client(account) as connection:
         client = JetStream(connection, 20).for_new_streams()
-        info, messages, at = await client.find_stream(STREAM), [], 1
+        info = await client.find_stream(STREAM)
+        messages = []
+        at = 1
         if info is None:
             return None
         while found := await client.message(STREAM, at, next_of=">"):
@@ -119,7 +122,8 @@ class Draw:
         await limit(self.lab, self.account, limits, self.tier, payload=payload)
 
     async def _use(self, client, *, has_consumer):
-        pick, stored = self.pick, []
+        pick = self.pick
+        stored = []
         for _ in range(pick(0, 1, 5, 40, 40)):
             lines = pick(*_HEADERS).replace(b"%d", b"%d" % self.random.getrandbits(60))
             data = self.random.randbytes(pick(0, 10, 10, 2000, 20000))

@@ -26,7 +26,8 @@ _NOT_FOUND = "10037"
 
 async def eventually(probe: Callable[[], Awaitable[list[str]]], within: float, what: str) -> list[str]:
     """Look until there is no complaint, and return the last complaints after ``within`` seconds."""
-    deadline, pause = time.monotonic() + within, 0.1
+    deadline = time.monotonic() + within
+    pause = 0.1
     while True:
         try:
             complaints = await probe()

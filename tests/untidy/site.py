@@ -20,7 +20,8 @@ from tests.untidy.data import Name, Stream
 from tests.untidy.record import ConsumerRecord, StreamRecord
 
 _FILLING = 30
-_ACKNOWLEDGED, _PENDING = 4, 2
+_ACKNOWLEDGED = 4
+_PENDING = 2
 _WITHIN = 90.0
 
 

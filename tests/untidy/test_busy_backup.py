@@ -16,7 +16,8 @@ from tests.untidy.busy_buckets import BusyBucket, BusyObjectStore
 
 pytestmark = pytest.mark.cluster
 
-KB, MB = 1024, 1024 * 1024
+KB = 1024
+MB = 1024 * 1024
 
 
 def _shapes(seed, nodes):
@@ -64,7 +65,8 @@ async def _problems(lab, seed, directory):
                 bucket.is_writing = False
             await writing
         manifest = open_backup(directory).manifest
-        start, end = manifest.started_at.timestamp(), manifest.finished_at.timestamp()
+        start = manifest.started_at.timestamp()
+        end = manifest.finished_at.timestamp()
         for bucket in buckets:
             assert any(start < write.confirmed < end for writes in bucket.writes.values() for write in writes)
             await ask(bucket.client, f"STREAM.DELETE.{bucket.stream}")

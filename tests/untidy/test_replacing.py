@@ -169,7 +169,8 @@ def test_the_trials_reach_no_client_and_cause_no_finding(tmp_path, version):
         await _put(lab, "alice", 10, 10, republish={"src": "s.>", "dest": "again.>"})
         assert (await commands.run(_command(lab, "save"))).status == 0
         async with lab.client("alice") as client:
-            pushed, again = await client.subscribe("pushed"), await client.subscribe("again.>")
+            pushed = await client.subscribe("pushed")
+            again = await client.subscribe("again.>")
             for _ in range(3):
                 assert (await commands.run(_command(lab, "restore", "alice"))).status == 0
             senders = {(await pushed.next_msg()).metadata.stream for _ in range(pushed.pending_msgs)}
@@ -258,7 +259,8 @@ def test_a_spoiled_upload_of_the_former_stream_is_repeated_with_its_replicas(tmp
         assert (await commands.run(_command(lab, "save"))).status == 0
         promise_more(lab.root / "backups", {"alice"})
         await _put(lab, "alice", *[100 * _KB] * 50)
-        before, spoiled = await content(lab, "alice"), []
+        before = await content(lab, "alice")
+        spoiled = []
 
         async def end_early(chunk):
             # only the former stream has large chunks

@@ -99,5 +99,6 @@ def test_a_killed_backup_continues_and_has_every_message(tmp_path: Path, version
         async with Lab.running(tmp_path / "target", nodes=1, user_accounts=1) as target:
             await _compare(one, backup, before, target)
 
-    server, directory = server_of(version), tmp_path / "backups"
+    server = server_of(version)
+    directory = tmp_path / "backups"
     asyncio.run(scenario())

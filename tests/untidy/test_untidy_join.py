@@ -85,7 +85,8 @@ def test_join_adds_its_temporary_keys_again(tmp_path: Path, seed: int) -> None:
 def test_a_memory_stream_under_lowered_limits_is_carried_or_stops_the_join(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=1, server=server) as one:
-            lab, config = one.lab, {"name": draws.STREAM, "subjects": ["s.>"], "storage": "memory"}
+            lab = one.lab
+            config = {"name": draws.STREAM, "subjects": ["s.>"], "storage": "memory"}
             await draws.limit(lab, "narrow")
             async with lab.client("narrow") as connection:
                 await (client := JetStream(connection)).create_stream(config)
@@ -250,7 +251,8 @@ def test_growing_that_is_killed_loses_nothing(tmp_path: Path, version: str, sequ
 @pytest.mark.parametrize("variant", ["plain", "encrypted", "killed"])
 def test_replacing_a_dead_node_loses_nothing(tmp_path: Path, variant: str) -> None:
     """The dead node has no single copy: join puts them all on the first node."""
-    replace, nodes = ("--replace", "node3"), ("node1", "node2", "node4")
+    replace = ("--replace", "node3")
+    nodes = ("node1", "node2", "node4")
 
     async def kill_twice(one: Site) -> None:
         """Kill the join before the new node starts, and when the dead one has been removed."""

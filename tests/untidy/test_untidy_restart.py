@@ -182,7 +182,8 @@ def test_an_upgrade_under_load_loses_nothing(tmp_path: Path) -> None:
             assert "no credentials" not in done.output
             assert await audit.audit(one, is_last=True) == []
 
-    old, new = server_of(MIDDLE), server_of(NEWEST)
+    old = server_of(MIDDLE)
+    new = server_of(NEWEST)
     asyncio.run(scenario())
 
 
@@ -191,7 +192,8 @@ def test_a_restart_that_is_killed_in_each_phase_continues(tmp_path: Path, versio
     log = tmp_path / "ran"
 
     def noted(one: Site, phase: str, count: int) -> Callable[[], Awaitable[None]]:
-        path, entry = one.root / "journal" / "journal.jsonl", f'"phase":"{phase}","action":"node.rolling-restart"'
+        path = one.root / "journal" / "journal.jsonl"
+        entry = f'"phase":"{phase}","action":"node.rolling-restart"'
         return lambda: _until(lambda: path.read_text().count(entry) >= count)
 
     async def scenario() -> None:

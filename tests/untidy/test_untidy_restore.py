@@ -128,7 +128,10 @@ def test_new_nodes_get_all_that_was_acknowledged(
             assert (again.status, again.output.splitlines()[-1]) == (0, "Nothing to restore.")
             assert await (audit.after_change(one) if is_killed else audit.audit(one)) == []
 
-    backups, key, identity = tmp_path / "backups", tmp_path / "age.key", pyrage.x25519.Identity.generate()
+    backups = tmp_path / "backups"
+    key = tmp_path / "age.key"
+    identity = pyrage.x25519.Identity.generate()
     key.write_text(f"{identity}\n")
-    old_server, new_server = server_of(saved_by), server_of(restored_on)
+    old_server = server_of(saved_by)
+    new_server = server_of(restored_on)
     asyncio.run(scenario())

@@ -78,8 +78,13 @@ class Comparison:
     """The ``keys`` of one bucket that match the patterns and differ. ``matched`` also counts the equal ones."""
 
     def __init__(self, backup: Backup, saved: SavedStream, patterns: Sequence[str] = ()) -> None:
-        self.backup, self.saved, self.bucket = backup, saved, Bucket(saved.name)
-        self.keys, self.matched, self.error, self.advice = list[Key](), 0, "", list[str]()
+        self.backup = backup
+        self.saved = saved
+        self.bucket = Bucket(saved.name)
+        self.keys = list[Key]()
+        self.matched = 0
+        self.error = ""
+        self.advice = list[str]()
         self.label = f"{account_names(backup.manifest)[saved.account]}/{saved.name}"
         self.chunks: dict[str, list[tuple[int, int]]] = {}
         """sequence and size of the saved chunks, by the ``nuid`` of their object"""
@@ -112,9 +117,12 @@ class Comparison:
         self.matched = len(self.keys)
 
     def _saved_keys(self, archive: Archive) -> list[Key]:
-        bucket, found, now = self.bucket, dict[str, Key](), datetime.now(UTC)
+        bucket = self.bucket
+        found = dict[str, Key]()
+        now = datetime.now(UTC)
         for each in archive.messages(bool if bucket.has_objects else self._matches):
-            subject, size = each.name.decode(errors="replace"), len(each.headers) + len(each.data)
+            subject = each.name.decode(errors="replace")
+            size = len(each.headers) + len(each.data)
             if self._matches(each.name):
                 is_old = each.is_expired(self.saved.config, now)
                 digest = bucket.digest(each.headers, each.data)

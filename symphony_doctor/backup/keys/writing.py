@@ -57,7 +57,8 @@ def require_single_writes(config: Config) -> None:
 
 def require_room(info: StreamInfo, writes: Iterable[tuple[str, int, int | None]]) -> None:
     """Raise ``RequestFailed`` unless writes fit: each is subject, size and replaced size. No other key may go."""
-    count, size = info.state.messages, info.state.bytes
+    count = info.state.messages
+    size = info.state.bytes
     for subject, new, old in writes:
         is_added = old is None or info.config.get("max_msgs_per_subject") != 1
         count += is_added
@@ -73,7 +74,8 @@ class Writer(LiveBucket, frozen=True):
     async def check(self, found: Comparison, keys: Collection[Key]) -> int:
         """Note the error of each key that cannot be written, and return the largest size of a message."""
         info = await self.client.stream(self.bucket.stream)
-        config, writes = info.config, list[tuple[str, int, int | None]]()
+        config = info.config
+        writes = list[tuple[str, int, int | None]]()
         limit: int = min(each for each in (self.client.max_payload, config.get("max_msg_size", 0)) if each > 0)
         if f"{self.bucket.prefix()}>" not in (config.get("subjects") or ()):
             raise RequestFailed("The bucket accepts no writes: it follows another one, or a restore has closed it")
@@ -92,7 +94,8 @@ class Writer(LiveBucket, frozen=True):
 
     async def restore(self, found: Comparison, record: StepRecord) -> None:
         """Write the pending keys, and note the result in each. Also raises ``OSError``."""
-        step, keys = record.template.step, found.pending
+        step = record.template.step
+        keys = found.pending
 
         async def keep(key: Key) -> None:
             if (now := await self.last(key.subject)).seq == key.revision:
@@ -126,7 +129,8 @@ class Writer(LiveBucket, frozen=True):
         """Upload an object's content and return its new description. A renamed object can have the old ``nuid``."""
         if not (info := self.bucket.info(data)) or not info.chunks:
             return data
-        digest, count = hashlib.sha256(), 0
+        digest = hashlib.sha256()
+        count = 0
         for sequence, _ in found.chunks[info.nuid]:
             digest.update(chunk := archive.message(sequence).data)
             for at in range(0, len(chunk), limit):
@@ -160,7 +164,8 @@ class Writer(LiveBucket, frozen=True):
         """Remove the chunks that these steps have uploaded, and that belong to no object."""
         if not steps or not self.bucket.has_objects:
             return
-        start, names = self.bucket.prefix("C"), f"{self.bucket.prefix()}>"
+        start = self.bucket.prefix("C")
+        names = f"{self.bucket.prefix()}>"
         own = {it for it in await self.subjects(f"{start}>") if any(it.startswith(start + _nuid(x)) for x in steps)}
         messages = await for_each(self.last, await self.subjects(names) if own else (), self.at_once)
         own -= {start + info.nuid for each in messages if (info := self.bucket.info(each.data)) and not info.deleted}
@@ -170,7 +175,8 @@ class Writer(LiveBucket, frozen=True):
 
     async def undo(self, record: StepRecord) -> dict[str, str]:
         """Put back what a step has replaced. Return the reason for each key that stays. Also raises ``OSError``."""
-        step, left = record.template.step, dict[str, str]()
+        step = record.template.step
+        left = dict[str, str]()
 
         async def put_back(former: Message, now: Message) -> None:
             headers, data = (former.hdrs, former.data) if former.seq else self.bucket.deletion(now.data)

@@ -83,7 +83,8 @@ def load_obstacle(room: Room, saved: SavedStream, ways: Iterable[Config], unpack
 
     A server adds the ``unpacked`` bytes of a tar file to the reservations (stream.go, ``RestoreStream``).
     """
-    room, reason = _without(room, {saved.key}), ""
+    room = _without(room, {saved.key})
+    reason = ""
     unpacked = 0 if all(_UNPACKS_FREELY.fullmatch(each.version) for each in room.nodes) else unpacked
     for config in ways:
         use = StreamUse.from_api(saved.account, config, size=0, nodes=(), consumers=consumers)
@@ -103,7 +104,8 @@ def has_room_beside(room: Room, saved: SavedStream, replicas: int, size: int) ->
 
 def _choices(stream: SavedStream, nodes: int) -> list[int]:
     """Return the possible replica counts, the best first."""
-    wanted, own = replicas_wanted(nodes), consumer_replicas(stream)
+    wanted = replicas_wanted(nodes)
+    own = consumer_replicas(stream)
     if is_single_by_rule(stream.config):
         return [1]
     if stream.method == "definition":
@@ -134,7 +136,8 @@ def _bound(stream: SavedStream, nodes: int) -> str:
 
 def _verdicts(room: Room, streams: Sequence[SavedStream], counts: Mapping[Key, int]) -> dict[Key, Verdict]:
     def change(stream: SavedStream) -> Change:
-        size, consumers = stream.bytes, len(stream.consumers)
+        size = stream.bytes
+        consumers = len(stream.consumers)
         use = StreamUse.from_api(stream.account, stream.config, size=size, nodes=(), consumers=consumers)
         return Change(use, counts[stream.key])
 
@@ -152,12 +155,14 @@ def _without(room: Room, keys: set[Key]) -> Room:
     gone = [room.streams[key] for key in keys if key in room.streams]
 
     def freed(space: Space, own: list[StreamUse]) -> Space:
-        used, reserved = sum(each.size or 0 for each in own), sum(each.max_bytes for each in own)
+        used = sum(each.size or 0 for each in own)
+        reserved = sum(each.max_bytes for each in own)
         return Space(space.limit, max(0, space.used - used), max(0, space.reserved - reserved))
 
     def node_of(node: NodeRoom) -> NodeRoom:
         own = [each for each in gone if node.name in each.nodes]
-        files, memory = [each for each in own if each.is_file], [each for each in own if not each.is_file]
+        files = [each for each in own if each.is_file]
+        memory = [each for each in own if not each.is_file]
         disk = None if node.free_disk is None else node.free_disk + sum(each.size or 0 for each in files)
         return replace(node, file=freed(node.file, files), memory=freed(node.memory, memory), free_disk=disk)
 

@@ -33,7 +33,8 @@ async def read_imports(system: JetStream, situation: Situation) -> OriginIndex:
 async def client_notes(system: JetStream, situation: Situation, plan: RestorePlan, options: list[str]) -> list[str]:
     """Name the clients that must reconnect: a watcher waits for the sequence after the last one that it has seen."""
     changed = {each.saved.key for each in plan.streams if each.action.changes} | situation.history.unfinished
-    servers, subjects = Servers(system, sum(it.is_up for it in situation.cluster.nodes)), dict[str, set[str | None]]()
+    servers = Servers(system, sum(it.is_up for it in situation.cluster.nodes))
+    subjects = dict[str, set[str | None]]()
     for key in sorted(changed):
         # no subject leads to the client of a pull consumer, or to one that has lost its consumer
         live = None if key in situation.history.unfinished or key in plan.recreated else situation.streams.get(key)

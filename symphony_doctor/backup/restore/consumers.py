@@ -48,9 +48,11 @@ async def restore_consumers(
         names = set((await client.pages(f"$JS.API.CONSUMER.NAMES.{saved.name}", Page[str]))[0])
         if len(names) >= in_archive or names >= {each.name for each in saved.consumers}:
             break
-    expected, notes = [], []
+    expected = []
+    notes = []
     for consumer in saved.consumers:
-        subject, floor = f"{saved.name}.{consumer.name}", min(consumer.acknowledged, last)
+        subject = f"{saved.name}.{consumer.name}"
+        floor = min(consumer.acknowledged, last)
         # its servers learn of a consumer later than the meta leader
         find = partial(client.find_consumer, saved.name, consumer.name)
         info = (await until(find, _ASSIGNED, _POLL) or await find()) if consumer.name in names else None
@@ -79,7 +81,8 @@ async def _replicate_position(client: JetStream, saved: SavedStream, info: Consu
     A restore gives it to each replica only once, so a replica that restarts would begin at the first message.
     """
     is_in_memory = saved.config.get("storage") == "memory" or info.config.get("mem_storage")
-    floor, name = info.ack_floor.stream_seq, info.name
+    floor = info.ack_floor.stream_seq
+    name = info.name
     if is_in_memory and floor and info.cluster.replicas:
         # without a sequence, the server resets to the acknowledgement floor
         await client.change(f"$JS.API.CONSUMER.RESET.{saved.name}.{name}", object)
@@ -90,7 +93,9 @@ async def _create_at(client: JetStream, saved: SavedStream, consumer: SavedConsu
 
     Clients that declare their consumer are refused if its deliver policy has changed. So that is the last resort.
     """
-    config, stream, name = consumer.config, saved.name, consumer.name
+    config = consumer.config
+    stream = saved.name
+    name = consumer.name
     from_start = config.get("deliver_policy", "all") == "all"
     # a work queue has no acknowledged message, and allows no other policy
     if saved.config.get("retention") == "workqueue" or (from_start and floor < max(1, saved.first_seq)):

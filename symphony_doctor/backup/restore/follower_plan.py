@@ -21,7 +21,9 @@ _REFILLS = (2, 12)
 
 def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
     """Return the plan for a selection and for all that follows it. Raises ``UsageError``."""
-    plan, index, live = plans.make_plan(situation, selection), situation.index, situation.streams
+    plan = plans.make_plan(situation, selection)
+    index = situation.index
+    live = situation.streams
     unique = {it.name: it.key for it in situation.cluster.accounts if it.name and it.name not in plan.names.values()}
     names = {key[0]: key[0] for key in live} | {key: name for name, key in unique.items()} | dict(plan.names)
     recreated = {each.key: live[each.key].last for each in situation.manifest.streams if _is_other(situation, each)}
@@ -34,7 +36,8 @@ def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
 
 def _is_other(situation: Situation, saved: SavedStream) -> bool:
     """Tell whether a stream was created again, so that its sequences are unrelated to the saved ones."""
-    live, seen = situation.streams.get(saved.key), situation.cluster.stream(*saved.key)
+    live = situation.streams.get(saved.key)
+    seen = situation.cluster.stream(*saved.key)
     if live is None or plans.is_original(saved, live) or plans.is_restored(situation.history, live):
         return False
     return not (
@@ -44,25 +47,35 @@ def _is_other(situation: Situation, saved: SavedStream) -> bool:
 
 def _with_mirrors(situation: Situation, selection: Selection, plan: RestorePlan) -> RestorePlan:
     """Add a step for each mirror of a stream that this call restores, or that an unfinished one has restored."""
-    steps, history, cluster = {each.saved.key: each for each in plan.streams}, situation.history, situation.cluster
+    steps = {each.saved.key: each for each in plan.streams}
+    history = situation.history
+    cluster = situation.cluster
     recorded = {key: msgspec.json.decode(each, type=tuple[SavedStream, bool]) for key, each in history.mirrors.items()}
     oldest = sorted(situation.streams.values(), key=lambda each: (not each.last, each.created))
     every: list[AnyStream] = [*oldest, *(each for each, _ in recorded.values())]
     origins = {each.key: plan.index.origins(each)[0] for each in every if each.config.get("mirror")}
-    future, refills, mirrors = plans.with_pushed(cluster, plan.accounts), Origins(cluster), set[Key]()
+    future = plans.with_pushed(cluster, plan.accounts)
+    refills = Origins(cluster)
+    mirrors = set[Key]()
     # of an origin that was lost, one view is saved: it has the only copy of the changes since the backup
     copied = {key for key, each in steps.items() if each.action is Action.REPLACE and key not in plan.recreated}
     for wave in in_waves(origins, lambda key: [origins[key]]):
-        found, in_step = {}, {}
+        found = {}
+        in_step = {}
         for key in wave:
-            origin, own, live = steps.get(origins[key]), steps.get(key), situation.streams.get(key)
-            (saved, is_allowed), is_open = recorded.get(key, (None, False)), live and not restoring(live.config)
+            origin = steps.get(origins[key])
+            own = steps.get(key)
+            live = situation.streams.get(key)
+            (saved, is_allowed) = recorded.get(key, (None, False))
+            is_open = live and not restoring(live.config)
             is_done = live and is_open and key in history.unfinished and plans.is_restored(history, live)
             if (own and own.action.changes and own.saved.archive) or (live and not live.is_mirror):
                 continue
             if live and is_open and origin and origin.action.changes:
-                saved, seen = _definition(live, origin.saved), cluster.stream(*key)
-                state, former = seen.state if seen else None, origin.existing
+                saved = _definition(live, origin.saved)
+                seen = cluster.stream(*key)
+                state = seen.state if seen else None
+                former = origin.existing
                 is_within = state and former and state.last_sequence <= former.last
                 is_copy = is_within and seen and refills.refill(seen) is Refill.WHOLE
                 is_allowed &= origins[key] in history.replaced_streams
@@ -94,7 +107,8 @@ def _is_view(mirror: SavedStream) -> bool:
 
 def _definition(live: StreamRecord, origin: SavedStream) -> SavedStream:
     """Return a mirror as it will be when it has copied its restored origin."""
-    last, durable = origin.last_seq, (each for each in live.consumers if each.is_durable)
+    last = origin.last_seq
+    durable = (each for each in live.consumers if each.is_durable)
     consumers = tuple(SavedConsumer(each.name, each.config, min(each.acknowledged, last), 0) for each in durable)
     counts = origin.messages, min(live.size, origin.bytes), origin.first_seq, last
     return SavedStream(*live.key, live.config, *counts, origin.saved_at, "definition", live.created, consumers)
@@ -110,6 +124,7 @@ def _notes(plan: RestorePlan) -> Iterator[str]:
         origin = steps.get(plan.index.find(key[0], step.saved.config.get("mirror") or {}))
         if step.saved.archive and origin and origin.saved.last_seq < step.saved.last_seq:
             yield f"Mirror {plan.label(key)} was saved ahead of its origin, and can skip new messages."
-        own, existing = {each.name for each in step.saved.consumers}, step.existing.consumers if step.existing else ()
+        own = {each.name for each in step.saved.consumers}
+        existing = step.existing.consumers if step.existing else ()
         if lost := [each.name for each in existing if each.is_durable and each.name not in own]:
             yield f"Stream {plan.label(key)} loses consumers that are not in the backup: {', '.join(lost)}."

@@ -36,9 +36,15 @@ class Following:
     def __init__(
         self, backup: Backup, plan: RestorePlan, clients: AccountClients, recorder: Recorder, result: Result
     ) -> None:
-        self._backup, self._plan, self._clients, self._recorder, self._result = backup, plan, clients, recorder, result
-        self._turn, self._logins = asyncio.Lock(), dict[str, Login]()
-        self._last, self._reached = dict[Key, int](), dict[tuple[Key, int], int]()
+        self._backup = backup
+        self._plan = plan
+        self._clients = clients
+        self._recorder = recorder
+        self._result = result
+        self._turn = asyncio.Lock()
+        self._logins = dict[str, Login]()
+        self._last = dict[Key, int]()
+        self._reached = dict[tuple[Key, int], int]()
         self._wanted = {each.saved.key: each.saved for each in plan.streams if each.action.changes}
         self._given: dict[Key, tuple[Config, dict[int, int]]] = {}
         every: list[AnyStream] = [*backup.manifest.streams, *plan.followers]
@@ -51,9 +57,11 @@ class Following:
 
     async def prepare(self) -> None:
         """Record the mirrors, which the backup may lack, and log in to the accounts of the streams that stay."""
-        entries, recorder = [], self._recorder
+        entries = []
+        recorder = self._recorder
         for step in (each for each in self._plan.streams if each.saved.key in self._plan.mirrors):
-            saved, title = step.saved, f"Record the definition of mirror {self._plan.label(step.saved.key)}"
+            saved = step.saved
+            title = f"Record the definition of mirror {self._plan.label(step.saved.key)}"
             text = msgspec.json.encode((saved, not step.word)).decode()
             entries.append(recorder.entry(MIRROR, title, account=saved.account, stream=saved.name, definition=text))
         recorder.journal.append(*entries)
@@ -66,7 +74,9 @@ class Following:
 
     def rounds(self) -> Iterator[list[StreamStep]]:
         """Yield the steps, a mirror only after its origin is restored. Each round costs a login to its accounts."""
-        plan, result, depth = self._plan, self._result, dict[Key, int]()
+        plan = self._plan
+        result = self._result
+        depth = dict[Key, int]()
         needs = {key: plan.index.origins(each) for key, each in self._wanted.items()}
         for key in (each for wave in in_waves(needs, needs.__getitem__) for each in wave):
             depth[key] = max((depth.get(each, 0) for each in needs[key]), default=0) + (key in plan.mirrors)
@@ -92,8 +102,11 @@ class Following:
         return saved is self._wanted.get(saved.key)
 
     async def _move(self, client: JetStream, key: Key, origin: SavedStream, loaded: Loaded | None) -> None:
-        info, last, starts = await client.stream(key[1]), loaded.last if loaded else origin.last_seq, {}
-        sources, is_new = info.config.get("sources") or [], version_numbers(info.version) >= NEW_ARCHIVES
+        info = await client.stream(key[1])
+        last = loaded.last if loaded else origin.last_seq
+        starts = {}
+        sources = info.config.get("sources") or []
+        is_new = version_numbers(info.version) >= NEW_ARCHIVES
         known = await positions(client, info)
         for at, (stored, is_dated) in enumerate(await last_copied(client, info.name, sources)):
             if self._plan.index.find(key[0], sources[at]) != origin.key or sources[at].get("consumer"):
@@ -117,7 +130,9 @@ class Following:
 
     async def opening(self, client: JetStream, loaded: Loaded) -> Config:
         """Return the configuration that opens a loaded stream; for a new mirror, when it has its origin's messages."""
-        saved, origins, starts = loaded.saved, self._plan.index.origins(loaded.saved), {}
+        saved = loaded.saved
+        origins = self._plan.index.origins(loaded.saved)
+        starts = {}
         self._last[saved.key], sources = loaded.last, [*(loaded.config.get("sources") or ())]
         is_new = saved.method == "definition" and self._is_wanted(saved)
         if is_new and (saved.key in self._plan.mirrors or origins[0] in self._last):
@@ -126,7 +141,8 @@ class Following:
             await fill(client, saved.name, self._last[saved.key], saved.messages * is_whole)
         await self.move_sources(saved, replace(loaded, last=self._last[saved.key]))
         for at, (stored, is_dated) in enumerate(await last_copied(client, saved.name, sources) if sources else ()):
-            origin, reached = origins[at], max((stored, *saved.positions[at : at + 1]))
+            origin = origins[at]
+            reached = max((stored, *saved.positions[at : at + 1]))
             if sources[at].get("consumer") or (origin in self._plan.recreated and origin not in self._last):
                 continue
             if not reached:

@@ -17,7 +17,9 @@ from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
 
 def lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bool | None:
     """Tell whether a stream has lost saved messages, other than by its retention; ``None`` if counts cannot tell."""
-    config, added, history = live.config, max(0, live.last - saved.last_seq), live.config.get("max_msgs_per_subject", 0)
+    config = live.config
+    added = max(0, live.last - saved.last_seq)
+    history = live.config.get("max_msgs_per_subject", 0)
     left = max(0, min(live.messages, saved.last_seq + 1 - live.first))
     gone = max(saved.messages - left, live.first > saved.first_seq)
     if not saved.messages or not saved.meta or _has_expired(backup, saved, "last_ts"):
@@ -52,12 +54,15 @@ def _has_expired(backup: Backup, saved: SavedStream, which: str) -> bool:
 
 def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, selection: Selection) -> RestorePlan:
     """Add a newer and a fuller copy of each selected stream, if other backups have one that the cluster lacks."""
-    steps, is_in_use = {each.saved.key: each for each in plan.streams}, selection.streams or is_saved_cluster(situation)
-    accounts, found = {each.key for each in plan.accounts}, dict[object, OtherCopy]()
+    steps = {each.saved.key: each for each in plan.streams}
+    is_in_use = selection.streams or is_saved_cluster(situation)
+    accounts = {each.key for each in plan.accounts}
+    found = dict[object, OtherCopy]()
     for other in other_backups(backup):
         is_newer = other.manifest.started_at > backup.manifest.started_at
         for copy in (each for each in other.manifest.streams if each.files and (each.key, is_newer) not in found):
-            step, live = steps.get(copy.key), situation.streams.get(copy.key)
+            step = steps.get(copy.key)
+            live = situation.streams.get(copy.key)
             if step is None or copy.key in plan.mirrors:
                 is_better = not (step or selection.streams) and (not selection.accounts or copy.account in accounts)
             else:

@@ -69,7 +69,8 @@ class History(Struct, frozen=True):
             elif entry.action == ACCOUNT:
                 accounts.add(values["account"])
             elif entry.action == RESTORE:
-                unfinished, mirrors = set(), {}
+                unfinished = set()
+                mirrors = {}
         return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun), replaced_streams, mirrors)
 
 

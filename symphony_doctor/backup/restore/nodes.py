@@ -91,7 +91,8 @@ async def plan_files(backup: Backup, node: SavedNode, secrets: Mapping[str, byte
     """Compare the saved files of a node with the target. Raises ``NodeFailed``."""
     steps = {}
     for file in node.files:
-        path, content = target_path(node, file.origin), secrets[file.member]
+        path = target_path(node, file.origin)
+        content = secrets[file.member]
         if file.role in {"nats.config", "symphony.config"} and path.startswith(f"{OUTSIDE}/"):
             path = file.role  # a container has them from a mount
         steps[path] = FileStep(path, file.origin, _state(await shell.read(shell.path(path)), content), content)
@@ -99,7 +100,8 @@ async def plan_files(backup: Backup, node: SavedNode, secrets: Mapping[str, byte
     system = next((each for each in backup.manifest.accounts if each.id == backup.manifest.system_account), None)
     resolver = split_location(node.resolver_directory)[1]
     if system is not None and system.jwt is not None and resolver:
-        origin, content = f"{resolver}/{system.id}.jwt", backup.read(system.jwt).strip()
+        origin = f"{resolver}/{system.id}.jwt"
+        content = backup.read(system.jwt).strip()
         held = await shell.read(shell.path(path := target_path(node, origin)))
         state = _state(held, content)
         steps[path] = FileStep(path, origin, State.NEWER if held and _is_newer(held, content) else state, content)

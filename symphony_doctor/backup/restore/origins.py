@@ -25,7 +25,8 @@ class OriginIndex(Struct, frozen=True):
 
     def find(self, account: str, origin: Mapping[str, Any]) -> Key:
         """Return the stream that a ``mirror`` or an entry of ``sources`` means; without an account if it is remote."""
-        name, api = origin.get("name", ""), (origin.get("external") or {}).get("api", "").rstrip(".")
+        name = origin.get("name", "")
+        api = (origin.get("external") or {}).get("api", "").rstrip(".")
         if api in {"", "$JS.API"}:
             return account, name
         for each in self.imports.get(account, ()):

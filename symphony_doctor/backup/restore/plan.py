@@ -196,7 +196,8 @@ def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[Sa
 
 def require_same_installation(manifest: Manifest, cluster: Cluster) -> None:
     """Raise ``InputError`` unless the cluster is known to have the identity of the backup."""
-    operators, system = operator_keys(cluster), system_account(cluster)
+    operators = operator_keys(cluster)
+    system = system_account(cluster)
     if not operators or system is None:
         raise InputError("cannot read the operator of the cluster. Use --node DIR, or --creds of the system account")
     if not operators & set(manifest.operators) or system != manifest.system_account:
@@ -232,7 +233,8 @@ def with_pushed(cluster: Cluster, steps: Collection[AccountStep]) -> Cluster:
 
 def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
     """Decide on each selected account and stream. Raises ``UsageError``."""
-    manifest, cluster = situation.manifest, situation.cluster
+    manifest = situation.manifest
+    cluster = situation.cluster
     keys, chosen = select(manifest, selection)
     names = account_names(manifest)
     versions = [version_numbers(node.version.value) for node in cluster.nodes if isinstance(node.version, Seen)]
@@ -286,7 +288,9 @@ def is_saved_cluster(situation: Situation) -> bool:
 
 
 def _account_step(situation: Situation, selection: Selection, key: str, *, is_in_use: bool) -> AccountStep:
-    cluster, jwt, history = situation.cluster, situation.jwts.get(key), situation.history
+    cluster = situation.cluster
+    jwt = situation.jwts.get(key)
+    history = situation.history
     held = newest_token(key, cluster)
     is_listed = any(
         isinstance(each.resolver_accounts, Seen) and key in each.resolver_accounts.value for each in cluster.nodes
@@ -339,7 +343,8 @@ def _stream_step(situation: Situation, selection: Selection, saved: SavedStream)
     is_known = existing.leader in existing.copies and max(existing.copies.values()) <= existing.last
     has_nothing = is_known and is_empty(existing.config, existing.messages, existing.last)
     was_emptied = selection.streams and has_nothing and saved.messages and saved.key not in situation.history.unfinished
-    was_restored, lacks = is_restored(situation.history, existing), situation.lacks.get(saved.key, False)
+    was_restored = is_restored(situation.history, existing)
+    lacks = situation.lacks.get(saved.key, False)
     reason = f"It has {existing.messages:,} messages up to sequence {existing.last:,}; "
     reason += f"the backup has {saved.messages:,} up to {saved.last_seq:,}"
     if saved.method == "definition":

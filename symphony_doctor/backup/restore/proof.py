@@ -35,9 +35,11 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
     The servers judge settings, placement, consumers and messages. The room is calculated, because a second full copy
     would take it from clients. Without room even for a trial stream, the doctor reads the messages itself.
     """
-    client, consumers = loader.client, [each.config for each in saved.consumers]
+    client = loader.client
+    consumers = [each.config for each in saved.consumers]
     config = await prove_settings(loader, saved, replicas, room)
-    head, unpacked = loader.head(saved), loader.unpacked_size(saved)
+    head = loader.head(saved)
+    unpacked = loader.unpacked_size(saved)
     ways = [each.config for each in loader.ways(saved, replicas)]
     if reason := load_obstacle(room, saved, ways, unpacked, head.state.get("consumer_count", 0)):
         raise RequestFailed(reason)

@@ -55,7 +55,8 @@ class ReplacedStreams(Struct):
 
         Only the first stream is the former one. Another was created by a client while the name was free, and is saved.
         """
-        client, key = loader.client, step.saved.key
+        client = loader.client
+        key = step.saved.key
 
         async def check(info: StreamInfo) -> None:
             if is_first:

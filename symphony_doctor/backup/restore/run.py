@@ -134,7 +134,8 @@ class Restore(Struct, dict=True):
 
     async def _push(self, step: AccountStep) -> None:
         """Push a saved JWT, unless a resolver has got a newer one since the plan."""
-        jwt, name = step.jwt, self.plan.names[step.key]
+        jwt = step.jwt
+        name = self.plan.names[step.key]
         if jwt is None:
             return
         try:
@@ -188,7 +189,8 @@ class Restore(Struct, dict=True):
         except FAILURES as error:
             failure = error
         for key in (each.saved.key for each in steps if each.saved.key not in self.result.restored):
-            label, folder = self.plan.label(key), self._replaced_streams.folders.get(key)
+            label = self.plan.label(key)
+            folder = self._replaced_streams.folders.get(key)
             if label not in self.result.failed and failure is None:
                 continue
             try:
@@ -219,7 +221,8 @@ class Restore(Struct, dict=True):
         with suppress(JournalError):
             self._begin([key])
         # an election can spoil an upload, a node can have failed, and an account can lack a tier for fewer replicas
-        wanted, fewest = saved_replicas(former[1]), max(1, consumer_replicas(former[1]))
+        wanted = saved_replicas(former[1])
+        fewest = max(1, consumer_replicas(former[1]))
         for replicas in (wanted, wanted, fewest, fewest):
             with suppress(*FAILURES):
                 return await self._load_former(await connected(), *former, replicas)
@@ -249,7 +252,8 @@ class Restore(Struct, dict=True):
 
     async def _batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
         """Restore streams, compare every replica, and open them. A closed stream that differs is restored again."""
-        account, result = steps[0].saved.account, self.result
+        account = steps[0].saved.account
+        result = self.result
         ledger = Ledger(client, Servers(self.system, self._servers))
         left = {each.saved.name: each for each in steps}
         for _ in range(_ATTEMPTS):
@@ -283,7 +287,8 @@ class Restore(Struct, dict=True):
         An upload that was given up can leave its name assigned, without a stream on any server (jetstream_cluster.go,
         ``processStreamAssignmentResults``). Such a name of an earlier upload is freed here.
         """
-        taken, begun = set(await client.stream_names()).intersection(names), self.history.begun | self._cleared
+        taken = set(await client.stream_names()).intersection(names)
+        begun = self.history.begun | self._cleared
         if suspects := {each for each in taken if (account, each) in begun}:
             await asyncio.sleep(GIVEN_UP)
             answers = await Servers(self.system, len(self.cluster.nodes)).streams(account)
@@ -306,14 +311,16 @@ class Restore(Struct, dict=True):
 
     def _entry(self, loaded: Loaded) -> journals.Entry:
         account, name = loaded.saved.key
-        title, words = f"Restore stream {self.plan.label((account, name))}", f"{loaded.messages:,} messages"
+        title = f"Restore stream {self.plan.label((account, name))}"
+        words = f"{loaded.messages:,} messages"
         return self.recorder.entry(
             restore_history.STREAM, title, words=words, account=account, stream=name, complete=loaded.at
         )
 
     async def _load(self, client: JetStream, left: dict[str, StreamStep], taken: set[str], name: str) -> Loaded | None:
         """Restore one stream, closed. After a failure that would repeat, remove it from ``left``."""
-        step, label = left[name], self.plan.label(left[name].saved.key)
+        step = left[name]
+        label = self.plan.label(left[name].saved.key)
         advance = partial(self.progress.advance, step.saved.key, size=upload_size(step.saved))
         loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance, self._following.sourced)
 
@@ -338,7 +345,8 @@ class Restore(Struct, dict=True):
         return None
 
     async def _finish(self, client: JetStream, loaded: Loaded) -> None:
-        saved, label = loaded.saved, self.plan.label(loaded.saved.key)
+        saved = loaded.saved
+        label = self.plan.label(loaded.saved.key)
         try:
             notes = await self._open(client, loaded)
         except FAILURES as error:
@@ -355,7 +363,8 @@ class Restore(Struct, dict=True):
 
     async def _open(self, client: JetStream, loaded: Loaded) -> list[str]:
         """Give a loaded stream its own configuration, and return notes on it."""
-        config, notes = await self._following.opening(client, loaded), list(loaded.notes)
+        config = await self._following.opening(client, loaded)
+        notes = list(loaded.notes)
         opened = await client.update_stream(config)
         self._replaced_streams.release(loaded.saved.key)
         if changed := settings_changed(config, opened.config):

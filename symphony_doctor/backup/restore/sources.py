@@ -74,20 +74,24 @@ async def last_copied(client: JetStream, stream: str, sources: Sequence[Config])
     state = (await client.stream(stream)).state
     names = [_index_name(each) for each in sources]
     found: dict[tuple[str, ...], tuple[int, bool]] = {}
-    last, first, count = state.last_seq, max(1, state.first_seq), 4
+    last = state.last_seq
+    first = max(1, state.first_seq)
+    count = 4
     while last >= first and not found.keys() >= set(names):
         for message in await for_each(partial(client.message, stream), range(last, max(first - 1, last - count), -1)):
             if message and (match := _HEADER.search(message.hdrs)):
                 name = tuple(match[group].decode("utf-8", "replace") for group in (1, 3, 4))
                 found.setdefault(name, (int(match[2]), bool(match[5])))
-        last, count = last - count, min(_AT_ONCE, 2 * count)
+        last = last - count
+        count = min(_AT_ONCE, 2 * count)
     return [found.get(each, (0, False)) for each in names]
 
 
 def renamed(source: Config, now: str) -> Config:
     """Return a source with other filters for the same subjects, so that no stored message names it, from ``now`` on."""
     *filters, last = source.get("subject_transforms") or [{"src": source.get("filter_subject")}]
-    subject, target = last.get("src") or ">", last.get("dest", "")
+    subject = last.get("src") or ">"
+    target = last.get("dest", "")
     if subject.endswith(">"):
         token = f"{target[:-1]}{{{{wildcard({subject.split('.').count('*') + 1})}}}}"
         filters += [{"src": f"{subject[:-1]}*{end}", "dest": target and token + end} for end in ("", ".>")]
@@ -111,7 +115,8 @@ async def release(client: JetStream, config: Config, starts: Mapping[int, int], 
 
     NATS 2.15 needs it until a message arrives. An older server would go back to it whenever the stream is empty.
     """
-    left, was_idle = dict(starts), False
+    left = dict(starts)
+    was_idle = False
     async for _ in poll(_CONTACT, 2 * _POLL):
         states = _states(await client.stream(config["name"]))
         left = {at: starts[at] for at, each in enumerate(states) if each.get("seq", 0) < starts.get(at, 0)}
@@ -125,14 +130,16 @@ async def release(client: JetStream, config: Config, starts: Mapping[int, int], 
 
 async def fill(client: JetStream, mirror: str, last: int, least: int = 0) -> None:
     """Wait until a new mirror has a sequence, or gets no more and has ``least`` messages. Raises ``RequestFailed``."""
-    had, since = -1, 0.0
+    had = -1
+    since = 0.0
     async for attempt in poll(0, _POLL):
         info = await client.stream(mirror)
         if info.state.last_seq > had:
             # a server repeats a lost request to the origin after 35 s
             attempt.extend(5 * _CONTACT)
         if info.state.last_seq > had or not _is_idle(info.mirror or {}):
-            had, since = info.state.last_seq, attempt.waited
+            had = info.state.last_seq
+            since = attempt.waited
         if had >= last or (attempt.waited - since > _QUIET and info.state.messages >= least):
             return
     raise RequestFailed(f"it has copied its origin only up to sequence {had:,} of {last:,}")

@@ -84,7 +84,8 @@ class Loader(Struct, frozen=True):
         """Restore a stream, closed. ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``."""
         config = {**reopened(saved.config), "num_replicas": replicas}
         info, first = await self._upload_somehow(saved, replicas, make_way)
-        state, (count, gone) = info.state, await require_messages(saved, self.backup, info)
+        state = info.state
+        (count, gone) = await require_messages(saved, self.backup, info)
         if first < consumer_replicas(saved):
             await scale(self.client, saved.name, first := replicas)
         info = await self._settled(saved.name, first)
@@ -101,7 +102,8 @@ class Loader(Struct, frozen=True):
         counts = State(0, 0, 0, 0) if saved.method == "definition" else state
         # the server has added its defaults to the configuration
         stored = {**info.config, "num_replicas": replicas}
-        messages, start = counts.messages, counts.first_seq
+        messages = counts.messages
+        start = counts.first_seq
         expected = StreamCopy(saved.name, stored, "", messages, start, counts.last_seq, "", (), {}, tuple(consumers))
         gap = "" if gone else gap_after_loading(self.backup, saved, state)
         return Loaded(saved, config, expected, count, last, info.ts or info.created, (*gone, *notes), bool(gone), gap)

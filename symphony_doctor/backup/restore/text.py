@@ -111,7 +111,8 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
 
     if restored := [each for each in plan.streams if each.action.changes]:
         archives = [each.saved for each in restored if each.saved.archive]
-        messages, size = sum(each.messages for each in archives), sum(each.bytes for each in archives)
+        messages = sum(each.messages for each in archives)
+        size = sum(each.bytes for each in archives)
         yield f"Restore {plural(len(restored), 'stream')} with {messages:,} messages ({size_words(size)}):"
         yield names(restored)
     if fewer := [each for each in restored if each.reason]:

@@ -132,7 +132,8 @@ def unchanged_accounts(
     plan: SavePlan, reported: Iterable[StreamRecord], earlier: EarlierCopies, doubtful: Collection[str]
 ) -> Iterator[tuple[str, list[EarlierCopy]]]:
     """Yield the accounts whose streams, as all servers have ``reported`` them, equal earlier copies."""
-    live, copies = {each.key: each for each in reported}, defaultdict(list)
+    live = {each.key: each for each in reported}
+    copies = defaultdict(list)
     for key in {*live, *earlier, *plan.assigned} - plan.excluded:
         same = (each for each in earlier.get(key, ()) if key in live and _is_same(live[key], each.stream))
         copies[key[0]].append(None if key[0] in doubtful else next(same, None))

@@ -72,7 +72,9 @@ class AccountSaver:
     """The JWTs of all accounts. They are read before and after the streams, for new keys and revocations."""
 
     def __init__(self, clients: AccountClients, access: RepairAccess) -> None:
-        self._clients, self._access, cluster = clients, access, clients.cluster
+        self._clients = clients
+        self._access = access
+        cluster = clients.cluster
         keys = {each.key for each in cluster.accounts}
         keys |= {each.account for each in cluster.streams if each.listed_by or each.assigned}
         keys |= {key for node in cluster.nodes if isinstance(node.accounts, Seen) for key in node.accounts.value}
@@ -84,8 +86,11 @@ class AccountSaver:
         await for_each(partial(self._read, await self._clients.system(resolvers.SUBJECTS)), self._jwts, _STREAMS)
 
     async def _read(self, system: JetStream, key: str) -> None:
-        cluster, held, known = self._clients.cluster, [], self._jwts[key]
-        servers, trusted = sum(each.is_up for each in cluster.nodes), operator_keys(cluster)
+        cluster = self._clients.cluster
+        held = []
+        known = self._jwts[key]
+        servers = sum(each.is_up for each in cluster.nodes)
+        trusted = operator_keys(cluster)
         with suppress(RequestFailed):
             held = await resolvers.look_up(system, key, servers)
         if not (jwts := list(trusted_jwts(held, key, trusted))):
@@ -112,9 +117,13 @@ class StreamSaver:
     def __init__(
         self, plan: SavePlan, accounts: AccountClients, folder: OpenFolder, earlier: EarlierCopies, progress: Progress
     ) -> None:
-        self._plan, self._accounts, self._folder, self._earlier = plan, accounts, folder, earlier
+        self._plan = plan
+        self._accounts = accounts
+        self._folder = folder
+        self._earlier = earlier
         self._progress = progress
-        self._turns, self._large_turns = asyncio.Semaphore(_STREAMS), asyncio.Semaphore(_LARGE_STREAMS)
+        self._turns = asyncio.Semaphore(_STREAMS)
+        self._large_turns = asyncio.Semaphore(_LARGE_STREAMS)
         self._unchecked = 0
         self.saved: dict[tuple[str, str], SavedStream] = {}
         self.offline_mirrors: list[str] = []
@@ -136,7 +145,10 @@ class StreamSaver:
             return
         # a large stream should not cross a route, where it would delay the replication
         leader = max(planned.values(), key=lambda each: each.size, default=PlannedStream()).leader
-        access, failures, done, at_once = Access(account, SUBJECTS), dict[str, str](), set[str](), _STREAMS
+        access = Access(account, SUBJECTS)
+        failures = dict[str, str]()
+        done = set[str]()
+        at_once = _STREAMS
         try:
             async with self._accounts.log_in(access) as login:
                 async for attempt in poll(every=_PAUSE):
@@ -157,7 +169,8 @@ class StreamSaver:
 
     def _flaw(self, account: str) -> str:
         """Return why the JWT of an account allows no login. A server reports only an authorization violation."""
-        token, now = newest_token(account, self._accounts.cluster), time.time()
+        token = newest_token(account, self._accounts.cluster)
+        now = time.time()
         if token and (why := untimely(token.expires_at, token.not_before, now)):
             return f". Reissue its JWT: {why}"
         return ". Its JWT revokes all users" if token and dict(token.revocations).get("*", 0) >= int(now) else ""

@@ -127,7 +127,8 @@ def saved_lines(backup: Backup, removal_lines: Iterable[str]) -> Iterator[str]:
 
 def contents_lines(backup: Backup, others: Iterable[Path], *, is_detailed: bool) -> Iterator[str]:
     """Yield the contents of a backup: its accounts, or with ``is_detailed`` its streams."""
-    manifest, names = backup.manifest, names_of(backup.manifest)
+    manifest = backup.manifest
+    names = names_of(backup.manifest)
     by_account = defaultdict(list)
     for each in manifest.streams:
         by_account[names[each.account] or each.account, each.account].append(each)
@@ -195,7 +196,8 @@ def row_of(listed: Listed, accounts: Collection[str], streams: Collection[str]) 
     row |= {"state": listed.state, "reason": listed.reason}
     if listed.backup is None:
         return row | dict.fromkeys(("streams", "messages", "bytes", "has_identity"))
-    manifest, names = listed.backup.manifest, names_of(listed.backup.manifest)
+    manifest = listed.backup.manifest
+    names = names_of(listed.backup.manifest)
     owned = (each for each in manifest.streams if not accounts or {each.account, names[each.account]} & {*accounts})
     chosen = [each for each in owned if not streams or each.name in streams]
     files = [file for each in chosen for file in each.files] if accounts or streams else [*manifest.files()]

@@ -132,12 +132,16 @@ def concern_of(message: str) -> Concern:
     message = message[:_LONGEST]
     if named := _STREAM.search(message):
         # in a message about a request, the subject stands in the place of the stream
-        account, stream = named[1], "" if "." in named[2] else named[2]
+        account = named[1]
+        stream = "" if "." in named[2] else named[2]
     else:
-        found, alone = _ACCOUNT.search(message), _STREAM_ALONE.search(message)
-        account, stream = found[1] or found[2] if found else "", alone[1] if alone else ""
+        found = _ACCOUNT.search(message)
+        alone = _STREAM_ALONE.search(message)
+        account = found[1] or found[2] if found else ""
+        stream = alone[1] if alone else ""
     group = _RAFT_GROUP.search(message) if "S-R" in message else None
-    account, raft_group = account.partition("/")[0], group[0] if group else ""
+    account = account.partition("/")[0]
+    raft_group = group[0] if group else ""
     return replace(_overall(_shape(message)), account=account, stream=stream, raft_group=raft_group)
 
 
@@ -173,7 +177,9 @@ class Tallies:
                 tally = Tally(at)
             tally.count += 1
             tally.times = tally.times if at is None else (*tally.times[1 - _MAX_TIMES :], at)
-            tally.connection, tally.message, tally.where = connection, message, where
+            tally.connection = connection
+            tally.message = message
+            tally.where = where
             # the dictionary is in the order of last use, so old lines cannot crowd out new ones
             self.by_concern[key] = tally
             if len(self.by_concern) > _MAX_CONCERNS:

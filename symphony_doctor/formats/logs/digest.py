@@ -149,8 +149,11 @@ class LogDigest:
         """
         self.end()
         self._reversed_lines = reversed_lines
-        self._file, self._clock, self._offset = file, clock, offset
-        self._line, self._from_start = 1, offset == 0
+        self._file = file
+        self._clock = clock
+        self._offset = offset
+        self._line = 1
+        self._from_start = offset == 0
         self._skipping = offset > 0
 
     def feed(self, block: bytes) -> None:
@@ -166,13 +169,16 @@ class LogDigest:
         self._carry = data[cut:]
         self._read(data[:cut])
         if len(self._carry) > MAX_LINE:
-            long, self._carry, self._skipping = self._carry, b"", True
+            long = self._carry
+            self._carry = b""
+            self._skipping = True
             self._read(long)
 
     def end(self) -> None:
         """Read the last line of a file, which may lack a newline."""
         if self._carry:
-            rest, self._carry = self._carry, b""
+            rest = self._carry
+            self._carry = b""
             self._read(rest)
 
     def result(self, *, truncated: bool) -> tuple[Log, ...]:
@@ -304,10 +310,13 @@ class LogDigest:
                 service.interrupted = ()
             case LineKind.QUORUM | LineKind.META_LEADER:
                 service.fatal = None
-                service.quorum_at, service.quorum_lost_at, service.stopped = at, None, False
+                service.quorum_at = at
+                service.quorum_lost_at = None
+                service.stopped = False
                 for key, event in service.events.items():
                     if key[0] in _ENDED_BY_QUORUM:
-                        event.count, event.first_at = 0, None
+                        event.count = 0
+                        event.first_at = None
             case LineKind.RELOADED:
                 _forget_reloads(service)
             case LineKind.LEADERLESS:
@@ -320,7 +329,8 @@ class LogDigest:
         if service.runs_alone:
             service.first_alone = (start or b"") if service.first_alone is None else service.first_alone
             return
-        before, service.first_alone = service.first_alone, None
+        before = service.first_alone
+        service.first_alone = None
         if not before or start is None or service.new_meta_group:
             return
         for stream in sorted(stored_streams(start) - stored_streams(before))[: _MAX_ALONE - len(service.made_alone)]:
@@ -331,7 +341,8 @@ class LogDigest:
             )
 
     def _mark_line(self, data: bytes, at: int, statement: Statement) -> None:
-        begin, end = data.rfind(b"\n", 0, at) + 1, data.find(b"\n", at)
+        begin = data.rfind(b"\n", 0, at) + 1
+        end = data.find(b"\n", at)
         line = data[begin : end if end >= 0 else len(data)]
         service = self._service(read_line(line, self._clock) if self._mixed else _NO_LINE)
         if statement.kind is LineKind.LOADED:
@@ -363,7 +374,9 @@ class LogDigest:
             event.count = 0
         # mixed sources are not quite in the order of their times
         if event.count == 0:
-            event.first_at, event.last_at, event.times = at, at, ()
+            event.first_at = at
+            event.last_at = at
+            event.times = ()
         elif at is not None:
             event.first_at = at if event.first_at is None else min(event.first_at, at)
             event.last_at = at if event.last_at is None else max(event.last_at, at)
@@ -372,7 +385,9 @@ class LogDigest:
             event.total += 1
             if key[0] is LogKind.ROUTE_LOST and at is not None:
                 event.times = (*event.times, at)[-_MAX_LOSSES:]
-        event.text, event.where, event.order = text, where, self._order
+        event.text = text
+        event.where = where
+        event.order = self._order
 
     def _stood(self, service: _Service, event: _Event, at: float | None) -> int:
         """Count the routes that were opened after a complaint, and at least ``_SETTLED`` seconds before ``at``."""
@@ -481,7 +496,9 @@ def _begin_run(service: _Service, at: float | None) -> None:
     service.loading.clear()
     if at is not None and at > max(service.starts, default=0.0):
         service.starts = (*service.starts, at)[-_MAX_STARTS:]
-    service.started_at, service.quorum_at, service.quorum_lost_at = at, None, None
+    service.started_at = at
+    service.quorum_at = None
+    service.quorum_lost_at = None
     service.stopped = False
     service.fatal = replace(service.fatal, is_starting=True) if service.fatal is not None else None
 
@@ -517,8 +534,10 @@ def _mark_store(service: _Service, statement: Statement) -> None:
             if len(service.stores) > _MAX_STORES:
                 del service.stores[next(iter(service.stores))]
         case LineKind.NEW_META_GROUP:
-            service.new_meta_group, service.runs_alone = True, False
+            service.new_meta_group = True
+            service.runs_alone = False
         case LineKind.KNOWN_META_GROUP:
-            service.new_meta_group, service.runs_alone = False, False
+            service.new_meta_group = False
+            service.runs_alone = False
         case _:
             pass

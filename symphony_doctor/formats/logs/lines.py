@@ -101,7 +101,8 @@ def read_line(raw: bytes, clock: Clock) -> Line:
     service = host = ""
     if wrapped := _PREFIX.match(text):
         service = wrapped["service"] or wrapped["pod"] or wrapped["tailed"] or wrapped["label"] or ""
-        host, text = wrapped["host"] or "", text[wrapped.end() :]
+        host = wrapped["host"] or ""
+        text = text[wrapped.end() :]
     if text.startswith("{"):
         entry = _json_entry(text, clock)
         if entry is not None:
@@ -116,7 +117,8 @@ def read_line(raw: bytes, clock: Clock) -> Line:
     if not host and _PAIRS.match(text) and (named := _PAIR_HOST.search(text)):
         host = named[1]
     if logged := _ISO_SYSLOG.match(text) or _NUMBERED_SYSLOG.match(text):
-        host, text = logged["host"], text[logged.end() :]
+        host = logged["host"]
+        text = text[logged.end() :]
     return Line(service, host, at, unwrap(text))
 
 
@@ -195,7 +197,8 @@ def _second(parts: tuple[str, ...], written: str, zone: tzinfo | None) -> float 
     if written == "Z":
         zone = UTC
     elif written:
-        hours, minutes = int(written[1:3]), int(written[-2:])
+        hours = int(written[1:3])
+        minutes = int(written[-2:])
         away = timedelta(hours=hours, minutes=minutes)
         if hours < 24 and minutes < 60:  # noqa: PLR2004 - the range of zones
             zone = timezone(-away if written[0] == "-" else away)
@@ -236,7 +239,8 @@ def is_newest_first(data: bytes, clock: Clock) -> bool:
 
 def with_labels(blocks: Iterable[bytes]) -> Iterator[bytes]:
     """Prefix each line with the name from the preceding heading of tail or ansible."""
-    label, rest = b"", b""
+    label = b""
+    rest = b""
     for block in chain(blocks, (b"\n",)):
         *lines, rest = (rest + block).split(b"\n")
         found = []

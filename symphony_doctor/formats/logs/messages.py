@@ -313,7 +313,8 @@ def _of_route(message: str) -> Statement | None:
     if route is None or any(each in message for each in _PROBED):
         return None
     # the port of a connection that came in means nothing: the host is all that is known of the peer
-    host, text = route[1].rpartition(":")[0], message[route.end() :]
+    host = route[1].rpartition(":")[0]
+    text = message[route.end() :]
     lost = _LOST_ROUTE.search(text)
     if lost is not None:
         return Statement(LogKind.ROUTE_LOST, "", lost[1] or host)

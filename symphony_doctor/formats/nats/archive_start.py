@@ -19,7 +19,8 @@ def unsized_start(file: BinaryIO, *, has_consumers: bool = True) -> bytes:
 
     A server reserves the announced size, and otherwise counts each message as it stores it. Raises ``ValueError``.
     """
-    at, content = file.tell(), bytearray()
+    at = file.tell()
+    content = bytearray()
     is_tar = name_of(file.read(64)) == TAR
     file.seek(at)
     if is_tar:
@@ -30,7 +31,8 @@ def unsized_start(file: BinaryIO, *, has_consumers: bool = True) -> bytes:
             if not (header := file.read(4)):
                 raise S2Error("the data is cut off")
             content.extend(decode_stream(header + file.read(int.from_bytes(header[1:], "little")), _LARGEST_CHUNK))
-        taken, content[:count] = bytes(content[:count]), b""
+        taken = bytes(content[:count])
+        content[:count] = b""
         return taken
 
     def number() -> int:

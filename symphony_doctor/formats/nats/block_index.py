@@ -85,17 +85,21 @@ def parse(content: bytes) -> BlockIndex | None:
 
 class _Reader:
     def __init__(self, content: bytes) -> None:
-        self._content, self._version, self._at = content, content[1], 2
+        self._content = content
+        self._version = content[1]
+        self._at = 2
 
     def index(self) -> BlockIndex:
         _, _, first, _, last, _ = (self._number() for _ in range(6))
         for _ in range(self._number()):
             self._take(self._number())
-            messages, _ = self._number(), self._number()
+            messages = self._number()
+            _ = self._number()
             if messages > 1 or self._version >= _WITH_LAST_BLOCKS:
                 self._number()
         blocks = [self._block() for _ in range(self._number())]
-        last_block, checksum = self._number(), self._take(_CHECKSUM)
+        last_block = self._number()
+        checksum = self._take(_CHECKSUM)
         if self._at + _CHECKSUM != len(self._content):
             raise ValueError("the file does not end after its checksum")
         return BlockIndex(

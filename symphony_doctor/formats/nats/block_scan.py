@@ -25,8 +25,12 @@ def scan(key: bytes, data: bytes) -> tuple[bytes, bytes, bytes] | None:
         at = at[np.isin(at, np.append(0, ends[ends < len(data)]), kind="table")]
     else:
         return None
-    has_headers, subjects, sequences = u32[at] >= HAS_HEADERS, u16[at + 20].astype(np.int64), u64[at + 4]
-    bodies, stops, is_kept = at + 22 + subjects + 4 * has_headers, ends - CHECKSUM, sequences < TOMBSTONE
+    has_headers = u32[at] >= HAS_HEADERS
+    subjects = u16[at + 20].astype(np.int64)
+    sequences = u64[at + 4]
+    bodies = at + 22 + subjects + 4 * has_headers
+    stops = ends - CHECKSUM
+    is_kept = sequences < TOMBSTONE
     if (bodies > stops).any() or (np.diff(sequences[is_kept].astype(np.int64), prepend=0) <= 0).any():
         return None
     headers = bodies[has_headers]
@@ -34,12 +38,15 @@ def scan(key: bytes, data: bytes) -> tuple[bytes, bytes, bytes] | None:
     if (payloads > stops[has_headers]).any() or (at_every_byte(data, "S4")[payloads - 4] != END_OF_HEADERS).any():
         return None
     # the checksum omits the two inner lengths, so move the fields before them up
-    covered, starts = bytearray().join((data, PADDING)), bodies - subjects - 16
+    covered = bytearray().join((data, PADDING))
+    starts = bodies - subjects - 16
     for size in set(subjects[has_headers].tolist()) - {0}:
         moved = at[has_headers & (subjects == size)] + 22
         at_every_byte(covered, f"V{size}")[moved + 4] = at_every_byte(data, f"V{size}")[moved]
     at_every_byte(covered, "V16")[starts] = at_every_byte(data, "V16")[at + 4]
     if (hash_ranges(key, covered, starts, stops - starts) != u64[stops]).any():
         return None
-    kept, offsets, deleted = sequences[is_kept], at[is_kept], sequences[~is_kept] % TOMBSTONE
+    kept = sequences[is_kept]
+    offsets = at[is_kept]
+    deleted = sequences[~is_kept] % TOMBSTONE
     return kept.astype("Q").tobytes(), offsets.astype("L").tobytes(), deleted.astype("Q").tobytes()

@@ -87,7 +87,8 @@ class Bucket(Struct, frozen=True):
         names = "|".join(re.sub(">$", ".+", star.join(map(re.escape, it.split("*")))) for it in patterns or [">"])
         if not self.has_objects:
             return re.compile(f"{re.escape(self.prefix())}(?:{names})".encode(errors="surrogateescape")).fullmatch
-        start, test = self.prefix().encode(), re.compile(names, re.DOTALL).fullmatch
+        start = self.prefix().encode()
+        test = re.compile(names, re.DOTALL).fullmatch
         return lambda subject: subject.startswith(start) and test(self.name(subject.decode(errors="replace")))
 
     def info(self, data: bytes) -> ObjectInfo | None:

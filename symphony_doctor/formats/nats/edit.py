@@ -105,7 +105,8 @@ def remove_item(text: str, file: str, path: Path, matches: Callable[[str], bool]
     found, item = _item(text, file, path, matches)
     if len(found.items) == 1:
         raise EditError(f"it is the only item in {'.'.join(path)}, and the server cannot start JetStream without one")
-    start, end = item.start, _skip(text, item.end)
+    start = item.start
+    end = _skip(text, item.end)
     if text[end : end + 1] == ",":
         return _cut(text, start, _skip(text, end + 1))
     before = len(text[:start].rstrip(" \t\r\n"))
@@ -134,7 +135,8 @@ def value_at(config: Map, path: Path) -> Value | None:
 
 
 def _find(text: str, file: str, path: Path) -> _Span | None:
-    block, key = _block(text, file, path[:-1]), path[-1]
+    block = _block(text, file, path[:-1])
+    key = path[-1]
     if block is None:
         return None
     found = _named(block, key, path)
@@ -195,7 +197,8 @@ def _skip(text: str, at: int) -> int:
 
 def _cut(text: str, start: int, end: int) -> str:
     """Remove a part of the text, and its line if nothing else is in it."""
-    line, rest = text.rfind("\n", 0, start) + 1, re.compile(r"[ \t]*\r?\n").match(text, end)
+    line = text.rfind("\n", 0, start) + 1
+    rest = re.compile(r"[ \t]*\r?\n").match(text, end)
     is_first = not text[line:start].strip(_BLANKS)
     return text[:line] + text[rest.end() :] if is_first and rest else text[:start] + text[end:]
 
@@ -203,7 +206,8 @@ def _cut(text: str, start: int, end: int) -> str:
 def _spans(text: str, file: str) -> _Span:
     """Find the span of every value. Raises ``FormatError`` as the parser does."""
     root = _Span("MAP_START", 0, len(text))
-    stack, key = [root], _Span("", 0)
+    stack = [root]
+    key = _Span("", 0)
     for token in Source(text, file).tokens():
         if token.kind == "KEY":
             key = _Span("", 0, key=token.text, key_start=token.start)
@@ -312,7 +316,8 @@ def remove_key(text: str, file: str, path: Path) -> str:
     found = _find(text, file, path)
     if found is None:
         return text
-    start, end = found.key_start, _skip(text, found.end)
+    start = found.key_start
+    end = _skip(text, found.end)
     if text[end : end + 1] in {",", ";"}:
         end = _skip(text, end + 1)
     return _cut(text, start, end)

@@ -35,31 +35,56 @@ def checksum(key: bytes, data: bytes) -> bytes:
 
 class _State:
     def __init__(self, key: Sequence[int]) -> None:
-        self.mul0, self.mul1 = list(FIRST), list(SECOND)
+        self.mul0 = list(FIRST)
+        self.mul1 = list(SECOND)
         self.v0 = [start ^ part for start, part in zip(FIRST, key, strict=True)]
         self.v1 = [start ^ _swapped(part) for start, part in zip(SECOND, key, strict=True)]
 
     def update(self, packets: Iterable[Sequence[int]]) -> None:
         # the four lanes are written out, because a loop over them doubles the time
-        (a0, a1, a2, a3), (b0, b1, b2, b3) = self.v0, self.v1
-        (m0, m1, m2, m3), (n0, n1, n2, n3) = self.mul0, self.mul1
-        pack, unpack, full, low = _PACKET.pack, _PACKET.unpack, _ALL, _LOW
+        (a0, a1, a2, a3) = self.v0
+        (b0, b1, b2, b3) = self.v1
+        (m0, m1, m2, m3) = self.mul0
+        (n0, n1, n2, n3) = self.mul1
+        pack = _PACKET.pack
+        unpack = _PACKET.unpack
+        full = _ALL
+        low = _LOW
         for p0, p1, p2, p3 in packets:
-            b0, b1, b2, b3 = b0 + p0 + m0 & full, b1 + p1 + m1 & full, b2 + p2 + m2 & full, b3 + p3 + m3 & full
-            m0, m1 = m0 ^ (b0 & low) * (a0 >> 32), m1 ^ (b1 & low) * (a1 >> 32)
-            m2, m3 = m2 ^ (b2 & low) * (a2 >> 32), m3 ^ (b3 & low) * (a3 >> 32)
-            a0, a1, a2, a3 = a0 + n0, a1 + n1, a2 + n2, a3 + n3
-            n0, n1 = n0 ^ (a0 & low) * (b0 >> 32), n1 ^ (a1 & low) * (b1 >> 32)
-            n2, n3 = n2 ^ (a2 & low) * (b2 >> 32), n3 ^ (a3 & low) * (b3 >> 32)
+            b0 = b0 + p0 + m0 & full
+            b1 = b1 + p1 + m1 & full
+            b2 = b2 + p2 + m2 & full
+            b3 = b3 + p3 + m3 & full
+            m0 = m0 ^ (b0 & low) * (a0 >> 32)
+            m1 = m1 ^ (b1 & low) * (a1 >> 32)
+            m2 = m2 ^ (b2 & low) * (a2 >> 32)
+            m3 = m3 ^ (b3 & low) * (a3 >> 32)
+            a0 = a0 + n0
+            a1 = a1 + n1
+            a2 = a2 + n2
+            a3 = a3 + n3
+            n0 = n0 ^ (a0 & low) * (b0 >> 32)
+            n1 = n1 ^ (a1 & low) * (b1 >> 32)
+            n2 = n2 ^ (a2 & low) * (b2 >> 32)
+            n3 = n3 ^ (a3 & low) * (b3 >> 32)
             z0, z1, z2, z3 = unpack(ZIPPER.translate(pack(b0, b1, b2, b3) + _UNUSED))
-            a0, a1, a2, a3 = a0 + z0 & full, a1 + z1 & full, a2 + z2 & full, a3 + z3 & full
+            a0 = a0 + z0 & full
+            a1 = a1 + z1 & full
+            a2 = a2 + z2 & full
+            a3 = a3 + z3 & full
             z0, z1, z2, z3 = unpack(ZIPPER.translate(pack(a0, a1, a2, a3) + _UNUSED))
-            b0, b1, b2, b3 = b0 + z0, b1 + z1, b2 + z2, b3 + z3
-        self.v0, self.v1 = [a0, a1, a2, a3], [b0 & full, b1 & full, b2 & full, b3 & full]
-        self.mul0, self.mul1 = [m0, m1, m2, m3], [n0, n1, n2, n3]
+            b0 = b0 + z0
+            b1 = b1 + z1
+            b2 = b2 + z2
+            b3 = b3 + z3
+        self.v0 = [a0, a1, a2, a3]
+        self.v1 = [b0 & full, b1 & full, b2 & full, b3 & full]
+        self.mul0 = [m0, m1, m2, m3]
+        self.mul1 = [n0, n1, n2, n3]
 
     def update_rest(self, rest: bytes) -> None:
-        size, odd = len(rest), len(rest) % 4
+        size = len(rest)
+        odd = len(rest) % 4
         self.v0 = [each + (size << 32) + size & _ALL for each in self.v0]
         self.v1 = [_rotated(each >> 32, size) << 32 | _rotated(each & _LOW, size) for each in self.v1]
         packet = bytearray(rest[: size - odd].ljust(_PACKET.size, b"\0"))

@@ -43,7 +43,8 @@ def checksums(key: bytes, messages: Sequence[bytes]) -> list[bytes]:
 
 def hash_ranges(key: bytes, data: bytes | bytearray, starts: NDArray[np.int64], sizes: NDArray[np.int64]) -> _Lanes:
     """Return the hash of each range of ``data``, which must end with ``PADDING``."""
-    hashes, longest_first = np.empty(len(sizes), "<u8"), np.argsort(-(sizes // _PACKET), kind="stable")
+    hashes = np.empty(len(sizes), "<u8")
+    longest_first = np.argsort(-(sizes // _PACKET), kind="stable")
     for at in range(0, len(sizes), _ROWS):
         rows = longest_first[at : at + _ROWS]
         hashes[rows] = _hashes(np.frombuffer(key, "<u8"), at_every_byte(data, "V32"), starts[rows], sizes[rows])
@@ -52,13 +53,17 @@ def hash_ranges(key: bytes, data: bytes | bytearray, starts: NDArray[np.int64], 
 
 def _hashes(key: _Lanes, packets: NDArray[np.void], starts: NDArray[np.int64], sizes: NDArray[np.int64]) -> _Lanes:
     """Hash messages that are sorted by falling number of packets, so that the unfinished ones are the first rows."""
-    first, second, swapped = np.array(FIRST, "<u8"), np.array(SECOND, "<u8"), key >> _HALF | key << _HALF
+    first = np.array(FIRST, "<u8")
+    second = np.array(SECOND, "<u8")
+    swapped = key >> _HALF | key << _HALF
     state = np.array((first ^ key, second ^ swapped, first, second))[:, None].repeat(len(sizes), axis=1)
-    whole, rest = sizes // _PACKET, sizes & _PACKET - 1
+    whole = sizes // _PACKET
+    rest = sizes & _PACKET - 1
     done = 0
     for until in np.flatnonzero(np.bincount(whole)).tolist():
         count = np.count_nonzero(whole >= until)
-        lanes, at = tuple(state[:, :count]), starts[:count]
+        lanes = tuple(state[:, :count])
+        at = starts[:count]
         for number in range(done, until):
             _update(lanes, packets[number * _PACKET :][at].view("<u8").reshape(count, 4))
         done = until
@@ -75,11 +80,14 @@ def _hashes(key: _Lanes, packets: NDArray[np.void], starts: NDArray[np.int64], s
 
 def _update_rest(state: _Lanes, ends: bytes, sizes: NDArray[np.int64]) -> None:
     """Add the last 1 to 31 bytes of each message to its state. In ``ends``, they begin at multiples of 32."""
-    bits, halves = sizes.astype("<u4").repeat(8).reshape(-1, 8), state[1].view("<u4")
+    bits = sizes.astype("<u4").repeat(8).reshape(-1, 8)
+    halves = state[1].view("<u4")
     state[0] += bits.view("<u8")
     halves[:] = halves << bits | halves >> (np.uint32(32) - bits)
     packet = np.frombuffer(ends, "<u4").reshape(-1, 8) * _WHOLE_WORDS.take(sizes // 4, axis=0)
-    stops, odd, is_long = np.arange(0, len(ends), _PACKET) + sizes, sizes & 3, sizes >= _PACKET // 2
+    stops = np.arange(0, len(ends), _PACKET) + sizes
+    odd = sizes & 3
+    is_long = sizes >= _PACKET // 2
     packet[:, 7] = at_every_byte(ends, "<u4")[stops - 4] * is_long
     short = np.flatnonzero(~is_long & (odd > 0))
     for column, source in enumerate((stops - odd, stops - odd + odd // 2, stops - 1), 16):

@@ -368,7 +368,8 @@ def _kind_and_version(claims: dict[str, Any], nats: dict[str, Any]) -> tuple[str
     # Version 1 had the type beside the standard claims (decoder.go, identifier).
     if outer := read_text(claims, "type"):
         return outer, 1
-    kind, version = read_text(nats, "type"), read_integer(nats, "version")
+    kind = read_text(nats, "type")
+    version = read_integer(nats, "version")
     if version > _VERSION:
         raise JwtError(Reason.NEWER_VERSION, f"version {version}, but servers support only up to {_VERSION}")
     if not kind:
@@ -379,7 +380,8 @@ def _kind_and_version(claims: dict[str, Any], nats: dict[str, Any]) -> tuple[str
 
 
 def _identities(claims: dict[str, Any], kind: str) -> tuple[str, str]:
-    subject, issuer = read_text(claims, "sub"), read_text(claims, "iss")
+    subject = read_text(claims, "sub")
+    issuer = read_text(claims, "iss")
     if kind in _SUBJECTS and not nkey.is_public(subject, _SUBJECTS[kind]):
         raise JwtError(Reason.BAD_CLAIMS, f"sub is not a public key of kind {kind}")
     if kind in _ISSUERS and not any(nkey.is_public(issuer, allowed) for allowed in _ISSUERS[kind]):
@@ -443,7 +445,8 @@ def _temporary_keys(nats: dict[str, Any], listed: list[str]) -> tuple[tuple[str,
 
 
 def _key_salt(nats: dict[str, Any]) -> str:
-    tags, keys = nats.get("tags"), str(nats.get("signing_keys")).lower()
+    tags = nats.get("tags")
+    keys = str(nats.get("signing_keys")).lower()
     own = sorted(each for each in map(str, tags if isinstance(tags, list) else ()) if each.startswith(KEY_TAG))
     # another tool that reissues the JWT can keep the tags and drop the key
     is_listed = all(each.removeprefix(SIGNER_TAG) in keys for each in own if each.startswith(SIGNER_TAG))
@@ -457,7 +460,9 @@ def _revocations(claims: dict[str, Any]) -> tuple[tuple[str, int], ...]:
 
 
 def _share(entry: dict[str, Any], own_key: str) -> Share:
-    kind, subject, account = read_text(entry, "type"), read_text(entry, "subject"), read_text(entry, "account")
+    kind = read_text(entry, "type")
+    subject = read_text(entry, "subject")
+    account = read_text(entry, "account")
     if not account:
         is_private = read_boolean(entry, "token_req") and not entry.get("account_token_position")
         return Share(kind, subject, is_private=is_private, revocations=_revocations(entry))

@@ -100,7 +100,8 @@ def operator_seed(jwt: Jwt, seeds: Mapping[str, str], trusted: Collection[str]) 
 
 def with_entries(claims: dict[str, Any], name: str, *, add: Iterable[str] = (), remove: Iterable[str] = ()) -> None:
     """Change a list in the claims, such as ``signing_keys``. Other entries stay, among them scoped keys."""
-    added, removed = list(add), list(remove)
+    added = list(add)
+    removed = list(remove)
     entries = [each for each in claims["nats"].get(name) or () if each not in (*added, *removed)] + added
     if entries:
         claims["nats"][name] = entries

@@ -69,7 +69,9 @@ class MessageBlock:
         self, content: bytes, stream: str, number: int, checksums: Checksums | None, scan: Scan | None = None
     ) -> None:
         self.number = number
-        self.sequences, self.offsets, self.deleted = array("Q"), array("L"), array("Q")
+        self.sequences = array("Q")
+        self.offsets = array("L")
+        self.deleted = array("Q")
         self.damage: list[BlockDamage] = []
         self._key = checksum_key(stream, number)
         self._checksums = checksums
@@ -139,8 +141,11 @@ class MessageBlock:
 
     def _walk(self, at: int, most: int) -> tuple[list[int], list[int], int]:
         """Follow the lengths of at most ``most`` records. Return their offsets, their sequences and their end."""
-        data, size, head = self.data, len(self.data), RECORD_HEAD.unpack_from
-        offsets, sequences = [], []
+        data = self.data
+        size = len(self.data)
+        head = RECORD_HEAD.unpack_from
+        offsets = []
+        sequences = []
         for _ in range(most):
             if at + EMPTY > size:
                 break
@@ -159,10 +164,13 @@ class MessageBlock:
         """Return the offsets of those adjacent records whose checksum or header length is wrong."""
         if self._checksums is None or not offsets:
             return set()
-        data, bad = self.data, set()
-        covered, stored = [], []
+        data = self.data
+        bad = set()
+        covered = []
+        stored = []
         for at, after in zip(offsets, (*offsets[1:], end), strict=True):
-            start, stop = at + RECORD_HEAD.size, after - CHECKSUM
+            start = at + RECORD_HEAD.size
+            stop = after - CHECKSUM
             stored.append(data[stop:after])
             if data[at + 3] < HAS_HEADERS >> 24:
                 covered.append(data[at + 4 : at + 20] + data[start:stop])
@@ -211,14 +219,18 @@ def _is_wrong_header_length(size: int, rest: bytes) -> bool:
 def _uncompressed(content: bytes) -> bytes:
     """Return the records of a compressed block, whose last checksum stays uncompressed. Raises ``S2Error``."""
     # the original size comes first; some versions write a wrong one, and none reads it
-    at, end = content.find(_S2_STREAM, len(_COMPRESSED), 32), len(content) - CHECKSUM
+    at = content.find(_S2_STREAM, len(_COMPRESSED), 32)
+    end = len(content) - CHECKSUM
     if at < 0:
         raise s2.S2Error("the stream identifier is missing")
-    parts, left = [], LARGEST_BLOCK
+    parts = []
+    left = LARGEST_BLOCK
     at += len(_S2_STREAM)
     while at < end:
-        kind, size = content[at], int.from_bytes(content[at + 1 : at + 4], "little")
-        stored, body = content[at + 4 : at + 8], content[at + 8 : at + 4 + size]
+        kind = content[at]
+        size = int.from_bytes(content[at + 1 : at + 4], "little")
+        stored = content[at + 4 : at + 8]
+        body = content[at + 8 : at + 4 + size]
         at += 4 + size
         if kind > 1 or at > end:
             raise s2.S2Error("a chunk is not valid")

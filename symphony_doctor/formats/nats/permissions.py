@@ -26,7 +26,8 @@ class Permissions(Struct, frozen=True):
 
 def _matches(pattern: str, subject: str) -> bool:
     # the name of a queue can follow the subject
-    wanted, tokens = pattern.partition(" ")[0].split("."), subject.split(".")
+    wanted = pattern.partition(" ")[0].split(".")
+    tokens = subject.split(".")
     if wanted[-1] == ">" and len(tokens) >= len(wanted):
         wanted, tokens = wanted[:-1], tokens[: len(wanted) - 1]
     return len(wanted) == len(tokens) and all(one in {"*", other} for one, other in zip(wanted, tokens, strict=True))

@@ -136,7 +136,8 @@ def records(block: bytes) -> Iterator[Record]:
     Stops where the rest is not a record: a running server appends to the last block. An encrypted or compressed
     block yields nothing.
     """
-    at, end = 0, len(block)
+    at = 0
+    end = len(block)
     while at + _RECORD.size <= end:
         length, sequence, written, subject = _RECORD.unpack_from(block, at)
         headers = 4 if length & _HAS_HEADERS else 0
@@ -193,7 +194,8 @@ def assignments(
             entries = tuple(_entries(content))
             if not is_joined and sequence > index + 1 and not any(kind in _SNAPSHOTS for kind, _ in entries):
                 raise RaftStateError(f"the log begins with entry {sequence}; expected {index + 1}")
-            is_joined, last = True, sequence
+            is_joined = True
+            last = sequence
             known = _applied(known, entries, read_config)
     if max(index, last) < reaches:
         raise RaftStateError(f"the log ends with entry {max(index, last)}; expected {reaches}")
@@ -294,7 +296,8 @@ def _narrow(consumers: Iterable[_Consumer]) -> Iterator[ConsumerAssignment]:
 
 def _apply(known: dict[tuple[str, str], Assignment], data: bytes, read_config: ReadConfig | None) -> None:
     """Apply one entry of the meta group's log; unknown operations and damaged entries change nothing."""
-    operation, rest = data[0] if data else -1, data[1:]
+    operation = data[0] if data else -1
+    rest = data[1:]
     try:
         if operation in {_Operation.ASSIGN_STREAM, _Operation.UPDATE_STREAM, _Operation.REMOVE_STREAM}:
             stream = _assignment(msgspec.json.decode(rest, type=_Stream), read_config)

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-_COMPRESSED, _PLAIN = 0, 1
+_COMPRESSED = 0
+_PLAIN = 1
 _SKIPPABLE: Final = 0x80
 _CHECKSUM: Final = 4
 _LONG_LITERAL: Final = 60
@@ -59,9 +60,11 @@ def checksum(data: bytes) -> bytes:
 def decode_stream(data: bytes, limit: int) -> bytes:
     """Decompress a stream of chunks of at most ``limit`` bytes in all. Raises ``S2Error``."""
     parts: list[bytes] = []
-    at, left = 0, limit
+    at = 0
+    left = limit
     while at + 4 <= len(data):
-        kind, size = data[at], int.from_bytes(data[at + 1 : at + 4], "little")
+        kind = data[at]
+        size = int.from_bytes(data[at + 1 : at + 4], "little")
         at += 4
         chunk = data[at : at + size]
         if len(chunk) < size:

@@ -112,7 +112,8 @@ def nats_settings(
 
 def _monitoring(config: Map) -> MonitoringListen | None:
     """Return the monitoring port. Without a host of its own, it listens on that of the client port (opts.go)."""
-    base, client = _located(config, str, "http_base_path"), _listen(config, DEFAULT_CLIENT_PORT)
+    base = _located(config, str, "http_base_path")
+    client = _listen(config, DEFAULT_CLIENT_PORT)
     for name in ("http", "http_port", "monitor_port", "https", "https_port"):
         value = config.get(name)
         host, _, port = str(value.value if isinstance(value, Scalar) else "").rpartition(":")

@@ -101,7 +101,8 @@ class Entry(Struct, frozen=True):
 
     def is_expired(self, config: Mapping[str, Any], now: datetime) -> bool:
         """Tell whether it is too old for a stream with this configuration."""
-        age, ttl = now.timestamp() - self.time / 1e9, (config.get("allow_msg_ttl") and self.ttl) or 0
+        age = now.timestamp() - self.time / 1e9
+        ttl = (config.get("allow_msg_ttl") and self.ttl) or 0
         return ttl != math.inf and (0 < ttl <= age or 0 < config.get("max_age", 0) <= age * 1e9)
 
     def stored_size(self, storage: str) -> int:
@@ -133,7 +134,8 @@ def chunks_of(data: bytes) -> bytes:
 
 def _places(file: BinaryIO) -> Iterator[tuple[int, int]]:
     """Yield offset and size of each S2 chunk, with its header. Raises ``S2Error`` if the last is cut off."""
-    at, end = 0, file.seek(0, os.SEEK_END)
+    at = 0
+    end = file.seek(0, os.SEEK_END)
     while at < end:
         file.seek(at)
         size = _HEADER + int.from_bytes(file.read(_HEADER)[1:], "little")
@@ -150,7 +152,8 @@ def _decoded(file: BinaryIO, at: int, size: int) -> bytes:
 
 def tail_of(file: BinaryIO, least: int) -> tuple[int, bytes]:
     """Return the offset and the content of the last chunks that have ``least`` bytes. Raises ``S2Error``."""
-    start, content = 0, b""
+    start = 0
+    content = b""
     for start, size in reversed(deque(_places(file), 8)):
         content = _decoded(file, start, size) + content
         if len(content) >= least:
@@ -181,10 +184,14 @@ class Archive:
     """
 
     def __init__(self, file: BinaryIO, first: int = 0) -> None:
-        self.file, self._first, self._starts, places = file, first, [0], list(_places(file))
+        self.file = file
+        self._first = first
+        self._starts = [0]
+        places = list(_places(file))
         for at, size in places:
             file.seek(at)
-            kind, body = file.read(2 * _HEADER)[0], file.read(5) + END
+            kind = file.read(2 * _HEADER)[0]
+            body = file.read(5) + END
             length = 0 if kind > _PLAIN else max(0, size - 2 * _HEADER) if kind else uvarint(body)[0]
             self._starts.append(self._starts[-1] + length)
         self._places = places
@@ -212,9 +219,12 @@ class Archive:
         """Yield the entries of a stream.arc.s2, from an offset on."""
         if self.is_tar:
             raise S2Error("not an archive of NATS 2.15")
-        at, need, number = at or len(MAGIC), 0, lru_cache(4096)(lambda raw: uvarint(raw)[0])
+        at = at or len(MAGIC)
+        need = 0
+        number = lru_cache(4096)(lambda raw: uvarint(raw)[0])
         while True:
-            data, start = self._read(at, max(need, min(_CHUNK, self._starts[-1] - at))), 0
+            data = self._read(at, max(need, min(_CHUNK, self._starts[-1] - at)))
+            start = 0
             if not (head := _ENTRY_HEAD.match(data)):
                 raise S2Error("the data is cut off")
             self._mark(number(head[3]), at)
@@ -285,7 +295,8 @@ class Archive:
 
     def _read(self, at: int, size: int) -> bytes:
         """Return a part of the content. Only the chunks that have it are decompressed."""
-        starts, end = self._starts, at + size
+        starts = self._starts
+        end = at + size
         if end > starts[-1] or size > _LARGEST_PART:
             raise S2Error("the data is cut off" if end > starts[-1] else f"a part has {size:,} bytes")
         numbers = range(bisect_right(starts, at) - 1, bisect_right(starts, end - 1))
@@ -349,7 +360,8 @@ class Archive:
         if index and last and self._read(last.end - CHECKSUM, CHECKSUM) == index.last_checksum:
             return index.is_deleted
         # The index is saved last. A key that was overwritten meanwhile is deleted there, and its new value is not here
-        newest, tombstones = dict[bytes, int](), dict[int, int]()
+        newest = dict[bytes, int]()
+        tombstones = dict[int, int]()
         for block in self._blocks():
             for page, bit in (divmod(each, 1024) for each in block.deleted):
                 tombstones[page] = tombstones.get(page, 0) | 1 << bit

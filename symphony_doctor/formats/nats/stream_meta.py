@@ -132,7 +132,9 @@ def _meta(value: dict[str, Any], fingerprint: Fingerprint, *, text: bytes, file:
     def fail(key: str, expected: str) -> NoReturn:
         _fail_at(text, file, key, expected)
 
-    name, storage, replicas = value.get("name"), value.get("storage"), value.get("num_replicas")
+    name = value.get("name")
+    storage = value.get("storage")
+    replicas = value.get("num_replicas")
     if not isinstance(name, str) or not name:
         fail("name", "the stream's name")
     if storage not in ("file", "memory"):
@@ -142,7 +144,8 @@ def _meta(value: dict[str, Any], fingerprint: Fingerprint, *, text: bytes, file:
     subjects = value.get("subjects") or []
     if not isinstance(subjects, list) or not all(isinstance(subject, str) for subject in subjects):
         fail("subjects", "a list of subjects")
-    mirror, sources = value.get("mirror"), value.get("sources") or []
+    mirror = value.get("mirror")
+    sources = value.get("sources") or []
     if mirror is not None and _upstream(mirror) is None:
         fail("mirror", "the name of the mirrored stream")
     if not isinstance(sources, list) or None in (names := [_upstream(source) for source in sources]):

@@ -11,7 +11,8 @@ from symphony_doctor.model.load_balancer import ProxyListener
 
 def of_site(site: Line, options: Line, path: str, show: Callable[[str], str]) -> Iterator[ProxyListener]:
     """Yield the listeners of a site. ``options`` is the block of global options."""
-    plain, secure = _port(options, "http_port", 80), _port(options, "https_port", 443)
+    plain = _port(options, "http_port", 80)
+    secure = _port(options, "https_port", 443)
     binds = [word for each in site.named("bind") or options.named("default_bind") for word in each.words[1:]]
     files = tuple(show(each.words[1]) for each in site.named("tls") if each.words[2:] and "{" not in each.words[1])
     is_manual = any("off" in each.words for each in options.named("auto_https"))

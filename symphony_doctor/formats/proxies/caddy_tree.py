@@ -74,7 +74,8 @@ def _lines(text: str, path: str) -> Iterator[tuple[int, tuple[str, ...]]]:
         number += token.count("\n")
         if token == "\n":  # noqa: S105 - no secret
             yield first, tuple(words)
-            words, first = [], number
+            words = []
+            first = number
         elif not token.startswith(("#", "\\\n")):
             words.append(token[1:-1] if is_quoted else token)
 

@@ -110,7 +110,8 @@ class _Reader:
         )
 
     def _server(self, line: Line) -> PoolServer:
-        address, options = FAMILY.sub("", line.words[2]), line.words[3:]
+        address = FAMILY.sub("", line.words[2])
+        options = line.words[3:]
         split = host_port(address) if "@" not in address else None
         weight = options[options.index("weight") + 1] if "weight" in options[:-1] else ""
         return PoolServer(
@@ -188,7 +189,9 @@ class _Reader:
         for line in lines:
             if not line.starts("http-request") or len(line.words) < 3 or line.words[2].lower() not in _HOP_BY_HOP:  # noqa: PLR2004
                 continue
-            action, header, value = line.words[1], line.words[2].lower(), " ".join(line.words[3:4]).lower()
+            action = line.words[1]
+            header = line.words[2].lower()
+            value = " ".join(line.words[3:4]).lower()
             # omit the rule's condition, which can contain a secret
             shown = " ".join((*line.words[:3], *(self.show(header_value(each)) for each in line.words[3:4])))
             if action == "set-header" and value == {"upgrade": "websocket", "connection": "upgrade"}[header]:

@@ -61,7 +61,8 @@ def _route(front: Section, condition: Sequence[str], show: Callable[[str], str])
     if condition and condition[0] != "if":
         return (), None
     names: tuple[str, ...] = ()
-    path, is_certain = "/", True
+    path = "/"
+    is_certain = True
     first = re.split(r" (?:or|\|\|) ", " ".join(condition[1:]))[0]
     for inline, name in _TERM.findall(first):
         tests = [inline.split()] if inline else [line.words[2:] for line in front.lines if line.starts("acl", name)]

@@ -68,7 +68,8 @@ def parse_sections(data: bytes, path: str) -> tuple[tuple[Section, ...], tuple[L
             conditions.append(line)
         elif line.words[0] in SECTIONS:
             sections += _section(header, lines)
-            header, lines = line, []
+            header = line
+            lines = []
         elif header is None:
             place = Position(path, int(line.where.rpartition(":")[2]), 1)
             raise FormatError(place, "a section such as global, defaults, frontend or backend", "something else")

@@ -35,7 +35,8 @@ def policies(lines: Sequence[Line], where: str, show: Callable[[str], str]) -> P
         for line in lines:
             if not line.starts(stage) or "".join(line.words[2:3]).lower() != HEADER:
                 continue
-            action, rest = line.words[1], line.words[3:]
+            action = line.words[1]
+            rest = line.words[3:]
             if action == "del-header" and not rest:
                 found = []
             elif action in {"set-header", "add-header"} and len(rest) == 1:

@@ -254,7 +254,8 @@ class _Reader:
             self._forward_to(target, directive, title, scope if len(targets) == 1 else replace(scope, path=None))
 
     def _forward_to(self, target: str, directive: Directive, title: str, scope: _Scope) -> None:
-        level, wrappers = scope.level, scope.wrappers
+        level = scope.level
+        wrappers = scope.wrappers
         layer = Layer.TCP if level is None else Layer.HTTP
         default = None
         if level is not None:

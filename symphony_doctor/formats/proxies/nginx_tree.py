@@ -78,7 +78,8 @@ class _Reader:
                 raise FormatError(place, f"at most {MAX_DIRECTIVES:,} directives with all includes", "more")
             if depth > DEPTH:
                 raise FormatError(place, f"at most {DEPTH} nested blocks and includes", "more")
-            name, arguments = statement["directive"], tuple(statement["args"])
+            name = statement["directive"]
+            arguments = tuple(statement["args"])
             if name == "include":
                 found += self._include(arguments, place, depth)
             else:
@@ -125,7 +126,9 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
     """Refuse the errors that crossplane misses: an unterminated statement, or a block without a name."""
     import crossplane.errors  # noqa: PLC0415
 
-    before, line, depth = ";", 1, 0
+    before = ";"
+    line = 1
+    depth = 0
     try:
         for token, at, quoted in tokens:
             if token.startswith("#") and not quoted:
@@ -138,7 +141,8 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
             depth += {"{": 1, "}": -1}.get(sign, 0)
             if depth > DEPTH:  # crossplane would hit the recursion limit, whose message varies
                 raise FormatError(Position(path, at, 1), f"at most {DEPTH} nested blocks", "more")
-            before, line = sign, at
+            before = sign
+            line = at
     except crossplane.errors.NgxParserSyntaxError as error:
         # the error has a text such as: unexpected "}"
         raise FormatError(Position(path, error.lineno or line, 1), "balanced braces", str(error.strerror)) from None

@@ -102,7 +102,8 @@ class Maps:
 
     def possible(self, text: str, values: Values, depth: int = 0) -> tuple[str, ...] | None:
         """Return all possible expansions of a text with variables; ``None`` if they are unknown."""
-        found, at = [""], 0
+        found = [""]
+        at = 0
         for match in VARIABLE.finditer(text):
             name = (match[1] or match[2]).lower()
             options = (match[0],) if name in _KEPT else values.get(name) or self._every(name, values, depth)
@@ -142,11 +143,13 @@ class Maps:
 
 def _chosen(given: str, entries: Iterable[Directive]) -> str | None:
     """Choose as nginx does: the exact string, then the first pattern that matches, then the default."""
-    default, by_pattern = "", None
+    default = ""
+    by_pattern = None
     for entry in entries:
         if len(entry.arguments) != 1:
             continue  # hostnames, volatile
-        key, value = entry.name, entry.arguments[0]
+        key = entry.name
+        value = entry.arguments[0]
         if key == "default":
             default = value
         elif key.startswith("~"):

@@ -91,7 +91,8 @@ def pools(
         users = []
         for router, each in routers.items():
             if isinstance(service_of := each.get("service"), str) and service_of.partition("@")[0] == name:
-                title, at = f"router {show(router)}", place("routers", router)
+                title = f"router {show(router)}"
+                at = place("routers", router)
                 listeners, path = entrance(each, layer, points, at, show)
                 forwarding = Forwarding(
                     title,

@@ -145,7 +145,8 @@ class _Labels:
 
     def _routers_to(self, layer: Layer, service: str) -> tuple[dict[str, str], str]:
         """Return the routers of a service with their lines. If Traefik ignores them all, also return the reason."""
-        used, ignored = {}, {}
+        used = {}
+        ignored = {}
         why = ""
         for (of, name), every in self.routers.items():
             if of is not layer or all(service not in each.services for each in every):

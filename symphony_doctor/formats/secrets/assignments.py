@@ -353,7 +353,8 @@ def _quoted(text: str, at: int) -> Place | None:
     quote = _QUOTE.match(text, at)
     if quote is None:
         return None
-    depth, sign = len(quote["escape"]), quote["quote"]
+    depth = len(quote["escape"])
+    sign = quote["quote"]
     start = quote.end()
     line_end = text.find("\n", start, start + _MAX_QUOTED)
     limit = line_end if line_end >= 0 else min(len(text), start + _MAX_QUOTED)

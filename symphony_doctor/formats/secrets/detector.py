@@ -166,13 +166,18 @@ def _line(content: bytes, at: int) -> int:
 
 def _lines(content: bytes, wanted: str, after: str) -> Iterator[int]:
     """Yield the first lines that hold a text after a name."""
-    text, name = wanted.encode("utf-8", "replace"), after.encode("utf-8", "replace")
-    line, counted, places = 1, 0, 0
+    text = wanted.encode("utf-8", "replace")
+    name = after.encode("utf-8", "replace")
+    line = 1
+    counted = 0
+    places = 0
     at = content.find(text)
     while at >= 0 and places < _MAX_PLACES:
         start = content.rfind(b"\n", 0, at) + 1
         if name in content[max(start, at - _NEAR) : at]:
-            line, counted, places = line + content.count(b"\n", counted, at), at, places + 1
+            line = line + content.count(b"\n", counted, at)
+            counted = at
+            places = places + 1
             yield line
             end = content.find(b"\n", at)
             at = content.find(text, end) if end >= 0 else -1

@@ -243,7 +243,8 @@ def _escaped(text: str, search: Callable[[str], Iterator[SecretSpan]] = _candida
         return
     plain: list[str] = []
     size = end = 0
-    places, origins = [0], [0]
+    places = [0]
+    origins = [0]
     for match in _ESCAPE.finditer(text):
         if match.start() < end:
             continue
@@ -276,7 +277,8 @@ def _escaped(text: str, search: Callable[[str], Iterator[SecretSpan]] = _candida
 
     searched = "".join(plain)
     for span in search(searched):
-        start, stop = origin(span.start), origin(span.end)
+        start = origin(span.start)
+        stop = origin(span.end)
         secret = searched[span.start : span.end]
         yield SecretSpan(start, stop, span.kind, None if "\ufffd" in secret or secret == text[start:stop] else secret)
 
@@ -333,7 +335,8 @@ _SENTENCE_WORD: Final = 24
 
 def _in_urls(text: str) -> Iterator[SecretSpan]:
     for match in _USERINFO.finditer(text):
-        start, end = match.start("user"), match.end() - 1
+        start = match.start("user")
+        end = match.end() - 1
         if FINGERPRINT.fullmatch(text, start, end):
             continue
         if match["password"] is not None:

@@ -170,7 +170,8 @@ def _address(text: str, fingerprint: Fingerprint) -> str:
     match = _URL.fullmatch(text)
     if match is None:
         return fingerprint(text)
-    login, query = match["login"], match["query"]
+    login = match["login"]
+    query = match["query"]
     parts = [match["scheme"] or ""]
     if login is not None:
         # documents are searched for the password; a user without one is a token

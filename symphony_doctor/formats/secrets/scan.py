@@ -17,7 +17,8 @@ _MAX_TIMES: Final = 4
 def unquoted(text: str) -> str:
     """Take the URL encoding out of a text, also where it was encoded several times."""
     for _ in range(_MAX_TIMES):
-        before, text = text, unquote(text)
+        before = text
+        text = unquote(text)
         if text == before:
             break
     return text

@@ -195,7 +195,8 @@ def options(text: str) -> Iterator[Place]:
         return
     for match in _OPTION.finditer(text):
         group = next(name for name in ("double", "single", "bare") if match[name] is not None)
-        value, flag = match[group], match["flag"]
+        value = match[group]
+        flag = match["flag"]
         line = text[max(0, match.start() - _LINE) : match.start()].rpartition("\n")[2]
         start, end = match.span(group)
         if flag in "uU":

@@ -201,16 +201,19 @@ def _merged(base: dict[str, Any], other: dict[str, Any], depth: int = 0, *, null
     """Merge two files: mappings by key, lists by appending. With ``nulls``, a key without a value counts."""
     found = dict(base)
     for key, written in other.items():
-        before, value = found.get(key), written
+        before = found.get(key)
+        value = written
         if isinstance(value, _Reset):
             found.pop(key, None)
             continue
         if value is None and key in found and key not in _WORDS and not nulls:
             continue
         if key in _PAIRS and not isinstance(value, _List):
-            before, value = _pairs(before), _pairs(value)
+            before = _pairs(before)
+            value = _pairs(value)
         elif key == "env_file" and before is not None and not isinstance(value, _List):
-            before, value = _list(before), _list(value)
+            before = _list(before)
+            value = _list(value)
         if isinstance(value, _Mapping | _List):
             found[key] = value
         # the doctor reads nothing deeper than services.NAME.environment
@@ -355,7 +358,8 @@ def _extended(
         service = services.get(name) or {}
         written = service.get("extends")
         base = written if isinstance(written, dict) else {"service": written}
-        wanted, file = base.get("service"), base.get("file")
+        wanted = base.get("service")
+        file = base.get("file")
         if not isinstance(wanted, str) or level > _DEEPEST:
             return dict(service)
         if file:

@@ -598,7 +598,8 @@ def _has(labels: dict[str, str], wanted: dict[str, str]) -> bool:
 
 
 def _fulfils(labels: dict[str, str], expression: dict[str, object]) -> bool:
-    key, operator = str(expression.get("key")), expression.get("operator")
+    key = str(expression.get("key"))
+    operator = expression.get("operator")
     values = expression.get("values")
     is_in = labels.get(key) in (values if isinstance(values, list) else [])
     return {"In": is_in, "NotIn": not is_in, "Exists": key in labels, "DoesNotExist": key not in labels}.get(

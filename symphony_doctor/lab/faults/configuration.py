@@ -58,7 +58,8 @@ async def resolver_interval(lab: LabServers, name: str, *, interval: str = "10m"
 async def port_clash(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Give two nodes on one host the same client port."""
     far = common.another(lab, name, peer)
-    own, taken = lab.node(name).client_port, lab.node(far).client_port
+    own = lab.node(name).client_port
+    taken = lab.node(far).client_port
     await lab.stop_node(name)
     common.edit_nats_config(lab, name, f"\nport: {own}\n", f"\nport: {taken}\n")
     with suppress(PortClashError):

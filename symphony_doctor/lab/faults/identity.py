@@ -63,7 +63,8 @@ async def wizard_showing(lab: LabServers, name: str) -> MadeFault:
 
 async def operator_differs(lab: LabServers, name: str) -> MadeFault:
     """Give one node a different operator with the same accounts."""
-    seed, signing_seed = create_seed(Kind.OPERATOR), create_seed(Kind.OPERATOR)
+    seed = create_seed(Kind.OPERATOR)
+    signing_seed = create_seed(Kind.OPERATOR)
     changed = sign_all(replace(lab.keys.identity, operator_seed=seed, operator_signing_seed=signing_seed))
     await _restart_as(lab, name, changed)
     return MadeFault(f"{name} trusts a different operator", nodes=(name,))

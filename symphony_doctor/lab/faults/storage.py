@@ -97,7 +97,8 @@ async def stalled_mirror(lab: LabServers, _node: str) -> MadeFault:
 
 async def extra_replicas(lab: LabServers, _node: str) -> MadeFault:
     """Create a bucket with more replicas than the cluster needs."""
-    everyone, owner = common.names(lab), common.user(lab, None)
+    everyone = common.names(lab)
+    owner = common.user(lab, None)
     if lab.replicas >= len(everyone):
         raise LabError(f"this fault needs a lab of 2 or 4 nodes, not {len(everyone)}")
     async with lab.client(owner.name) as client:

@@ -136,7 +136,8 @@ async def replica_not_replaced(lab: LabServers, name: str, *, account: str | Non
     async with lab.client(owner.name, *common.others(lab, full)) as client:
         size = {"max_bytes": 32 << 20}
         await buckets.create_streams(client, [{**buckets.bucket_config(_NEW_BUCKET, lab.replicas), **size}])
-    usual, small = "  max_file: 1GB\n", "  max_file: 16MB\n"
+    usual = "  max_file: 1GB\n"
+    small = "  max_file: 16MB\n"
     common.edit_nats_config(lab, full, usual, small)
     await lab.start_node(full)
     await sample_data.wait_settled(lab, common.names(lab))

@@ -44,6 +44,7 @@ async def certificate_expiring(lab: LabServers, name: str, *, days: str = "20") 
 
 
 async def _restart_with_certificate(lab: LabServers, name: str, age: timedelta, left: timedelta) -> None:
-    now, names = datetime.now(UTC), certificates.names_of(lab.node_state(name).address)
+    now = datetime.now(UTC)
+    names = certificates.names_of(lab.node_state(name).address)
     certificates.write_certificate(lab.root, name, names, not_before=now - age, not_after=now + left)
     await lab.restart_node(name)

@@ -56,7 +56,8 @@ async def _reissue(step: Step, action_io: ActionIO) -> str:
         texts = {each.rstrip(b"\r\n") for each in copies.held if each}
         if {sha256(each).hexdigest() for each in texts} != {step["digest"]}:
             raise RepairRefused("the cluster changed since the plan: the account has another JWT")
-        old, seeds = decode(texts.pop()), seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
+        old = decode(texts.pop())
+        seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
         try:
             copies.require_all(int(step["servers"]))
             new = reissued(old, claims_of(old), operator_seed(old, seeds, copies.trusted))
@@ -123,7 +124,8 @@ def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, 
 
 
 async def _purge(step: Step, action_io: ActionIO) -> str:
-    key, servers = step["account"], int(step["servers"])
+    key = step["account"]
+    servers = int(step["servers"])
     if await look_up(client_of(action_io), key, servers) != [b""] * servers:
         raise RepairRefused("not every resolver confirms that the account is deleted")
     action_io.began({"account": key})

@@ -98,7 +98,9 @@ def _files_suffice(cluster: Cluster, key: str, newest: Token) -> bool:
     if any(isinstance(node.resolver_accounts, Seen) for node in cluster.nodes):
         return False
     for node in cluster.nodes:
-        files, config, store = node.account_files, node.nats_config, node.store
+        files = node.account_files
+        config = node.nats_config
+        store = node.store
         if not isinstance(files, Seen) or not isinstance(config, Seen):
             # it may have a newer JWT, or have deleted the account; a node that is down cannot be asked either
             if node.is_down:
@@ -192,7 +194,8 @@ def _words(token: Token | None, key: str, cluster: Cluster) -> str:
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
-    servers, client = int(step["servers"]), client_of(action_io)
+    servers = int(step["servers"])
+    client = client_of(action_io)
     taken = 0
 
     async def send() -> None:

@@ -89,7 +89,9 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
 
 
 def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
-    key, operation, value = change.key, change.operation, change.value.strip('"')
+    key = change.key
+    operation = change.operation
+    value = change.value.strip('"')
     origin: tuple[tuple[str, str], ...] = ()
     if operation in _COPYING:
         source = cluster.node(change.value)
@@ -147,7 +149,8 @@ def _below(settings: tuple[Setting, ...], key: str) -> list[Setting]:
 
 def _out_of_reach(config: NatsConfig, key: str, node: str) -> Refusal | None:
     """Refuse a key whose value does not come from nats.config itself, or whose block is missing."""
-    own, (block, _, name) = _below(config.settings, key), key.rpartition(".")
+    own = _below(config.settings, key)
+    (block, _, name) = key.rpartition(".")
     if name == "port" and not own:
         return Refusal(f"nats.config of {node} does not set the port with {key}")
     if block == "cluster" and config.cluster is None:
@@ -218,14 +221,18 @@ def _peers(cluster: Cluster) -> frozenset[str]:
 
 
 def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
-    key, operation, is_copy = change.key, change.operation, change.operation == "copy"
+    key = change.key
+    operation = change.operation
+    is_copy = change.operation == "copy"
     source = cluster.node(change.value) if is_copy else node
     if operation not in {"copy", "set", "unset"} or source is None:
         return Refusal(f"the doctor does not change {key} in symphony.config (operation: {operation})")
     if not isinstance(node.symphony_config, Seen) or not isinstance(source.symphony_config, Seen):
         return _unread(source if isinstance(node.symphony_config, Seen) else node, _SYMPHONY)
-    here, there = node.symphony_config.value, source.symphony_config.value
-    old, new = _below(here.settings, key), _below(there.settings, key)
+    here = node.symphony_config.value
+    there = source.symphony_config.value
+    old = _below(here.settings, key)
+    new = _below(there.settings, key)
     # a name can contain dots
     paths = {it.path[: at + 1] for it in new for at in range(len(it.path)) if ".".join(it.path[: at + 1]) == key}
     if len(paths) > 1 or not (paths or operation == "set") or len({each.path for each in old}) < len(old):
@@ -358,7 +365,9 @@ def _text(raw: bytes) -> str:
 
 def _changed_nats(raw: bytes, path: str, change: SettingChange, parsed: Callable[[bytes], nats_config.Map]) -> bytes:
     """Set or remove a key, or change an item of a list. Raises ``EditError`` or ``FormatError``."""
-    keys, text, old = tuple(change.key.split(".")), _text(raw), parsed(raw)
+    keys = tuple(change.key.split("."))
+    text = _text(raw)
+    old = parsed(raw)
     if change.operation in _OF_LISTS:
         changed, items = _changed_list(text, path, change, nats_edit.texts(nats_edit.value_at(old, keys)))
         _must_be_right(old, parsed(changed.encode()), keys, lambda _, after: nats_edit.texts(after) == items)
@@ -376,7 +385,8 @@ def _changed_nats(raw: bytes, path: str, change: SettingChange, parsed: Callable
 
 def _changed_list(text: str, path: str, change: SettingChange, items: tuple[str, ...]) -> tuple[str, tuple[str, ...]]:
     """Return the text with a changed list, and the items that the server must read in it."""
-    keys, value = tuple(change.key.split(".")), change.value
+    keys = tuple(change.key.split("."))
+    value = change.value
     meaning = route_address if change.key == _ROUTES else str
     is_there = meaning(value) in map(meaning, items)
     if change.operation == "add":
@@ -405,12 +415,15 @@ def _must_be_right(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, 
 
 def _copied_nats(step: Step, raw: bytes, keys: tuple[str, ...], files: _Files) -> bytes:
     """Copy a key from another node's nats.config. Paths in that node's directory are mapped to this node's."""
-    path, origin, text = step["path"], step["from"], _text(raw)
+    path = step["path"]
+    origin = step["from"]
+    text = _text(raw)
     there, here = (posixpath.dirname(split_location(each)[1]) for each in (origin, path))
     theirs = _text(files[origin] or b"")
     if there != here:
         theirs = theirs.replace(f"{there}/", f"{here}/")
-    old, source = _parsed(raw, path, files), _parsed(theirs.encode(), origin, files)
+    old = _parsed(raw, path, files)
+    source = _parsed(theirs.encode(), origin, files)
     value = nats_edit.value_at(source, keys)
     if value is not None and nats_config.has_unknown(value):
         raise nats_edit.EditError(f"{step['key']} of the other node uses a variable or an included file")
@@ -483,8 +496,10 @@ _Wanted = Callable[[nats_config.Value | None, nats_config.Value | None], bool]
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    path, kept = step["path"], str(before["kept"])
-    current, old = await action_io.read(path), await action_io.read(kept)
+    path = step["path"]
+    kept = str(before["kept"])
+    current = await action_io.read(path)
+    old = await action_io.read(kept)
     if current is not None and _digest(current) == before["digest"]:
         if await action_io.discard(path, kept, str(before["digest"])):
             return f"{path} was not changed; removed the copy next to it"

@@ -37,10 +37,12 @@ _REPLACE = "To replace the lost machines instead, see the `join` command of `sym
 
 
 def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    lacking, system = missing_parameters(parameters, "peer"), system_account(cluster)
+    lacking = missing_parameters(parameters, "peer")
+    system = system_account(cluster)
     if lacking or system is None:
         return Refusal(lacking or _NO_ACCOUNT)
-    name, peer_id = parameters["peer"], parameters.get("peer_id", "")
+    name = parameters["peer"]
+    peer_id = parameters.get("peer_id", "")
     alive = _is_server(cluster, name)
     if alive:
         return Refusal(alive)
@@ -108,7 +110,8 @@ def _is_silent(replica: Replica) -> bool:
 
 
 async def _apply_remove(step: Step, action_io: ActionIO) -> str:
-    name, peer_id = step["peer"], step["peer_id"]
+    name = step["peer"]
+    peer_id = step["peer_id"]
     if await _answers(action_io, name):
         raise RepairRefused(f"{name} responds now. Never remove a peer that still responds")
     meta = _leader_of(await _metas(action_io))
@@ -129,7 +132,9 @@ async def _remove(action_io: ActionIO, name: str, peer_id: str) -> None:
 
 
 def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    system, alive, views = system_account(cluster), running_nodes(cluster), meta_views(cluster)
+    system = system_account(cluster)
+    alive = running_nodes(cluster)
+    views = meta_views(cluster)
     if system is None:
         return Refusal(_NO_ACCOUNT)
     if any(view.leader for view in views.values()):
@@ -142,8 +147,10 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     old = [node.name for node in alive if not _can_rescue(node)]
     if old:
         return Refusal(f"{', '.join(old)}: servers before 2.15 do not support META.RESCUE. {way_out}")
-    size, names = max(view.size for view in views.values()), {_server_name(cluster, node.name) for node in alive}
-    quorum, lost = size // 2 + 1, frozenset(filter(None, parameters.get("lost", "").split(",")))
+    size = max(view.size for view in views.values())
+    names = {_server_name(cluster, node.name) for node in alive}
+    quorum = size // 2 + 1
+    lost = frozenset(filter(None, parameters.get("lost", "").split(",")))
     gone = {replica.name for view in views.values() for replica in view.replicas} - names
     gone |= {_server_name(cluster, node.name) or node.name for node in cluster.nodes if not node.is_up}
     absent = sorted(name for name in gone if name)
@@ -214,7 +221,8 @@ def _may_come_back(
 
 
 async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
-    lost, servers = step["lost"].split(","), set(step["servers"].split(","))
+    lost = step["lost"].split(",")
+    servers = set(step["servers"].split(","))
     for name in lost:
         if await _answers(action_io, name):
             raise RepairRefused(f"{name} responds now, so a majority can come back")

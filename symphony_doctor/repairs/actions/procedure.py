@@ -268,7 +268,8 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     action_io.began(msgspec.to_builtins(before))
     # another node may need a repair of its own, which comes next
     awaited = nodes[0] if is_repeatable(step["steps"]) else ""
-    has_started, stopped = False, list[str]()
+    has_started = False
+    stopped = list[str]()
     try:
         for each, files in zip(every, contents, strict=True):
             has_started |= isinstance(each, Start | Restart)
@@ -392,15 +393,18 @@ async def _execute(  # noqa: C901 - one case for each type
 
 async def _move_torn(step: MoveTorn, action_io: ActionIO) -> None:
     node = action_io.node(step.node or "")
-    store, target = node.path(step.store), node.path(step.target.marked(action_io.mark))
+    store = node.path(step.store)
+    target = node.path(step.target.marked(action_io.mark))
     for first in range(0, len(step.parts), _PARTS_AT_ONCE):
         parts = step.parts[first : first + _PARTS_AT_ONCE]
         await node.run(MOVE_EXISTING, store, target, *parts, what=f"move the torn parts of {store}")
 
 
 async def _copy(step: CopyFiles, action_io: ActionIO) -> None:
-    node, other = action_io.node(step.node or ""), action_io.node(step.to)
-    path, target = node.path(_marked(step.path, action_io.mark)), other.path(_marked(step.target, action_io.mark))
+    node = action_io.node(step.node or "")
+    other = action_io.node(step.to)
+    path = node.path(_marked(step.path, action_io.mark))
+    target = other.path(_marked(step.target, action_io.mark))
     destination = target
     if not step.members:
         if node.host == other.host:
@@ -443,7 +447,9 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     if not replaced and not owners and not is_refilled:
         raise RepairRefused("nothing to undo: no file was replaced")
     action_io.began(before)
-    nodes, running, results = before["nodes"], before["running"], []
+    nodes = before["nodes"]
+    running = before["running"]
+    results = []
     if replaced:
         await _put_back(replaced, nodes, () if is_refilled else running, action_io)
         results.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")

@@ -22,11 +22,13 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     if isinstance(stream, Refusal):
         return stream
     try:
-        kind, values = REQUESTS[parameters["request"]], dict(json.loads(parameters["values"]))
+        kind = REQUESTS[parameters["request"]]
+        values = dict(json.loads(parameters["values"]))
         risk = Risk.DESTRUCTIVE if kind.deletes else Risk(parameters["risk"])
     except (KeyError, TypeError, ValueError):
         return Refusal("the request of the remedy is not valid. Correct the check")
-    consumer, old = parameters.get("consumer", ""), stream.config.shown
+    consumer = parameters.get("consumer", "")
+    old = stream.config.shown
     what = f"consumer {consumer} of stream {stream.name}" if consumer else f"stream {stream.name}"
     step = stream_step(request.name, stream, cluster, kind.title.format(what))
     changes = [f"{key}: {f'{old[key]} -> ' if key in old else ''}{json.dumps(new)}" for key, new in values.items()]

@@ -30,7 +30,8 @@ def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Ste
         return found
     if not parameters["replicas"].isascii() or not parameters["replicas"].isdigit():
         return Refusal("the number of replicas is not a number. Correct the check")
-    had, wanted = found.config.num_replicas, int(parameters["replicas"])
+    had = found.config.num_replicas
+    wanted = int(parameters["replicas"])
     if wanted == had:
         return Refusal(f"stream {found.name} already has {had} replicas. {DIAGNOSE}")
     if not 1 <= wanted <= _MAX_REPLICAS:
@@ -97,7 +98,8 @@ async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
 
 
 async def _undo_replicas(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    info, had = await stream_info(step, action_io), int(before["config"]["num_replicas"])
+    info = await stream_info(step, action_io)
+    had = int(before["config"]["num_replicas"])
     # an interrupted step may not have sent its change
     if info.replicas not in {had, int(step["replicas"])}:
         raise RepairRefused(
@@ -171,7 +173,8 @@ def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
 
 async def _apply_missing(step: Step, action_io: ActionIO) -> str:
     info = await stream_info(step, action_io)
-    had, wanted = int(step["had"]), int(step["replicas"])
+    had = int(step["had"])
+    wanted = int(step["replicas"])
     members = info.members
     if (info.replicas, members) != (wanted, had):
         raise RepairRefused(f"the cluster changed since the plan: {step['stream']} has {members} replicas")
@@ -182,13 +185,15 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     found = find_stream(parameters, cluster)
     if isinstance(found, Refusal):
         return found
-    account, wanted = cluster.account(found.account), found.config.num_replicas
+    account = cluster.account(found.account)
+    wanted = found.config.num_replicas
     if account is not None and min((each.replicas for each in account.token.tiers), default=0) > 1:
         return Refusal("writes would fail while the stream has one replica. Add the tier R1 to its account first")
     # the replicas that are replaced need not be current
     state = found.state and replace(found.state, replicas=tuple(it for it in found.state.replicas if it.offline))
     leader = parameters.get("leader") or (state.leader if state else "its leader")
-    title, change = f"Copy stream {found.name} again from {leader}", f"replicas: {wanted} -> 1 -> {wanted}"
+    title = f"Copy stream {found.name} again from {leader}"
+    change = f"replicas: {wanted} -> 1 -> {wanted}"
     steps = _scaling("stream.refill", replace(found, state=state), cluster, (1, wanted), title, change)
     if isinstance(steps, Refusal):
         return steps
@@ -220,7 +225,8 @@ def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     found = find_stream(parameters, cluster, "leader")
     if isinstance(found, Refusal):
         return found
-    wanted, state = parameters["leader"], found.state
+    wanted = parameters["leader"]
+    state = found.state
     if state and not any(each.name == wanted and each.current and not each.offline for each in state.replicas):
         return Refusal(f"{wanted} has no replica of {found.name} that is in sync. Wait until it has caught up")
     step = stream_step("stream.move-leader", found, cluster, f"Make {wanted} the leader of {found.name}")
@@ -237,7 +243,8 @@ def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 
 async def _apply_leader(step: Step, action_io: ActionIO) -> str:
-    name, wanted = step["stream"], step["leader"]
+    name = step["stream"]
+    wanted = step["leader"]
     info = await stream_info(step, action_io)
     action_io.began({"leader": info.cluster.leader})
     if not await leadership.move_leader(client_of(action_io), name, to=wanted, seconds=SETTLE):

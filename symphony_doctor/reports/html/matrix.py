@@ -86,7 +86,8 @@ _PLAIN: Final = {state: Cell(state, _MARKS[state], str(state)) for state in Copy
 def matrix_of(overview: Overview) -> Matrix:
     """Return a row for each stream, those that lack something first."""
     states = {copy.state for copies in {each.copies for each in overview.streams} for copy in copies}
-    streams, faulty = len(overview.streams), sum(placement.is_faulty for placement in overview.streams)
+    streams = len(overview.streams)
+    faulty = sum(placement.is_faulty for placement in overview.streams)
     rows = map(_row, overview.streams) if streams <= _MAX_APART else _shared(overview.streams, faulty)
     return Matrix(
         nodes=tuple(one_line(node.name) for node in overview.nodes),
@@ -101,7 +102,8 @@ def _shared(streams: Iterable[Placement], faulty: int) -> Iterator[Row]:
     is_each_named = 0 < faulty <= _MAX_APART
     alike: dict[object, list[Placement]] = {}
     # thousands of streams have the same few placements
-    places, cells = cache(_places), cache(_shared_cells)
+    places = cache(_places)
+    cells = cache(_shared_cells)
     for each in streams:
         own = each.stream if is_each_named and each.is_faulty else None
         copies = places(each.copies)

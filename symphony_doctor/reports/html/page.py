@@ -38,7 +38,8 @@ def to_html(report: Report) -> str:
     judged = verdict(report)
     verdict_class, verdict_mark = _class_and_mark(judged)
     lines = footer(report, verbose=False)
-    style, script = _asset("page.css"), _asset("page.js")
+    style = _asset("page.css")
+    script = _asset("page.js")
     page = _environment().get_template("page.html.j2")
     return page.render(
         report=report,

@@ -77,13 +77,17 @@ class Page:
     def wrap(self, spans: Sequence[Span], *, indent: int = 0, hanging: int = 0, end: str = "") -> None:
         """Add spans as lines broken between words; ``end`` stands at the right end of the first line."""
         line: list[Span] = [(" " * indent, "")] if indent else []
-        used, room = indent, self.width - (cell_len(end) + 2 if end else 0)
+        used = indent
+        room = self.width - (cell_len(end) + 2 if end else 0)
         is_start = True
         for word, style in _words(spans):
             length = cell_len(word)
             if not is_start and used + cell_len(word.rstrip()) > room:
                 self._end(line, used, end)
-                line, used, room, end = [(" " * (indent + hanging), "")], indent + hanging, self.width, ""
+                line = [(" " * (indent + hanging), "")]
+                used = indent + hanging
+                room = self.width
+                end = ""
             line.append((word, style))
             used += length
             is_start = False

@@ -52,7 +52,8 @@ def _next_step(problem: Problem, report: Report, width: int) -> Page:
     """Return the first remedy of a problem. Its commands are whole or not there: a part could do harm."""
     repairs, _ = foremost(problem.repairs) if problem.has_many else (problem.repairs, 0)
     repair = next((each for each in repairs if each.is_first), None)
-    head, commands = Page(width), Page(width)
+    head = Page(width)
+    commands = Page(width)
     head.blank()
     first = None if problem.code.startswith(DATA_AT_RISK) else first_command(report)
     if first and report.next_reads_nodes:

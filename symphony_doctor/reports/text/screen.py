@@ -49,7 +49,8 @@ _STATUS_STYLES: Final = {
     Status.CRASHED: "bold white on red",
 }
 _CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "dim"}
-_CELL, _SHORTEST_NAME = 6, 12
+_CELL = 6
+_SHORTEST_NAME = 12
 
 
 def to_screen(
@@ -185,7 +186,8 @@ class ReportPage(Page):
         room = max(_SHORTEST_NAME, self.width - 2 - _CELL * (len(rows[0]) - 1))
         width = min(room, max(cell_len(row[0]) for row in rows))
         for at, (name, *cells) in enumerate(rows):
-            label, usual = cut(name, width), "" if at else "dim"
+            label = cut(name, width)
+            usual = "" if at else "dim"
             spans = ((f" {cell:>{_CELL - 1}}", _CELL_STYLES.get(cell, usual)) for cell in cells)
             self.add(("  ", ""), (label + " " * (width - cell_len(label)), usual), *spans)
 
@@ -235,7 +237,8 @@ class ReportPage(Page):
 
     def _lead_in(self, repairs: Sequence[Repair]) -> None:
         """Add ``first_command`` once, unless the first remedy begins with it, or has an offer and all was read."""
-        first, self.first_command = self.first_command, None
+        first = self.first_command
+        self.first_command = None
         is_offer_first = not self.has_unread_nodes and any(repair.fix_commands for repair in repairs[:1])
         if first and not is_offer_first and not any(repair.begins_with(first[1]) for repair in repairs[:1]):
             self.blank()

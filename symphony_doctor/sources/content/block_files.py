@@ -104,7 +104,8 @@ class RemoteBlocks:
             return [self.listings(folder, [each])[0] for each in streams]
 
         def listing(name: str) -> Listing:
-            path, blocks = f"{folder}/{name}/msgs", found.get(name, ())
+            path = f"{folder}/{name}/msgs"
+            blocks = found.get(name, ())
             if name not in names or blocks is None:
                 return Missing.of(Reason.NOT_READ, path, "is not a plain directory. Run the doctor on its host")
             if not is_complete:

@@ -67,7 +67,8 @@ class _Content:
 
     def begins_like(self, other: _Content) -> bool:
         """Tell whether one of two blocks is the beginning of the other, as while clients write."""
-        mine, theirs = self.data, other.data
+        mine = self.data
+        theirs = other.data
         return bool(mine and theirs and (mine.startswith(theirs) or theirs.startswith(mine)))
 
 
@@ -148,8 +149,10 @@ class Comparison:
 
     def _enter(self, content: _Content, others: list[_Content]) -> None:
         """Check a block if that is needed. ``others`` are the different blocks of its number on other nodes."""
-        readers, number = content.readers, content.number
-        has_twin, checksums = len(readers) > 1, None
+        readers = content.readers
+        number = content.number
+        has_twin = len(readers) > 1
+        checksums = None
         # a block of other hosts travels only if no second host has the same
         if content.data is not None or not has_twin:
             # compaction and writes change the size of a block, a flipped bit does not
@@ -243,7 +246,8 @@ class Comparison:
 
     def _follow(self, block: MessageBlock, at: int) -> None:
         """Drop the suspects that a later message replaces, and note which object has suspect chunks."""
-        subject, limit = block.subject(at), self._retention.per_subject
+        subject = block.subject(at)
+        limit = self._retention.per_subject
         chunks = chunk_subject(self._config.name, subject, block.record(at)) if subject.startswith(b"$O.") else None
         if chunks is not None and chunks in self._by_subject:
             self.descriptions[chunks] = subject
@@ -299,7 +303,8 @@ def _should_have(reader: Reader, sequence: int, stored_at: float) -> bool:
 
 def _reports_more(one: Reader, other: Reader) -> bool:
     """Tell whether a server counts more messages than another one that is equally far."""
-    mine, theirs = one.replica.state, other.replica.state
+    mine = one.replica.state
+    theirs = other.replica.state
     if mine is None or theirs is None:
         return False
     return mine.last_sequence == theirs.last_sequence == one.last and mine.messages > theirs.messages

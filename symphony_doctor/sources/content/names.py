@@ -28,7 +28,8 @@ def names_of(stream: str, subjects: Iterable[bytes], descriptions: Mapping[bytes
 
 
 def _name(stream: str, subject: bytes) -> str:
-    text, bucket = subject.decode(errors="replace"), own_name(stream)
+    text = subject.decode(errors="replace")
+    bucket = own_name(stream)
     if text.startswith(prefix := f"$O.{bucket}.M."):
         try:
             return base64.urlsafe_b64decode(text.removeprefix(prefix)).decode(errors="replace")

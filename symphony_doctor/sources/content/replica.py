@@ -147,13 +147,15 @@ class Reader:
 
     def lose(self, failure: Missing | None) -> None:
         """Skip a block that could not be read. After a ``failure``, the rest of the copy is unknown."""
-        self.block, self.failure = None, failure
+        self.block = None
+        self.failure = failure
         if failure is not None:
             self.queue.clear()
 
     def enter(self, block: MessageBlock) -> None:
         """Make ``block`` the current block, and record its sequences and its damage."""
-        self.block, self.at = block, 0
+        self.block = block
+        self.at = 0
         if self.first is None and block.sequences:
             self.first = block.sequences[0]
         if sequences := block.sequences:
@@ -195,10 +197,12 @@ class Reader:
         """Return the blocks that lack records of the index, unless the server has written since."""
         from symphony_doctor.formats.nats.block_index import is_intact  # noqa: PLC0415 - most runs need none
 
-        index, block = self.index, self.block
+        index = self.index
+        block = self.block
         if index is None or (block is not None and block.number > index.last_block):
             return []
-        short, lost = [], list[int]()
+        short = []
+        lost = list[int]()
         data = block.data if block is not None and block.number == index.last_block else b""
         if any(index.last_checksum) and not data.endswith(index.last_checksum):
             # erasing a message rewrites its checksum

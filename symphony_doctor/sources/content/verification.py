@@ -90,7 +90,8 @@ def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: Effort, seconds:
     if node.host is None:
         return LocalBlocks(files)
     # the files of a pod can come from its debug pod
-    remote, loop = getattr(files, "remote", None) or hosts.remote(node, node.host), asyncio.get_running_loop()
+    remote = getattr(files, "remote", None) or hosts.remote(node, node.host)
+    loop = asyncio.get_running_loop()
 
     def ask(lines: Iterable[str]) -> Evidence[bytes]:
         if remote.without_shell is not None:
@@ -117,7 +118,9 @@ class _Work:
         effort: Effort,
         redact: Callable[[str], str],
     ) -> None:
-        self._verification, self._effort, self._redact = verification, effort, redact
+        self._verification = verification
+        self._effort = effort
+        self._redact = redact
         self._streams: dict[_Key, list[Replica]] = {}
         self._results: dict[str, dict[_Key, StoredCopy | None]] = {each.directory: {} for each in nodes}
         answers = [each for each in seen if isinstance(each, ServerAnswers) and each.server_name]
@@ -148,7 +151,8 @@ class _Work:
         *,
         is_any_up: bool,
     ) -> None:
-        key, store = (directory.account, directory.name), node.store.get().path
+        key = (directory.account, directory.name)
+        store = node.store.get().path
         state = states.get((server, *key))
         unverified = None
         if directory.encrypted:

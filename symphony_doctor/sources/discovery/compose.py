@@ -52,7 +52,8 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
     search = Search(root)
     if "/" in project:
         # a project name cannot contain a slash, so this is a path
-        files, project = _at(search, working / project, environment), ""
+        files = _at(search, working / project, environment)
+        project = ""
     else:
         files = _files(search, working, project, environment, docker)
     if files is None:

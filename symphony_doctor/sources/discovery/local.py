@@ -23,7 +23,8 @@ def find_local(root: Path, home: Path | None, working: Path) -> Search:
 
 def configuration_of(data: Path) -> Path | None:
     """Return the directory of the node of this machine that keeps its data in ``data``, if there is exactly one."""
-    machine, real = LocalMachine(), os.path.realpath(data)
+    machine = LocalMachine()
+    real = os.path.realpath(data)
 
     def uses(node: NodeDirectory) -> bool:
         instance = instance_of(node, machine)

@@ -30,7 +30,8 @@ async def with_configured_login(
     if peer.user is not None and peer.port is not None:
         return peer
     of_named, of_peer = await asyncio.gather(*(_settings(host, environment, seconds) for host in (named, peer)))
-    user, port = of_named.get("user", ""), of_named.get("port", "")
+    user = of_named.get("user", "")
+    port = of_named.get("port", "")
     has_default_user = peer.user is None and of_peer.get("user") == _local_user(named, environment)
     if has_default_user and user != of_peer["user"] and is_user_name(user):
         peer = replace(peer, user=user)

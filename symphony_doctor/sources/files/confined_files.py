@@ -49,7 +49,8 @@ class ConfinedFiles(LocalFiles):
 
         Each file is opened first and its real path is checked afterwards, which halves the system calls.
         """
-        begin, plain = f"{os.fspath(folder)}{os.sep}", self._open_plain(folder)
+        begin = f"{os.fspath(folder)}{os.sep}"
+        plain = self._open_plain(folder)
         if plain is None:
             yield from (self.read_file(begin + name, limit) for name in names)
             return
@@ -77,7 +78,8 @@ class ConfinedFiles(LocalFiles):
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
         """Return the sorted names in a directory, refusing one with more than ``limit`` entries."""
-        where, plain = str(path), self._open_plain(path)
+        where = str(path)
+        plain = self._open_plain(path)
         if plain is not None:
             try:
                 return files.list_directory(plain[0], limit, where)
@@ -129,7 +131,8 @@ class ConfinedFiles(LocalFiles):
         """Pin the file at ``path``. Yield its /proc/self/fd path, its real path and its mode. Raises ``OSError``."""
         handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
         try:
-            same, real = f"{_DESCRIPTORS}/{handle}", _real(handle)
+            same = f"{_DESCRIPTORS}/{handle}"
+            real = _real(handle)
             home = self._home(path)
             # a link from one confined directory into another is allowed
             is_outside = home is not None and not self._is_at_home(real)

@@ -296,7 +296,8 @@ class LocalFiles(FileSystem):
             return None
         # as in df, the blocks reserved for root are neither used nor free
         usable = found.f_blocks - found.f_bfree + found.f_bavail
-        size, free = usable * found.f_frsize, found.f_bavail * found.f_frsize
+        size = usable * found.f_frsize
+        free = found.f_bavail * found.f_frsize
         share, mount, source = _local_mount(path)
         return Disk(
             size, free, share, found.f_files, found.f_favail, mount, device_of(source), _local_inode(path, source)

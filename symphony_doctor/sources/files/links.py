@@ -45,12 +45,15 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]
     ``home`` is the real path of the directory that contains ``path``. Its owner counts as the owner of the node.
     """
     owner = entry_at(home)
-    real, rest, writers = "/", path.split("/"), {0}
+    real = "/"
+    rest = path.split("/")
+    writers = {0}
     links = 0
     while rest:
         name = rest.pop(0)
         inner = posixpath.normpath(posixpath.join(real, name))
-        folder, entry = entry_at(real), entry_at(inner)
+        folder = entry_at(real)
+        entry = entry_at(inner)
         if owner is None or folder is None or entry is None:
             return None
         if not stat.S_ISLNK(entry.mode):
@@ -60,7 +63,8 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]
         links += 1
         if links > _MAX_LINKS or _is_shared(folder) or not writers <= {0, owner.user}:
             return None
-        real, rest = "/" if entry.target.startswith("/") else real, [*entry.target.split("/"), *rest]
+        real = "/" if entry.target.startswith("/") else real
+        rest = [*entry.target.split("/"), *rest]
     return real if writers == {0} or (owner is not None and _is_open_to(owner, real, home, entry_at)) else None
 
 

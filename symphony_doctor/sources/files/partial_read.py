@@ -47,7 +47,8 @@ class PartialRead(ABC):
 
     def read(self) -> None:
         """Read the remaining files."""
-        before, mine = self._reading, Reading()
+        before = self._reading
+        mine = Reading()
         self._reading = mine
         self.is_complete = False
         if before is not None and before.since is not None:

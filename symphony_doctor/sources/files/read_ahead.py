@@ -52,7 +52,9 @@ class FilesAhead(DelegatingFiles):
         if isinstance(found, Missing) or len(found.value) < _MANY:
             return
         self._end()
-        self._store, self._arrived, self._last = f"{store}/", {}, ""
+        self._store = f"{store}/"
+        self._arrived = {}
+        self._last = ""
         # pass the checked descriptor, not the path, which could be replaced meanwhile
         with suppress(OSError, ValueError), self._local.opened(store) as folder:
             self._process = subprocess.Popen(
@@ -125,7 +127,8 @@ class FilesAhead(DelegatingFiles):
         return bool(self._arrived)
 
     def _end(self) -> None:
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None and process.stdout is not None:
             process.kill()
             process.stdout.close()

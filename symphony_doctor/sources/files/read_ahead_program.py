@@ -68,7 +68,8 @@ def _open(folder: int, directory: str, name: str, flags: int) -> int:
 
 
 def _batches(store: int) -> Iterator[bytes]:
-    batch, size = [], 0
+    batch = []
+    size = 0
     for account, found in accounts(store):
         content = marshal.dumps(found, _PLAIN)
         # no digest if a file was not read, because equal digests would not prove equal content
@@ -77,7 +78,8 @@ def _batches(store: int) -> Iterator[bytes]:
         size += len(content)
         if size > _TOGETHER:
             yield marshal.dumps(batch)
-            batch, size = [], 0
+            batch = []
+            size = 0
     yield marshal.dumps(batch)
 
 

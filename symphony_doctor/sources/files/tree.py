@@ -29,7 +29,8 @@ class Tree(Struct, frozen=True):
 def local_tree(directory: int) -> Tree:
     """List the directory with an open descriptor. Raises ``OSError``."""
     entries = {"": _entry_of(os.fstat(directory))}
-    waiting, is_complete = deque([""]), True
+    waiting = deque([""])
+    is_complete = True
     while waiting and len(entries) < MAX_IN_TREE:
         parent = waiting.popleft()
         try:

@@ -45,7 +45,8 @@ def groups_of(text: str) -> Iterator[str]:
 
 def limits_of(lines: Iterable[str]) -> tuple[CpuThrottling, MemoryUse]:
     """Return the CPU limit that stopped the process most often, and the memory limit that is closest."""
-    cpu, memory = [CpuThrottling(0, 0)], [MemoryUse(0, 0)]
+    cpu = [CpuThrottling(0, 0)]
+    memory = [MemoryUse(0, 0)]
     for found in _figures(lines).values():
         cpu.append(CpuThrottling(found.get("nr_periods", 0), found.get("nr_throttled", 0)))
         limit = found.get("memory.max", found.get("hierarchical_memory_limit", _NO_LIMIT))

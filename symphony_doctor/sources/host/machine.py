@@ -176,7 +176,8 @@ class RemoteMachine(Machine):
         """Tell whether two paths lead to the same file or directory."""
         if one == other:
             return True
-        first, second = self._remote.identity(one), self._remote.identity(other)
+        first = self._remote.identity(one)
+        second = self._remote.identity(other)
         return bool(first) and first == second
 
 

@@ -81,7 +81,8 @@ def remote_pressure(report: Evidence[bytes], node: NodeDirectory, known: Collect
     own = [process for process in reported if process.number in known] or processes_of(node, reported)
     if not own:
         return unknown_pressure(NO_PROCESS)
-    waiting, threads = sum(each.waiting for each in own), sum(each.threads for each in own)
+    waiting = sum(each.waiting for each in own)
+    threads = sum(each.threads for each in own)
     return _pressure(
         Seen(DiskWaits(waiting, threads, WAIT), f"/proc/{own[0].number}/task"),
         {f"/proc/{each.number}/cgroup": each.cgroup_lines for each in own},

@@ -53,7 +53,10 @@ class DebugPod:
 
     async def close(self) -> None:
         """Delete the pod, also if its creation was interrupted."""
-        files, creation, self.files, self._creation = self.files, self._creation, None, None
+        files = self.files
+        creation = self._creation
+        self.files = None
+        self._creation = None
         if isinstance(files, VolumeFiles):
             await files.close()
         if creation is not None:

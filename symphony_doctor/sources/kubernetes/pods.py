@@ -36,7 +36,8 @@ def pods_of(
     nodes: Sequence[NodeDirectory], environment: Mapping[str, str], *, offline: bool
 ) -> dict[str, Evidence[Pod]]:
     """Return the pod or the Docker container of each node that runs in one, by the place of the node."""
-    kubectl, docker = kubectl_of(environment), docker_of(environment)
+    kubectl = kubectl_of(environment)
+    docker = docker_of(environment)
     compose = docker_of(environment, offline=offline)
     every = {each.place: each.host for each in nodes if isinstance(each.host, ContainerHost)}
     hosts = {place: host for place, host in every.items() if host.is_pod}
@@ -68,7 +69,10 @@ def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: K
         serving = threads.submit(get, "services", "Service", ServiceObject)
         routing = threads.submit(get, "ingresses", "Ingress", IngressObject)
         machines = threads.submit(get, "nodes", "Node", MachineObject)
-    pods, budgets, services, ingresses = listing.result(), budgeting.result(), serving.result(), routing.result()
+    pods = listing.result()
+    budgets = budgeting.result()
+    services = serving.result()
+    ingresses = routing.result()
     if isinstance(pods, Missing):
         return dict.fromkeys(hosts, pods)
     by_name = {each.metadata.name: each for each in pods}

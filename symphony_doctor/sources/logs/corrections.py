@@ -61,7 +61,8 @@ async def with_corrections(
     """
     if isinstance(logs, Missing) or isinstance(node.host, ContainerHost) or not any(map(_has_failure, logs.value)):
         return logs
-    files, found = hosts.files(node), logs.value
+    files = hosts.files(node)
+    found = logs.value
     ports: frozenset[int] | None = None
 
     def mark() -> tuple[Log, ...]:
@@ -104,7 +105,9 @@ class Corrections:
     """
 
     def __init__(self, node: NodeDirectory, read: NodeFiles, files: FileSystem, ports: frozenset[int] | None) -> None:
-        self._node, self._files, self._ports = node, files, ports
+        self._node = node
+        self._files = files
+        self._ports = ports
         self._config = read.nats_config.value if isinstance(read.nats_config, Seen) else None
         self._store = Path(read.store.value.path) if isinstance(read.store, Seen) else None
         working = read.instance.value.working_directory if isinstance(read.instance, Seen) else ""
@@ -112,7 +115,8 @@ class Corrections:
 
     def mark(self, log: Log) -> Log:
         """Return a log with ``is_corrected`` in its fatal line and in its complaints about permissions."""
-        offset, fatal = self._zone_offset(log), log.fatal
+        offset = self._zone_offset(log)
+        fatal = log.fatal
         if fatal is not None and fatal.at is not None:
             fatal = replace(fatal, is_corrected=self._is_corrected(fatal, _end_of(fatal.at) + offset))
         events = []
@@ -160,7 +164,8 @@ class Corrections:
         store = self._store
         if store is None:
             return False
-        above, named = self._existing(store), self._named(text)
+        above = self._existing(store)
+        named = self._named(text)
         inside = [*above[:1], *self._directories, *(path for path in named if path.is_relative_to(store))]
         rights = dict.fromkeys((*above, *named), _SEARCH)
         rights |= dict.fromkeys(named[:1], _READ) | dict.fromkeys(inside, _READ_WRITE)

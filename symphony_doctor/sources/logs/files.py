@@ -150,7 +150,8 @@ def read(
     files.prepare_logs(paths, BUDGET if since is None else _FETCHED)
     parts: list[LogPart] = []
     seen: set[tuple[int, int]] = set()
-    left, truncated = BUDGET, False
+    left = BUDGET
+    truncated = False
     changed_at: float | None = None
     with ExitStack() as stack:
         for path in paths:
@@ -213,10 +214,12 @@ def _digest(
     def new() -> LogDigest:
         return LogDigest(str(path), mask, mixed=mixed, only_history=since is not None)
 
-    digest, read_at = new(), time.time()
+    digest = new()
+    read_at = time.time()
     if not _fed(digest, parts, deadline, spare=deadline.remaining / 2, utc=utc):
         # half of the time is used, so start again with only the newest lines, which matter most
-        digest, truncated = new(), True
+        digest = new()
+        truncated = True
         if not _fed(digest, [parts[0].tail()], deadline, spare=0.0, utc=utc):
             raise TimeoutError
     logs = digest.result(truncated=truncated)
@@ -247,7 +250,8 @@ def _fed(digest: LogDigest, parts: list[LogPart], deadline: Deadline, *, spare: 
         lines = 0
         if len(parts) == 1 and part.offset == 0 and is_newest_first(first, clock):
             turned = b"".join((first, *blocks)).splitlines()[::-1]
-            first, lines = b"\n".join((*turned, b"")), len(turned)
+            first = b"\n".join((*turned, b""))
+            lines = len(turned)
         digest.begin(str(part.path), part.offset, clock, reversed_lines=lines)
         every = chain((first,), blocks)
         for block in with_labels(every) if has_labels(first) else every:

@@ -69,7 +69,9 @@ async def _own_log(
     deadline: Deadline,
 ) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
     """Return the logs of a node, and the text of those that are not files: the journal or a container's output."""
-    config, outputs, since = files.nats_config, Outputs({}), request.history_since
+    config = files.nats_config
+    outputs = Outputs({})
+    since = request.history_since
     has_file = isinstance(config, Seen) and config.value.log_file is not None and config.value.log_file.value
     host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
     if isinstance(host, ContainerHost) and not has_file:

@@ -168,7 +168,8 @@ def _unpacked(log: OpenLog, packing: str, left: int, deadline: Deadline) -> tupl
     """
     kept: deque[bytes] = deque()
     total = size = 0
-    whole, head = True, b""
+    whole = True
+    head = b""
     with log.stream() as file, closing(packed.unpack(file, packing, BLOCK)) as blocks:
         try:
             for block in blocks:

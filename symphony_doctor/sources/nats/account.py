@@ -100,7 +100,8 @@ async def _list_streams(
             return None
     if not connection.account or not connection.permits(STREAM_LIST):
         return None
-    pages, offset = jsz.JszPages(reading.stream_config), 0
+    pages = jsz.JszPages(reading.stream_config)
+    offset = 0
     streams: list[StreamState] = []
     unanswered: list[str] = []
     while True:
@@ -137,7 +138,8 @@ async def _ping(connections: Iterable[Connection], seconds: float) -> list[Serve
     expected: set[str] = set()
     # a server that only some connections found is asked for once more through the others
     for _ in range(2):
-        before, expected = expected, {*seen, *(key for found in seen.values() for key in found)}
+        before = expected
+        expected = {*seen, *(key for found in seen.values() for key in found)}
         wanted = expected - before
         await asyncio.gather(*(_gather(each, wanted, seen[each.server_id], seconds) for each in every))
     pings = {key: ping for found in seen.values() for key, ping in found.items()}

@@ -20,7 +20,8 @@ _HISTORY_SECONDS = 600
 """A second page is read if the first one covers less time. Health checks alone can fill it within a minute."""
 _LONG_SECONDS = 2
 _CLOSED = 1
-_MANY_SUBSCRIPTIONS, _BACKLOG = 1000, 2**20
+_MANY_SUBSCRIPTIONS = 1000
+_BACKLOG = 2**20
 _ENDINGS = {
     "": Ending.OPEN,
     "Client Closed": Ending.LEFT,

@@ -93,7 +93,8 @@ class Inquiry:
             return await self._ask_all()
 
     async def _ask_all(self) -> list[Observation]:
-        do, seconds = self._reading.control.do, self._seconds
+        do = self._reading.control.do
+        seconds = self._seconds
         # with pauses, the time that is left is unknown
         seconds = 0.0 if self._reading.pacer.is_gentle else seconds
         reaching = self._tasks.begin("connect", self._connect_all(seconds))
@@ -109,7 +110,8 @@ class Inquiry:
             await do("other servers", "connecting through known servers", seconds, waiting, lambda _: [])
         # repeat both requests for the servers that responded late
         more_holders, more_clients = await asyncio.gather(self._holders({*early, *holders}), self._clients(early))
-        holders, clients = holders | more_holders, clients | more_clients
+        holders = holders | more_holders
+        clients = clients | more_clients
         self._asked = {key: each.with_clients(clients.get(key)) for key, each in self._asked.items()}
         await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, holders), lambda _: None)
         await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, holders), lambda _: None)
@@ -146,7 +148,8 @@ class Inquiry:
         if not holders or not all(isinstance(holders.get(each), Seen) for each in answering(self._asked)):
             return
         resolved = frozenset[str]().union(*(each.value for each in holders.values() if isinstance(each, Seen)))
-        deadline, requested = Deadline.after(1.0), set[str]()
+        deadline = Deadline.after(1.0)
+        requested = set[str]()
         for server_id, answered in self._asked.items():
             if isinstance(answered.jetstream, Missing):
                 continue
@@ -217,11 +220,13 @@ class Inquiry:
         }
         busy = {key for varz, _ in seen.values() for key, _ in varz.value.account_connections or ()}
         if named := tuple(each for each in tokens if self._reading.account in {each.subject, each.name or None}):
-            tokens, busy = named, {each.subject for each in named}
+            tokens = named
+            busy = {each.subject for each in named}
             led = {key: [it for it in streams if it.account in busy] for key, streams in led.items()}
 
         async def add(key: str) -> None:
-            (varz, jsz), connection = seen[key], self._connection_to(key)
+            (varz, jsz) = seen[key]
+            connection = self._connection_to(key)
             get = partial(
                 connection.ask, key, answer=Response, understand=lambda it: it, deadline=deadline, is_recorded=False
             )

@@ -303,7 +303,8 @@ class Connection:
 
     def permits(self, subject: str) -> bool:
         """Tell whether the user may send a request to a subject, and receive the reply."""
-        rights, inbox = self._credentials.permissions, self._credentials.inbox_prefix or "_INBOX"
+        rights = self._credentials.permissions
+        inbox = self._credentials.inbox_prefix or "_INBOX"
         return rights.publish.permits(subject) and rights.subscribe.permits(f"{inbox}.x.*")
 
     async def resume(self, deadline: Deadline) -> bool:
@@ -416,7 +417,8 @@ class Connection:
         """
         if not self.permits(subject):
             return []
-        inbox, began = self._client.new_inbox(), now()
+        inbox = self._client.new_inbox()
+        began = now()
         replies: list[bytes] = []
         # after an error, return the replies received so far
         with suppress(OSError, nats.errors.Error):

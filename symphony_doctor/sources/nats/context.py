@@ -96,7 +96,8 @@ def read_nats_environment(
     joined |= {
         field: getattr(own, field) for field in _VARIABLES if getattr(own, field) and field not in not_of_variables
     }
-    variable, name = _VARIABLES.get(who, ""), f"context {context}"
+    variable = _VARIABLES.get(who, "")
+    name = f"context {context}"
     said_tls = "NATS_CA, NATS_CERT or NATS_KEY" if own.ca or own.cert or own.key else name
     found = _understood(Settings(**joined), variable or name, said_tls, f"the user of {variable}" if variable else name)
     return NatsEnvironment(found, _VARIABLES["url"] if own.url else name, variable or name)

@@ -66,7 +66,8 @@ async def unsubscribed(
     keys = list(dict.fromkeys(each.account for each in own))[:MAX_ACCOUNTS]
     requests = (ask("SUBSZ", account=key, subscriptions=True, limit=MAX_SUBJECTS) for key in keys)
     routez, *responses = await asyncio.gather(ask("ROUTEZ"), *requests)
-    streams, known = list[StreamState](), set[tuple[str, ...]]()
+    streams = list[StreamState]()
+    known = set[tuple[str, ...]]()
     for key, seen in zip(keys, responses, strict=True):
         if isinstance(seen, Missing):
             return seen

@@ -158,7 +158,8 @@ async def _plain(host: str, port: int, deadline: Deadline, understand: Understan
         return _silent(connection_failure(error, where))
     try:
         async with asyncio.timeout(deadline.remaining):
-            began, line = time.monotonic(), await reader.readline()
+            began = time.monotonic()
+            line = await reader.readline()
         greeting, info = _parse(line, where, lambda info: understand(info, False))  # noqa: FBT003
         if isinstance(greeting, Seen):
             greeting = replace(greeting, value=replace(greeting.value, delay=(time.monotonic() - began) // 0.25 / 4))

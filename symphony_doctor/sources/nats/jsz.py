@@ -315,7 +315,8 @@ class JszPages:
 
     def add(self, page: Jsz) -> int:
         """Add the next page, and return the number of its accounts."""
-        details, page.account_details = page.account_details or (), ()
+        details = page.account_details or ()
+        page.account_details = ()
         self._first = self._first or page
         for account in details:
             key = intern(account.id or account.name)
@@ -385,7 +386,8 @@ class JszPages:
         return self._read_config.answered(data, stream.name), _needed_level(data)
 
     def _stream(self, account: str, stream: _StreamDetail) -> StreamState:
-        cluster, state = stream.cluster or _NO_CLUSTER, stream.state
+        cluster = stream.cluster or _NO_CLUSTER
+        state = stream.state
         config, level = self._config(account, stream)
         upstreams = ((stream.mirror,) if stream.mirror else ()) + (stream.sources or ())
         return StreamState(

@@ -309,7 +309,8 @@ def _settings(varz: Varz) -> Iterator[tuple[str, str]]:
 
 
 def _listeners(varz: Varz) -> Iterator[Listener]:
-    cluster, websocket = varz.cluster, varz.websocket
+    cluster = varz.cluster
+    websocket = varz.websocket
     ports = (
         (Port.CLIENT, varz.host, varz.port, varz.tls_required, varz.tls_cert_not_after),
         (Port.ROUTE, cluster.addr, cluster.cluster_port, cluster.tls_required, cluster.tls_cert_not_after),
@@ -408,7 +409,8 @@ def lost_clients(
         user = token if isinstance(token, Token) else None
         program = "" if user else mask(each.name)
         key = (each.reason, program, each.ip, user.subject if user else "")
-        before, at = found.get(key), each.stop.timestamp()
+        before = found.get(key)
+        at = each.stop.timestamp()
         count, last_at = (before.count + 1, max(before.last_at, at)) if before else (1, at)
         found[key] = LostClient(each.reason, program, each.ip, user, count, last_at)
     return tuple(found[key] for key in sorted(found))

@@ -98,7 +98,8 @@ async def query_monitoring_ports(
         if listen is None or place is None:
             return None
         port = MonitoringPort(Address(*place), listen, tls, reading.record)
-        key, soon = greeting.server_id, Deadline.after(brief(seconds))
+        key = greeting.server_id
+        soon = Deadline.after(brief(seconds))
         there = await port.ask(key, "VARZ", monitoring.Varz, lambda varz: varz.server_id, soon, is_recorded=False)
         if isinstance(there, Missing) or there.value != key:
             return None

@@ -86,7 +86,8 @@ async def find_signers(nodes: Sequence[NodeFiles], systems: Mapping[str, FileSys
     for node in sorted(nodes, key=lambda each: -identities[_identity(each)]):
         if isinstance(node.symphony_config, Missing) or not node.symphony_config.value.seeds:
             continue
-        files, path = systems[node.directory], node.symphony_config.value.path
+        files = systems[node.directory]
+        path = node.symphony_config.value.path
         try:
             content = await files.settle(partial(files.read_file, path, CONFIG_LIMIT), deadline)
         except (UnreachedError, TimeoutError):

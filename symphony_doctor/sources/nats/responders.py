@@ -31,7 +31,8 @@ async def read(ask: Ask, largest: Evidence[Connz]) -> Evidence[tuple[Responder, 
     """Return the responders. ``largest`` is sorted by subscriptions. Of many clients, the busiest ones are read."""
     if isinstance(largest, Missing):
         return largest
-    total, first = largest.value.total, next(iter(largest.value.connections or ()), ConnzEntry())
+    total = largest.value.total
+    first = next(iter(largest.value.connections or ()), ConnzEntry())
     if first.subscriptions <= 0 or (total == 1 and first.name == OWN_NAME):
         return Seen((), "CONNZ")
     limit = min(MAX_CLIENTS, MAX_SUBSCRIPTIONS // first.subscriptions)

@@ -258,7 +258,8 @@ async def _jetstream(
                 )  # fmt: skip
 
     selection: _Selection = {"offset": 0, "limit": PAGE}
-    page, read_at = await read(selection), time.time()
+    page = await read(selection)
+    read_at = time.time()
     keys = page.value.account_keys if isinstance(page, Seen) else []
     if len(keys) == PAGE and keys != sorted(keys):
         # 2.10, 2.11.0 and 2.11.1 sort only if the offset is not 0: the first account is asked for by its key
@@ -279,7 +280,8 @@ async def _jetstream(
         page = await read(selection)
     if not asked:
         return page
-    accounts, total = pages.accounts, pages.total
+    accounts = pages.accounts
+    total = pages.total
     # a server may report no total, or a wrong one
     what = f"the streams of {accounts:,} of {total:,}" if total > accounts else f"only the streams of {accounts:,}"
     lacking = partly(f"{what} accounts", accounts, max(total, 2 * accounts), page, deadline.total)
@@ -298,7 +300,9 @@ async def _with_consumers(
     counts = Counter[str]()
     for stream in found.streams:
         counts[stream.account] += stream.consumers
-    left, every, lacking = MAX_CONSUMERS, list[Consumer](), None
+    left = MAX_CONSUMERS
+    every = list[Consumer]()
+    lacking = None
     for number, (selection, accounts) in enumerate(pages):
         count = sum(counts[each] for each in accounts)
         if not count:

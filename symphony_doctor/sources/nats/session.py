@@ -95,8 +95,12 @@ class Session:
     async def tidy(self) -> None:
         """Close the connections that were not used since the last call; after ``LIFETIME``, drop everything."""
         if time.monotonic() - self._began >= LIFETIME:
-            self.tokens, self.configs, self._used, self._began = {}, {}, set(), time.monotonic()
-        unused, self._used = self._open.keys() - self._used, set()
+            self.tokens = {}
+            self.configs = {}
+            self._used = set()
+            self._began = time.monotonic()
+        unused = self._open.keys() - self._used
+        self._used = set()
         await self._close(unused)
 
     async def _close(self, keys: set[tuple[str, str]]) -> None:

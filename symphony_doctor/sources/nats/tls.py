@@ -38,8 +38,10 @@ class TlsStream:
         own: tuple[Path, Path | None] | None = None,
     ) -> None:
         """Wrap an open connection. ``own`` is a client certificate and its key."""
-        self._reader, self._writer = reader, writer
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._reader = reader
+        self._writer = writer
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = unverified_context(own).wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
 
     async def handshake(self) -> tuple[bytes, ...]:

@@ -106,7 +106,8 @@ class ResolverDirectory(PartialRead):
         for name in names:
             self.files.give_way()
             self._check(mine)
-            mine.item, mine.since = (name,), time.monotonic()
+            mine.item = (name,)
+            mine.since = time.monotonic()
             found = next(contents)
             mine.since = None
             yield name, found

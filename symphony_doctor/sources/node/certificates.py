@@ -37,11 +37,13 @@ def read_route_trust(
     if file is None or file.holds_key or not file.authorities:
         return None
     certificate, authorities = (_locate(path, directory, files) for path in (file.path, file.authorities))
-    shown, accepted = files.read_file(certificate, _LIMIT), files.read_file(authorities, _LIMIT)
+    shown = files.read_file(certificate, _LIMIT)
+    accepted = files.read_file(authorities, _LIMIT)
     if isinstance(shown, Missing) or isinstance(accepted, Missing):
         return None
     try:
-        own, chain = parse_signers(shown.value, str(certificate)), parse_pem(shown.value, str(certificate)).chain
+        own = parse_signers(shown.value, str(certificate))
+        chain = parse_pem(shown.value, str(certificate)).chain
         known = parse_signers(accepted.value, str(authorities))
         return RouteTrust(str(certificate), (*own[:1], *(chain.signers if chain else ())), str(authorities), known)
     except FormatError:

@@ -193,7 +193,9 @@ class NodeReader:
     def found(self, over: Missing | None = None) -> NodeFiles:
         """Return the evidence read so far. ``over`` is the reason why the rest is missing."""
         over = over or self._over.get(None) or (self._late() if self._read_data else NOT_ASKED)
-        accounts, store, seconds = self._accounts, self._store, self._deadline.total
+        accounts = self._accounts
+        store = self._store
+        seconds = self._deadline.total
         return NodeFiles(
             given_name=self.node.name,
             directory=self.node.place,
@@ -427,7 +429,8 @@ class NodeReader:
         is_copy = self.node.host is None and self.container is None and is_of_another_machine(tree, self.files)
 
         def locate(written: str) -> Path | None:
-            path, base = Path(written), self._paths.base_of(written)
+            path = Path(written)
+            base = self._paths.base_of(written)
             if self.container is not None and base == self.directory:
                 outside = self.container.outside(written, self.directory)
                 return outside if isinstance(outside, Path) else None

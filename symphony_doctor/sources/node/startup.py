@@ -56,7 +56,8 @@ def file_problems(config: Map, locate: Locate, files: FileSystem, *, with_keys: 
         if path is not None and value is not None and _is_absent(path.parent, files):
             yield Problem(value.position, f"{name}: the directory {path.parent} does not exist")
     yield from _operators(config.get(*nats_config.OPERATOR), locate, files)
-    jetstream, resolver = config.get("jetstream"), config.get("resolver", "account_resolver", "accounts_resolver")
+    jetstream = config.get("jetstream")
+    resolver = config.get("resolver", "account_resolver", "accounts_resolver")
     store = jetstream.get("store_dir", "storedir", "store") if isinstance(jetstream, Map) else None
     directory = resolver.get("dir", fold_case=False) if isinstance(resolver, Map) else None
     for name, value in (("store_dir", store or config.get("store_dir", "storedir")), ("resolver dir", directory)):

@@ -147,7 +147,8 @@ class StoreDirectory(PartialRead):
 
     def found(self, over: Missing | None = None, seconds: float = 0.0) -> Evidence[tuple[StreamDirectory, ...]]:
         """Return the streams read so far. ``over`` is why reading ended after ``seconds``."""
-        accounts, where = self._accounts, str(self.path)
+        accounts = self._accounts
+        where = str(self.path)
         if not isinstance(accounts, Seen):
             return self._unlisted(over)
         known = self._found.copy()
@@ -159,7 +160,8 @@ class StoreDirectory(PartialRead):
             unlisted = next((each.flaw for each in odd if not each.name), None)
             lacking = None if unlisted is None else Missing.of(Reason.INVALID, where, unlisted)
             return Seen(self._read_config.once(every), where, lacking, self._began)
-        total, read = len(accounts.value), len(accounts.value) - len(incomplete)
+        total = len(accounts.value)
+        read = len(accounts.value) - len(incomplete)
         what = f"the streams of {read:,} of {total:,} accounts"
         lacking = partly(what, read, total, None if self.is_complete else over, seconds)
         return Seen(tuple(self._with_gaps(accounts.value, known)), where, lacking, self._began)
@@ -189,7 +191,8 @@ class StoreDirectory(PartialRead):
         if isinstance(self._accounts, Missing):
             return
         if not self._is_disk_silent:
-            mine.item, mine.since = (), time.monotonic()
+            mine.item = ()
+            mine.since = time.monotonic()
             self._disk = self.files.disk(self._place)
             self._compare_mounts()
             if self._disk is not None and self._place != self.path:
@@ -211,7 +214,8 @@ class StoreDirectory(PartialRead):
         table = self.files.read_file("/etc/fstab", META_LIMIT)
         if self._disk is None or not self._disk.mount or isinstance(table, Missing):
             return
-        path, mount = f"{self._real_path or self.path}/", self._disk.mount.rstrip("/")
+        path = f"{self._real_path or self.path}/"
+        mount = self._disk.mount.rstrip("/")
         entries = list(mount_entries(table.value.decode("utf-8", "replace")))
         wanted = (each.directory.rstrip("/") for each in entries if "noauto" not in each.options)
         nearest = max((each for each in wanted if path.startswith(f"{each}/")), key=len, default="")
@@ -255,7 +259,8 @@ class StoreDirectory(PartialRead):
     def _account(self, mine: Reading, account: str) -> tuple[StreamDirectory, ...] | None:
         """Return the streams of an account; ``None`` if they were not fetched yet."""
         folder = f"{self.path}/{account}/streams"
-        mine.item, mine.since = (account,), time.monotonic()
+        mine.item = (account,)
+        mine.since = time.monotonic()
         streams = self._streams(account, folder)
         mine.since = None
         if isinstance(streams, Missing):
@@ -289,13 +294,15 @@ class StoreDirectory(PartialRead):
     ) -> Iterator[StreamDirectory]:
         found: list[StreamDirectory] = []
         self._begun = account, found
-        mine.item, mine.since = (account, ""), time.monotonic()
+        mine.item = (account, "")
+        mine.since = time.monotonic()
         for name, meta in streams.read():
             mine.since = None
             self._check(mine)
             if not name.startswith("."):  # half deleted: the server removes it at its next start
                 found.append(_stream_directory(account, name, f"{folder}/{name}/meta.inf", meta, self._read_config))
-            mine.item, mine.since = (account, name), time.monotonic()
+            mine.item = (account, name)
+            mine.since = time.monotonic()
         mine.since = None
         return iter(sorted(found, key=attrgetter("name")))
 

@@ -157,10 +157,12 @@ async def _reconciled(
     known = {(each.account, each.stream) for each in assigned}
 
     async def reconciled(node: NodeFiles) -> NodeFiles:
-        listed, files = node.stream_directories, file_systems[node.directory]
+        listed = node.stream_directories
+        files = file_systems[node.directory]
         if not metas or node.server_name is None or isinstance(listed, Missing) or listed.lacking is not None:
             return node
-        held, peer = {(each.account, each.name): each for each in listed.value}, peer_id(node.server_name)
+        held = {(each.account, each.name): each for each in listed.value}
+        peer = peer_id(node.server_name)
         own = {(each.account, each.stream): each for each in assigned if each.storage == "file" and peer in each.peers}
         doubtful = sorted(held.keys() ^ own.keys() if adds else held.keys() - own.keys())[:_MAX_STREAMS]
         if not doubtful:
@@ -254,7 +256,8 @@ def _with_more(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
 
 
 def _read_heads(shared: Iterable[StreamDirectory], node: NodeFiles, files: FileSystem) -> Store:
-    store, system = node.store.get(), node.system_account
+    store = node.store.get()
+    system = node.system_account
     positions = tuple(filter(None, (_position(store, each.account, each.name, files) for each in shared)))
     meta = read_meta_head(store, system, files)
     if isinstance(meta, Missing) and meta.is_absence:
@@ -379,7 +382,8 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
     if lost is not None:
         return lost
     position, _ = _newest_snapshot(snapshots)
-    last, is_encrypted = 0, False
+    last = 0
+    is_encrypted = False
     for name in reversed(block_names(blocks.value) if isinstance(blocks, Seen) else ()):
         block = files.read_file(f"{folder}/msgs/{name}", LARGEST_BLOCK)
         if isinstance(block, Missing):
@@ -399,7 +403,8 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
 
 def _read_assignments(read_config: ReadConfig | None, node: NodeFiles, files: FileSystem) -> Store:
     """Add the streams that the meta group knows; without them where they cannot be read."""
-    store, system = node.store.get(), node.system_account
+    store = node.store.get()
+    system = node.system_account
     if system is None or isinstance(store.meta, Missing):
         return store
     found = read_assignments(f"{store.path}/{system}/_js_/_meta_", files, read_config, store.meta.value.index)

@@ -112,7 +112,9 @@ class StreamConfigReader:
             config = None
         if not isinstance(config, dict):
             config = {"name": name}
-        mirror, sources, replicas = config.get("mirror"), config.get("sources"), config.get("num_replicas")
+        mirror = config.get("mirror")
+        sources = config.get("sources")
+        replicas = config.get("num_replicas")
         return StreamConfig(
             name=str(config.get("name", "")),
             storage=str(config.get("storage", "file")),

@@ -134,7 +134,8 @@ def container_failure(host: ContainerHost, where: str, printed: str, status: int
         why = f"the container does not exist. `{every}` lists all"
     elif "is not running" in lower or "container not found" in lower or "is restarting" in lower:
         then = "Use --debug-pods to read its volumes" if host.is_pod else "Start it, or read its log"
-        why, printed = f"the container is not running. {then}", ""
+        why = f"the container is not running. {then}"
+        printed = ""
     elif status in {126, 127} or "executable file not found" in lower or "no such file or directory" in lower:
         other = "--debug-pods busybox" if host.is_pod else "--node with the directory of its volume"
         return Missing.of(Reason.NO_SHELL, where, other + quoted(host.program, printed))

@@ -59,7 +59,8 @@ class DockerFiles(RemoteFiles):
                 if hidden is None:
                     self.lost = error.missing
                     raise
-                self.without_shell, self._is_watched = error.missing, True
+                self.without_shell = error.missing
+                self._is_watched = True
                 self._archives = _Archives(self._docker, self._name, hidden)
             else:
                 return
@@ -113,7 +114,9 @@ class _Archives:
                 self._describe(facts, ask.verb, ask.path)
 
     def _describe(self, facts: HostFacts, verb: str, path: str) -> None:
-        status, real, size = _UNKNOWN, "", None
+        status = _UNKNOWN
+        real = ""
+        size = None
         try:
             real = self._real(path)
             entry = self._entry(real)
@@ -131,7 +134,8 @@ class _Archives:
         # a directory that could not be listed must not look empty after another query
         if facts.status.get(path, status).readable or not status.readable:
             facts.status[path] = status
-        facts.real[path], facts.sizes[path] = real, size
+        facts.real[path] = real
+        facts.sizes[path] = size
         if verb == "R":
             facts.read.add(path)
         elif verb == "L":
@@ -149,7 +153,9 @@ class _Archives:
         return LogEnd(Status("f"), hash(real), max(entry.size, len(content)), float(entry.mtime), content)
 
     def _real(self, path: str) -> str:
-        found, parts, links = "/", path.split("/"), 0
+        found = "/"
+        parts = path.split("/")
+        links = 0
         while parts:
             step = posixpath.normpath(posixpath.join(found, parts.pop(0)))
             entry = self._entry(step) if step != "/" else None
@@ -159,7 +165,8 @@ class _Archives:
             links += 1
             if links > _MAX_LINKS:
                 raise _CopyError
-            found, parts = "/" if entry.linkname.startswith("/") else found, [*entry.linkname.split("/"), *parts]
+            found = "/" if entry.linkname.startswith("/") else found
+            parts = [*entry.linkname.split("/"), *parts]
         return found
 
     def _entry(self, path: str) -> tarfile.TarInfo | None:

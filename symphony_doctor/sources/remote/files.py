@@ -95,7 +95,8 @@ class RemoteFiles(FileSystem):
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file of at most ``limit`` bytes."""
-        where, key = str(path), self._key(path)
+        where = str(path)
+        key = self._key(path)
         if key is None:
             return _UNKNOWN
         if "\n" in key:
@@ -119,7 +120,8 @@ class RemoteFiles(FileSystem):
 
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
         """Return the sorted names in a directory, refusing one with more than ``limit`` entries."""
-        where, key = str(path), self._key(path)
+        where = str(path)
+        key = self._key(path)
         if key is not None and (out := self._leads_out(key)) is not None:
             return Missing.of(Reason.LINK_NOT_FOLLOWED, where, out)
         status = self._status("L", key) if key is not None else None

@@ -439,13 +439,15 @@ def _disk(text: str, path: str) -> Disk | None:
     found = re.search(r"\s(\d{1,16})\s+(\d{1,16})\s+(-?\d{1,16})\s+\S{1,4}%\s+", text)
     if found is None:
         return None
-    used, free = int(found[2]), max(0, int(found[3]))
+    used = int(found[2])
+    free = max(0, int(found[3]))
     rest, _, directory = text[found.end() :].rpartition("|")
     inodes = re.fullmatch(r"(.*) (\d{1,20}) (\d{1,20}) (\S.*)", rest.strip())
     mounted_at, files, free_files, kind = inodes.groups() if inodes else (rest.strip(), 0, 0, "")
     source = text[: found.start()].strip()
     share = shared_directory(kind, source, mounted_at, path)
-    device, inode = device_of(source), _inode(directory, source)
+    device = device_of(source)
+    inode = _inode(directory, source)
     return Disk((used + free) * 1024, free * 1024, share, int(files), int(free_files), mounted_at, device, inode)
 
 
@@ -480,9 +482,11 @@ def _unpack(facts: HostFacts, asked: set[str], data: bytes) -> None:
                 path, first = (f"/{name.lstrip('/')}" for name in (member.name, member.linkname))
                 found = archive.extractfile(member) if member.isreg() and path in asked else None
                 if found is not None and member.size <= FILE_LIMIT:
-                    facts.contents[path], facts.written[path] = found.read(), written
+                    facts.contents[path] = found.read()
+                    facts.written[path] = written
                 elif member.islnk() and path in asked and first in facts.contents:
                     # one file under two names is sent once
-                    facts.contents[path], facts.written[path] = facts.contents[first], written
+                    facts.contents[path] = facts.contents[first]
+                    facts.written[path] = written
     except (tarfile.TarError, OSError, EOFError, ValueError, ArithmeticError, LookupError) as error:
         raise AnswerError(f"expected a tar archive: {error}") from None

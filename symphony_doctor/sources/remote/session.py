@@ -45,7 +45,8 @@ def connection_failure(host: RemoteHost, where: str, printed: bytes, status: int
 
 
 def _ssh_failure(text: str, host: SshHost, status: int | None) -> tuple[Reason, str]:
-    lower, command = text.lower(), host.command
+    lower = text.lower()
+    command = host.command
     if "identification has changed" in lower or "differs from the key for the ip" in lower:
         name = f"[{host.host}]:{host.port}" if host.port else host.host
         what = "the host key differs from known_hosts. The host was reinstalled, or it is a different machine"
@@ -78,7 +79,8 @@ _MAX_STDERR_BYTES: Final = 64 * 1024
 _LAST_WORDS: Final = 1.0
 """Seconds to wait for the exit of ssh and for its error output, after its standard output has closed."""
 
-_OUTPUT, _ERRORS = 1, 2
+_OUTPUT = 1
+_ERRORS = 2
 
 _READ_SCRIPT: Final = 'eval "$(dd bs=1 count={size} 2>/dev/null)"'
 """Lets sh read the script of that size from its input, and run it."""
@@ -235,7 +237,8 @@ class RemoteSession:
             return
         await choose_login(host, self.environment, deadline.remaining)
         await unlock_sudo((host,), self.environment, deadline.remaining, may_ask=False)
-        command, password = _command(host, size), password_lines(host)
+        command = _command(host, size)
+        password = password_lines(host)
         words = ssh_command(host, self.environment, command, connect_seconds=deadline.remaining)
         await self._start(words, ssh_environment(host, self.environment))
         self._send(password)

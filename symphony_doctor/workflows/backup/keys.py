@@ -50,7 +50,9 @@ class KeyCommand(Struct, frozen=True):
 
     async def run(self, selection: Selection) -> int:
         """Compare, restore unless it is a diff, and return the exit status."""
-        session, dialogue, plan = self.session, self.session.dialogue, ""
+        session = self.session
+        dialogue = self.session.dialogue
+        plan = ""
         buckets = [*self._buckets(selection)]
         files = [file for each in buckets for file in each.saved.files]
         await asyncio.gather(asyncio.to_thread(require_intact, self.backup, files), session.observe())
@@ -81,7 +83,9 @@ class KeyCommand(Struct, frozen=True):
         return 0 if is_complete else 1
 
     def _buckets(self, selection: Selection) -> Iterator[Comparison]:
-        backup, manifest, typed = self.backup, self.backup.manifest, self.session.options.typed
+        backup = self.backup
+        manifest = self.backup.manifest
+        typed = self.session.options.typed
         streams = select_or_offer(self.backup, selection, self.session)[1]
         buckets = [each for each in streams if each.is_bucket and each.archive]
         for other in (each for each in streams if selection.streams and each not in buckets):
@@ -141,7 +145,8 @@ class KeyCommand(Struct, frozen=True):
             yield Writer(client, found.bucket, _has_old_mirror(self.session, found.saved.name))
 
     async def _compare(self, clients: AccountClients, found: Comparison) -> None:
-        session, key = self.session, found.saved.key
+        session = self.session
+        key = found.saved.key
         try:
             if session.options.dry_run and needing_keys(session, key[:1]):
                 await found.read()
@@ -175,7 +180,8 @@ class KeyCommand(Struct, frozen=True):
             await self.stack.enter_async_context(self.session.change("", nodes=()))
         plan = token_hex(3)
         for number, found in enumerate((each for each in buckets if each.pending), 1):
-            (account, stream), title = found.saved.key, f"Restore keys of {found.label} from {self.backup.folder.name}"
+            (account, stream) = found.saved.key
+            title = f"Restore keys of {found.label} from {self.backup.folder.name}"
             record = self.session.journal.step(f"{plan}-{number}", ACTION, title, account=account, stream=stream)
             try:
                 async with self._writer(clients, found) as writer:
@@ -188,14 +194,16 @@ class KeyCommand(Struct, frozen=True):
 
 def _has_old_mirror(session: ChangeSession, stream: str) -> bool:
     """Tell whether a mirror before NATS 2.12 may follow. It stalls at a key's guard that its own content fails."""
-    nodes, origins = session.cluster.nodes, {each.config.mirror for each in session.cluster.streams}
+    nodes = session.cluster.nodes
+    origins = {each.config.mirror for each in session.cluster.streams}
     is_old = any(version_numbers(each.version.value) < (2, 12) for each in nodes if isinstance(each.version, Seen))
     return is_old and (stream in origins or not all(isinstance(each.jetstream, Seen) for each in nodes))
 
 
 def _command(session: ChangeSession, *words: str) -> str:
     """Return another command with the access of this one."""
-    typed, named = session.options.typed, {"--journal", "--repair-creds"}
+    typed = session.options.typed
+    named = {"--journal", "--repair-creds"}
     flags = named | {"--temporary-keys", "--yes"}
     kept = (word for before, word in pairwise(("", *typed)) if before in named or word.partition("=")[0] in flags)
     return shell_line("symphony-doctor", *words, *session.request.options, *kept)
@@ -203,11 +211,9 @@ def _command(session: ChangeSession, *words: str) -> str:
 
 async def undo(session: ChangeSession, entry: Entry) -> str:
     """Put back the keys that a step has written, inside a change. Raises ``RepairRefused`` and ``RepairFailed``."""
-    record, account, stream = (
-        StepRecord(session.journal, entry),
-        entry.parameters["account"],
-        entry.parameters["stream"],
-    )
+    record = StepRecord(session.journal, entry)
+    account = entry.parameters["account"]
+    stream = entry.parameters["stream"]
     is_given = session.options.temporary_keys
     propose_keys(session)
     session.dialogue.show(lines := keys_lines(session, [account]))

@@ -69,7 +69,8 @@ from symphony_doctor.workflows.access_step import (
     ssh_option,
 )
 
-_KEYS, _BYTES = 50_000, 32 * 2**20
+_KEYS = 50_000
+_BYTES = 32 * 2**20
 _READING = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*")
 
 
@@ -136,7 +137,8 @@ def read_jwt(backup: Backup, file: SavedFile) -> Jwt:
 
 @asynccontextmanager
 async def _system(session: ChangeSession) -> AsyncIterator[JetStream]:
-    access, cluster = session.access, session.cluster
+    access = session.access
+    cluster = session.cluster
     async with connect(
         endpoints_of(cluster, access), await system_user(access, cluster), session.request.seconds
     ) as system:
@@ -161,7 +163,8 @@ async def _wait_until_formed(session: ChangeSession) -> bool:
 
 
 async def _situation(backup: Backup, jwts: dict[str, Jwt], session: ChangeSession) -> Situation:
-    access, cluster = session.access, session.cluster
+    access = session.access
+    cluster = session.cluster
 
     def obstacle(account: str, future: Cluster) -> str:
         if access.can(account, future):
@@ -172,7 +175,8 @@ async def _situation(backup: Backup, jwts: dict[str, Jwt], session: ChangeSessio
     async with _system(session) as system:
         streams = await read_all_streams(system, [node.peer_name for node in cluster.nodes if node.is_up])
     history = History.read(session.journal.entries(), backup_id(backup.manifest))
-    live, deleted = {each.key: each for each in streams}, frozenset(deleted_accounts(cluster))
+    live = {each.key: each for each in streams}
+    deleted = frozenset(deleted_accounts(cluster))
     lacks = {it.key: lacks_messages(backup, it, live[it.key]) for it in backup.manifest.streams if it.key in live}
     situation = Situation(backup.manifest, jwts, cluster, live, history, deleted, obstacle, lacks)
     async with _system(session) as system:
@@ -205,7 +209,8 @@ def _show_and_ask(
     backup: Backup, situation: Situation, selection: Selection, session: ChangeSession
 ) -> tuple[RestorePlan, Selection, bool]:
     """Show the plan, and ask for existing streams. Also tell whether one word has yet to confirm them all."""
-    dialogue, typed = session.dialogue, session.options.typed
+    dialogue = session.dialogue
+    typed = session.options.typed
     plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
     skipped = {each.word for each in plan.streams if each.action is Action.UNCONFIRMED}
     if skipped and not session.options.temporary_keys:
@@ -223,9 +228,12 @@ def _show_and_ask(
     return plan, selection, is_one
 
 
-async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, session: ChangeSession) -> int:
-    dialogue, is_dry, result = session.dialogue, session.options.dry_run, None
-    situation, recorder = await _situation(backup, jwts, session), Recorder(session.journal, backup_id(backup.manifest))
+async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, session: ChangeSession) -> int:  # noqa: PLR0915
+    dialogue = session.dialogue
+    is_dry = session.options.dry_run
+    result = None
+    situation = await _situation(backup, jwts, session)
+    recorder = Recorder(session.journal, backup_id(backup.manifest))
     compared = await _compare_keys(backup, whole_plan(situation, selection), session)
     gaps = find_gaps(backup, select(backup.manifest, selection)[1])
     situation = replace(situation, lacks={**situation.lacks, **compared}, gaps=gaps)
@@ -285,7 +293,8 @@ def _confirmed_part(confirmed: RestorePlan, fresh: RestorePlan, dialogue: Dialog
             raise Outdated(f"account {fresh.names.get(account.key, account.key)} has another JWT")
     before = {each.saved.key: each.action for each in confirmed.streams}
     for step in fresh.streams:
-        was, label = before.get(step.saved.key, Action.KEEP), fresh.label(step.saved.key)
+        was = before.get(step.saved.key, Action.KEEP)
+        label = fresh.label(step.saved.key)
         if step.action is not was and (step.action is Action.REPLACE or (step.action.changes and not was.changes)):
             raise Outdated(f"stream {label} was changed")
         if was.changes and not step.action.changes:
@@ -307,7 +316,9 @@ def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
 
 async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShell, session: ChangeSession) -> int:
     """Write the configuration of the node of a shell to its directory, and return the exit status."""
-    manifest, options, dialogue = backup.manifest, session.options, session.dialogue
+    manifest = backup.manifest
+    options = session.options
+    dialogue = session.dialogue
     session.journal.cluster = manifest.cluster
     every = (each for each in chain([backup], other_backups(backup)) if each.manifest.identity)
     best = next((each for each in every for it in each.manifest.nodes if it.name == shell.name and it.files), backup)
@@ -323,7 +334,8 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     is_allowed = node.name in options.confirmed or all(each.state is not State.DIFFERENT for each in steps)
     if not is_allowed and not options.dry_run:
         is_allowed = dialogue.agrees_to_loss(f"This replaces the configuration in {shell.directory}", node.name)
-    is_applied, is_needed = False, any(each.changes for each in steps)
+    is_applied = False
+    is_needed = any(each.changes for each in steps)
     if not is_allowed:
         dialogue.show([f"Nothing was changed. To replace the existing files, add {confirmation(node.name)}"])
     elif is_needed and not options.dry_run and dialogue.agrees():

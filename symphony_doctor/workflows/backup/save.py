@@ -82,7 +82,9 @@ class _Prepared(Struct, frozen=True):
 async def save(wanted: SaveRequest, session: ChangeSession) -> dict[str, Any]:
     """Back up a cluster, and return the JSON document of the result. Raises ``DoctorError``."""
     session.request = replace(session.request, read_logs=False)
-    directory, is_dry, given = wanted.directory, session.options.dry_run, session.options
+    directory = wanted.directory
+    is_dry = session.options.dry_run
+    given = session.options
     try:
         if (directory / MANIFEST).exists():
             raise UsageError(f"{directory} is a backup. Specify the directory that contains it")
@@ -126,7 +128,8 @@ async def save(wanted: SaveRequest, session: ChangeSession) -> dict[str, Any]:
 
 async def _get_access(wanted: SaveRequest, session: ChangeSession) -> None:
     propose_keys(session)
-    cluster, access = await session.observe(), session.access
+    cluster = await session.observe()
+    access = session.access
     if not any(each.is_up for each in cluster.nodes):
         raise RepairRefused("no node is running. A backup needs a running cluster")
     _require_outside(wanted.directory, cluster, access)
@@ -160,8 +163,11 @@ def _operators(cluster: Cluster) -> tuple[str, ...]:
 
 
 async def _prepare(wanted: SaveRequest, session: ChangeSession) -> _Prepared:
-    cluster, access, shells = session.cluster, session.access, session.shells
-    backups, interrupted = folders.latest_backups(wanted.directory), folders.interrupted_in(wanted.directory)
+    cluster = session.cluster
+    access = session.access
+    shells = session.shells
+    backups = folders.latest_backups(wanted.directory)
+    interrupted = folders.interrupted_in(wanted.directory)
     for each in backups[:1]:
         if each.manifest.operators and not {*each.manifest.operators} & {*_operators(cluster)}:
             raise UsageError(f"{each.folder} is a backup of a cluster with another operator. Use another directory")
@@ -177,7 +183,8 @@ async def _prepare(wanted: SaveRequest, session: ChangeSession) -> _Prepared:
                 system = await clients.system(("$SYS.REQ.SERVER.*.JSZ",))
                 reported = await read_all_streams(system, (each.peer_name for each in cluster.nodes))
             plan = replace(plan, unchanged=dict(unchanged_accounts(plan, reported, earlier, doubtful)))
-    now, has_identity = datetime.now(UTC), wanted.encryption and any(each.found for each in nodes)
+    now = datetime.now(UTC)
+    has_identity = wanted.encryption and any(each.found for each in nodes)
     new = Manifest(started_at=now, finished_at=now, cluster=cluster.name, operators=_operators(cluster))
     new = replace(new, missing=plan.missing, identity=SavedIdentity(SavedFile("", 0, "")) if has_identity else None)
     removal = plan_removal(wanted.directory, wanted.keep, new, plan.expected_streams) if wanted.keep else Removal()
@@ -198,7 +205,8 @@ def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None
 
 def _show_plan(wanted: SaveRequest, prepared: _Prepared, session: ChangeSession) -> int:
     """Show the plan, and return the available bytes. Raises ``NoSpaceError``."""
-    plan, free = prepared.plan, usable_space(wanted.directory)
+    plan = prepared.plan
+    free = usable_space(wanted.directory)
     lines = [*plan_lines(plan, wanted.directory, free, {each.key: each.name for each in prepared.cluster.accounts})]
     keys = keys_lines(session, {*plan.temporary_keys} - {*plan.unchanged})
     if keys and not session.options.lasting_keys:
@@ -220,7 +228,8 @@ def _show_plan(wanted: SaveRequest, prepared: _Prepared, session: ChangeSession)
 
 
 async def _recorded(wanted: SaveRequest, prepared: _Prepared, session: ChangeSession, started_at: datetime) -> Backup:
-    step, place = f"backup-{token_hex(3)}", str(wanted.directory)
+    step = f"backup-{token_hex(3)}"
+    place = str(wanted.directory)
     record = session.journal.step(step, ACTION, f"Back up the cluster to {place}", place, directory=place)
     record.write(journals.PLANNED)
     try:
@@ -239,7 +248,8 @@ async def _recorded(wanted: SaveRequest, prepared: _Prepared, session: ChangeSes
 async def _write(
     wanted: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, secrets: Secrets
 ) -> Backup:
-    cluster, plan = prepared.cluster, prepared.plan
+    cluster = prepared.cluster
+    plan = prepared.plan
     folder = folders.OpenFolder(wanted.directory, prepared.interrupted, started_at)
     progress = Progress(len(plan.streams), sum(each.size for each in plan.streams))
     async with keys.clients(cluster, _LASTS) as clients, _shown(progress):

@@ -90,7 +90,9 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
 
     Raises ``InputError`` if the test cannot run here.
     """
-    manifest, failed, passed = backup.manifest, dict[Key, str](), list[Loaded]()
+    manifest = backup.manifest
+    failed = dict[Key, str]()
+    passed = list[Loaded]()
     # each stream has an account of its own, so that equal names do not meet, and none copies from another
     streams = {f"A{at}": each for at, each in enumerate(manifest.streams) if each.archive is not None}
     accounts = {key: _account(account_limits(backup, each.account), each) for key, each in streams.items()}
@@ -100,7 +102,8 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
         _require_space(Path(name), [*streams.values()])
         async with _servers(Path(name), count, manifest.limits, accounts) as log_in, log_in(user=_SYSTEM) as system:
             found = system.nats.connected_server_version
-            version, text = (found.major or 0, found.minor or 0), f"{found.major}.{found.minor}.{found.patch}"
+            version = (found.major or 0, found.minor or 0)
+            text = f"{found.major}.{found.minor}.{found.patch}"
             if any(needs_new_server(each, version) for each in streams.values()):
                 raise InputError(f"the backup needs nats-server 2.15 or later for the restore test; found {text}")
 
@@ -115,7 +118,8 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
 
             await for_each(work, (key for key, each in streams.items() if each.bytes <= _SMALL), at_once=8)
             await for_each(work, (key for key, each in streams.items() if each.bytes > _SMALL), at_once=1)
-    names, versions = account_names(manifest), {each.version for each in manifest.nodes} - {text, ""}
+    names = account_names(manifest)
+    versions = {each.version for each in manifest.nodes} - {text, ""}
     notes = sorted(f"{names[it.saved.account]}/{it.saved.name}: {note}." for it in passed for note in it.notes)
     gaps = known_gaps | {loaded.saved.key: loaded.gap for loaded in passed if loaded.gap}
     untested = {
@@ -171,7 +175,8 @@ async def _servers(
     root: Path, count: int, limits: dict[str, int], accounts: dict[str, dict[str, object]]
 ) -> AsyncIterator[Callable[..., AbstractAsyncContextManager[JetStream]]]:
     """Start servers that only this process can log in to. Yield a function that logs in the ``user`` of an account."""
-    password, started = secrets.token_hex(16), []
+    password = secrets.token_hex(16)
+    started = []
     users = {
         key: {**it, "users": [{"user": key, "password": password}]} for key, it in {**accounts, _SYSTEM: {}}.items()
     }
@@ -180,7 +185,8 @@ async def _servers(
         with Reservation(2 * count) as reservation:
             ports = reservation.ports
         for at in range(count):
-            path, config = root / f"server{at}.conf", _config(root / str(at), at, ports, password, limits)
+            path = root / f"server{at}.conf"
+            config = _config(root / str(at), at, ports, password, limits)
             path.write_text(json.dumps({**config, "accounts": users}, indent=1))
             command = (str(binary), "-c", str(path))
             started.append(processes.start(command, directory=root, output=root / "output", detached=False))

@@ -17,7 +17,8 @@ class Agreement:
     """The confirmed parts of a repair. ``names`` confirm destructive steps without a question."""
 
     def __init__(self, dialogue: Dialogue, names: Collection[str]) -> None:
-        self._dialogue, self._names = dialogue, names
+        self._dialogue = dialogue
+        self._names = names
         self._agreed: set[tuple[object, ...]] = set()
         self._deferred: set[str] = set()
         self._losses: dict[tuple[str, str, tuple[str, ...]], bool] = {}

@@ -20,7 +20,8 @@ _MAX_LINES: Final = 40
 
 async def with_differences(whole: WholePlan, shells: Mapping[str, NodeShell]) -> WholePlan:
     """Return the plan with the difference of each derived file. A step whose files cannot be derived is declined."""
-    steps, declined = [], list(whole.plan.declined)
+    steps = []
+    declined = list(whole.plan.declined)
     for planned in whole.plan.steps:
         try:
             steps.append(replace(planned, difference=await _difference(planned, shells)))

@@ -89,8 +89,11 @@ class Planner:
         actions: Mapping[str, Action],
         services: Mapping[str, str],
     ) -> None:
-        self.cluster, self._options, self._actions = cluster, options, actions
-        self._gate, self._system = Gate(cluster, is_preview=True), system_account(cluster) or ""
+        self.cluster = cluster
+        self._options = options
+        self._actions = actions
+        self._gate = Gate(cluster, is_preview=True)
+        self._system = system_account(cluster) or ""
         self._access = repair_access_of(request, replace(options, restart=True), cluster)
         # the default service would restart the Symphony of this machine for a copy of another node
         is_asked = options.restart or options.system_key or "" in options.services
@@ -173,7 +176,8 @@ class Planner:
         tried: Collection[tuple[str, str]],
     ) -> WholePlan:
         """Plan as if the system account were there, if the permits include its key."""
-        access, gets_key = self.access(permits), Permit.SYSTEM_KEY in permits
+        access = self.access(permits)
+        gets_key = Permit.SYSTEM_KEY in permits
         if gets_key:
             access = replace(access, given={**access.given, self._system: Credentials()})
         deferred = tuple(
@@ -232,7 +236,8 @@ class Planner:
         edited = with_new_files(each for each in steps if each.id not in waiting)
         actions = {each.finding: each.step.action for each in steps if not each.step.stops}
         repaired = {each.finding for each in steps if not each.step.waits}
-        operations, later = dict.fromkeys(edited, Operation.RESTART), with_new_files(steps)
+        operations = dict.fromkeys(edited, Operation.RESTART)
+        later = with_new_files(steps)
         findings: dict[str, list[str]] = {}
         for found in roots:
             for name, operation in restarts_for(found, tried).items() if found.id not in repaired else ():
@@ -265,7 +270,9 @@ class Planner:
         self, name: str, operation: Operation, permits: Collection[Permit], waived: Collection[Ground] = ()
     ) -> PlannedRestart:
         """Return the start or the restart of a node, with its costs, and with the permits that the gate demands."""
-        used, costs, obstacles = {Permit.RESTART}, [], []
+        used = {Permit.RESTART}
+        costs = []
+        obstacles = []
         gets_key = Permit.SYSTEM_KEY in permits and operation is Operation.RESTART and self._can_get_system
         for each in self._gate.objections((name,), operation):
             if gets_key and each.ground is Ground.UNKNOWN:

@@ -102,17 +102,20 @@ async def diagnose_and_repair(
 
     ``shown`` are the checks of the report that follows the messages on the same screen, if one does.
     """
-    tell, request = session.dialogue.tell, session.request
+    tell = session.dialogue.tell
+    request = session.request
     report, _ = await session.diagnose(chosen, wait)
     if await session.remove_left_keys():
         report, _ = await session.diagnose(chosen, 0.0)
-    repair, is_stopped = Repair(session, providers), False
+    repair = Repair(session, providers)
+    is_stopped = False
     try:
         with repair.work.recorded({check.code for check in chosen}):
             report = await repair.in_rounds(report, chosen)
     except (Outdated, GateRefused, KeyFailed, RestartFailed) as error:
         tell(f"{error}.")
-        (report, _), is_stopped = await session.diagnose(chosen), True
+        (report, _) = await session.diagnose(chosen)
+        is_stopped = True
     report = whole = repair.for_people(report)
     has_failed = is_stopped or _has_failed(repair.outcomes, report) or bool(repair.restarts and report.pending_restart)
     if shown and not repair.has_changed:
@@ -140,7 +143,8 @@ class Repair:
         self.outcomes: list[Outcome] = []
         self.has_changed = False
         self.work = FixWork(session)
-        self._session, self._actions = session, all_actions(providers, session.dialogue.tell)
+        self._session = session
+        self._actions = all_actions(providers, session.dialogue.tell)
         self._permits = frozenset(Permit) if session.dialogue.can_ask else permits_of(session.options)
         self._agreement = Agreement(session.dialogue, session.options.confirmed)
         self._tried: set[tuple[str, str]] = set()
@@ -158,7 +162,8 @@ class Repair:
 
     def for_people(self, report: Report) -> Report:
         """Return a report with what only this repair knows, and with the next commands."""
-        session, command = self._session, tuple[str, ...]()
+        session = self._session
+        command = tuple[str, ...]()
         if pending := self._pending_nodes():
             planner = self._planner()
             needed = {it for name in pending for it in planner.restart(name, Operation.RESTART, [*Permit]).permits}
@@ -193,7 +198,9 @@ class Repair:
 
     async def once(self, report: Report, unchosen: Collection[str] = ()) -> bool:
         """Plan the repairs of a report, show them, and apply those that are confirmed. Tell whether to plan again."""
-        session, planner, name = self._session, self._planner(), secrets.token_hex(3)
+        session = self._session
+        planner = self._planner()
+        name = secrets.token_hex(3)
         if unchosen:
             # a restart depends on more than the selected checks
             session.report = judge(session.request, session.checks, session.cluster)
@@ -259,12 +266,15 @@ class Repair:
         return [outcome for outcome in waiting if with_new_files([outcome.planned]) <= pending]
 
     def _planner(self) -> Planner:
-        cluster, request = self._session.cluster, self._session.request
+        cluster = self._session.cluster
+        request = self._session.request
         return Planner(cluster, request, self._session.options, self._actions, services_in(cluster, request))
 
     def _plan(self, planner: Planner, name: str, report: Report) -> WholePlan:
         """Plan the selected findings, with the true reason for each that another command would repair."""
-        session, options, further = self._session, self._session.options, tuple[DeclinedStep, ...]()
+        session = self._session
+        options = self._session.options
+        further = tuple[DeclinedStep, ...]()
         if options.saved is not None:
             report, further = limit_to_saved(report, read_saved(options.saved))
         others = options.others(report)
@@ -286,7 +296,8 @@ class Repair:
         for alike in by_key((each.code, each) for each in left).values() if can_permit_more else ():
             restarting = [each for each in alike if each.id not in causes]
             widest = plan(replace(report, findings=tuple(alike)), frozenset(Permit), restarting=restarting)
-            lacking, possible = widest.permits - self._permits, widest.repaired
+            lacking = widest.permits - self._permits
+            possible = widest.repaired
             if Permit.SYSTEM_KEY not in lacking:
                 possible -= {each.finding for each in whole.plan.declined}
             needs = f"the repair needs {join_names(Permit.options(lacking))}"
@@ -313,7 +324,8 @@ class Repair:
 
     async def _apply(self, whole: WholePlan, access: RepairAccess) -> tuple[Outcome, ...]:
         """Apply the steps that do not wait for the system account. Raises ``Outdated``."""
-        session, cluster = self._session, self._session.cluster
+        session = self._session
+        cluster = self._session.cluster
         plan = replace(whole.plan, steps=tuple(each for each in whole.plan.steps if each.id not in whole.waiting))
         if not plan.steps:
             return ()
@@ -381,7 +393,8 @@ def _has_failed(outcomes: Iterable[Outcome], left: Report) -> bool:
 
 def _printer(cluster: Cluster, request: Request) -> Callable[[Iterable[AnyStep | Command | str]], list[Command]]:
     """Return a function that prints the steps which a repair leaves to a person, behind the gate."""
-    gating, renderer = Gating(cluster), Renderer(cluster, surroundings_of(request, cluster))
+    gating = Gating(cluster)
+    renderer = Renderer(cluster, surroundings_of(request, cluster))
 
     def commands(left: Iterable[AnyStep | Command | str]) -> list[Command]:
         # the repair has just written the configuration

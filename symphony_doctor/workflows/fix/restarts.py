@@ -95,7 +95,8 @@ async def restart_nodes(
     After each node the cluster is diagnosed again: it must be healthy before the next one, and may not need it then.
     A node that is not among the ``confirmed`` needs ``--restart`` and a further confirmation.
     """
-    shells, tell = session.shells, session.dialogue.tell
+    shells = session.shells
+    tell = session.dialogue.tell
     wanted = due(session.report, outcomes, failed_restarts, ignored)
     agreed = {each.node for each in confirmed if each.command}
     left = [name for name in wanted if name in shells and (name in agreed or session.options.restart)]
@@ -150,7 +151,8 @@ async def restart_nodes(
 
 async def _peers_have_voted(session: ChangeSession, name: str, *, after_changes: bool) -> bool:
     """Wait for the elections of the peers of an empty node. Return false if a peer that they need is down."""
-    cluster, tell = session.cluster, session.dialogue.tell
+    cluster = session.cluster
+    tell = session.dialogue.tell
     node = cluster.node(name)
     if node is not None and (stopped := peers_to_start_first(cluster, node)):
         tell(f"{name} was not started: it has no data, and could outvote {listing(stopped)}")

@@ -72,7 +72,8 @@ async def undo(session: ChangeSession, wanted: str | None, request_of: Callable[
 
 
 def _confirmed_steps(session: ChangeSession, wanted: str | None, actions: Mapping[str, Action]) -> list[PastStep]:
-    dialogue, final = session.dialogue, frozenset(name for name, action in actions.items() if action.undo is None)
+    dialogue = session.dialogue
+    final = frozenset(name for name, action in actions.items() if action.undo is None)
     steps = choose_steps_to_undo(history(session.journal.entries()), wanted, final)
     if len(steps) > 1:
         staying = (each.last for each in steps if each.last.action in final)
@@ -99,7 +100,8 @@ async def _undo_group(
     if len(entries) < len(steps):
         raise RepairRefused("the journal has no copy of the old content")
     last, before = entries[0]
-    folders, remote = folders_of(before), remote_folders_of(before)
+    folders = folders_of(before)
+    remote = remote_folders_of(before)
     if folders or remote:
         # files are put back by the journal alone: no server is asked
         shells = {each.place: shell_of(each.place, each, session.request.environment, "") for each in remote}

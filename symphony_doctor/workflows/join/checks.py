@@ -72,7 +72,8 @@ async def check_plan(plan: JoinPlan, session: ChangeSession, *, stops: bool) -> 
             )
     checks = choose(load_checks(()), _FAMILIES, ())
     planned = await _read(plan.nodes, session, is_planned=True)
-    before, after = diagnose(checks, await _read(plan.nodes, session, is_planned=False)), diagnose(checks, planned)
+    before = diagnose(checks, await _read(plan.nodes, session, is_planned=False))
+    after = diagnose(checks, planned)
     present = {(each.code, each.finding.title) for each in before.findings}
     found = [
         f"{each.code} {each.finding.title}"

@@ -100,7 +100,8 @@ async def _is_empty(context: JoinContext, lost: LostStream) -> bool:
 
 async def _restore(stream: LostStream, outer: ChangeSession, *, is_empty: bool) -> bool:
     """Restore a stream if it is empty. A bucket that clients have written to since gets only its missing keys."""
-    backup, selection = read_backup(Path(stream.backup)), Selection((stream.account,), (stream.name,))
+    backup = read_backup(Path(stream.backup))
+    selection = Selection((stream.account,), (stream.name,))
     session = outer.at(outer.request)
     # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
     session.options = replace(outer.options, yes=True, confirmed=frozenset(), typed=_arguments(stream))

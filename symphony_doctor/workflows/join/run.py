@@ -106,7 +106,8 @@ async def join(request: JoinRequest, session: ChangeSession) -> int:
 
 async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
     """Make a cluster of nodes that keeps the data of the first one, as a confirmed step of `fix`."""
-    outer, (primary, *others) = change.session, shells
+    outer = change.session
+    (primary, *others) = shells
     # the identities differ, and the cluster gets that of the first node
     alone = replace(outer.cluster, nodes=tuple(each for each in outer.cluster.nodes if each.name == primary.name))
     system = outer.request.credentials
@@ -114,7 +115,8 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
         system = await system_user(outer.access, alone)
     session = outer.at(replace(outer.request, credentials=system, tls=outer.access.tls))
     session.options = replace(outer.options, credentials=tuple(outer.access.given.values()))
-    session.dialogue, session.checks = replace(outer.dialogue, yes=True, out=outer.dialogue.err), ()
+    session.dialogue = replace(outer.dialogue, yes=True, out=outer.dialogue.err)
+    session.checks = ()
     named = tuple(replace(each, place=replace(each.place, is_presumed=False)) for each in shells)
     # a clustered server without a quorum serves nothing, so its restart for the key costs nothing
     is_clustered = any(isinstance(each.greeting, Seen) and each.greeting.value.cluster for each in alone.nodes)
@@ -157,7 +159,8 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
     replaced = () if is_offline else request.replaced
     plan = await plan_join(request.shells, request.addresses, session, replaced, mark)
     record = JoinRecord(mark, request.places, Phase.CONFIGURED_ONLY, plan.grows, plan.streams, version=VERSION)
-    record.replaced, record.inherits = request.replaced, plan.inherits
+    record.replaced = request.replaced
+    record.inherits = plan.inherits
     record.members = tuple(each.name for each in plan.nodes if each.is_member)
     record.keys = last.keys if last is not None else {}
     propose_keys(session)
@@ -173,7 +176,8 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
         now = await plan_join(request.shells, request.addresses, session, replaced, mark)
         if difference := plan.difference(now):
             raise Outdated(difference)
-        record.streams, record.server_version = now.streams, now.state.version if now.state else ""
+        record.streams = now.streams
+        record.server_version = now.state.version if now.state else ""
         record.refilled = tuple(each.key for each in now.streams if each.refills)
 
     if request.mode is Mode.DRY_RUN:
@@ -212,7 +216,9 @@ async def _prepare_replacement(request: JoinRequest, replacement: Replacement, c
 
 async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
     """Name the access and the confirmations that a join lacks. For a replacement, one command has them all."""
-    session, options, replacement = context.session, context.session.options, plan.replacement
+    session = context.session
+    options = context.session.options
+    replacement = plan.replacement
     if replacement is not None and not session.dialogue.can_ask:
         needed = ["--system-key"] if replacement.key_node and not options.system_key else []
         needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(session, plan.accounts) else []
@@ -240,7 +246,8 @@ async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, se
         raise UsageError("an undo of the last join is not complete. Run it again with --undo")
     if request.mode is not Mode.JOIN:
         raise UsageError(f"a join of these nodes is not complete ({record.phase}). Run it again to continue it")
-    given, context = session.options, await _recorded_context(request, record, file, session)
+    given = session.options
+    context = await _recorded_context(request, record, file, session)
     context.confirmed = session.options.confirmed
     context.tell(f"Continuing the join at: {record.phase}")
 
@@ -437,10 +444,8 @@ async def _undo(request: JoinRequest, record: JoinRecord | None, file: RecordFil
         raise UsageError(f"the last join had other nodes: {' '.join(record.places)}")
     if _is_final(record):
         raise UsageError(_why_final(record, request.shells[0].name))
-    context, is_running = (
-        await _recorded_context(request, record, file, session),
-        record.phase is not Phase.CONFIGURED_ONLY,
-    )
+    context = await _recorded_context(request, record, file, session)
+    is_running = record.phase is not Phase.CONFIGURED_ONLY
     losses = await _plan_undo(context) if is_running else []
     context.tell("\n".join(loss_lines(losses)))
     question = f"Restore the old configuration of {len(context.nodes)} nodes?"
@@ -478,7 +483,9 @@ async def _take_back(context: JoinContext, *, is_running: bool) -> None:
 
 async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
     """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``."""
-    session, record, moves_streams = context.session, context.record, context.record.phase not in REVERSIBLE
+    session = context.session
+    record = context.record
+    moves_streams = context.record.phase not in REVERSIBLE
     if record.is_unstarted:
         await _must_be_unstarted(context)
         return []
@@ -508,7 +515,9 @@ async def _must_be_unstarted(context: JoinContext) -> None:
 
 async def _put_back(context: JoinContext, *, restarts: bool) -> None:
     """Put all files back. With ``restarts``, the other nodes are stopped, and the primary runs as before afterwards."""
-    first, record, tell = context.primary.shell, context.record, context.tell
+    first = context.primary.shell
+    record = context.record
+    tell = context.tell
     if restarts:
         await stop_clustered_primary(context)
         # from here on the files of a cluster are incomplete, so only an undo may go on

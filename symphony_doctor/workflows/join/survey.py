@@ -43,7 +43,8 @@ async def survey(shells: Sequence[NodeShell], session: ChangeSession) -> Survey:
 
     A shell without a service gets that of its node's unit.
     """
-    sessions, nodes = [], []
+    sessions = []
+    nodes = []
     # the plan connects to the primary before any diagnosis
     is_outside = all(shell.place.host is not None for shell in shells)
     only_files = replace(session.request, network=False, opens_tunnels=is_outside, read_logs=False)
@@ -56,7 +57,8 @@ async def survey(shells: Sequence[NodeShell], session: ChangeSession) -> Survey:
     for shell, node in zip(shells, nodes, strict=True):
         place = shell.place if node is None else with_working_directory(shell.place, node)
         completed.append(replace(shell, place=place, service=shell.service or likely_service(node, read)))
-    primary, is_up = sessions[0], nodes[0] is not None and nodes[0].has_process
+    primary = sessions[0]
+    is_up = nodes[0] is not None and nodes[0].has_process
     user: Credentials | str
     try:
         user = await system_user(replace(primary.access, given={}), primary.cluster)
@@ -102,7 +104,8 @@ async def start_with_key(primary: NodeShell, session: ChangeSession) -> None:
 
 def _alone(primary: NodeShell, session: ChangeSession) -> ChangeSession:
     alone = session.at(replace(session.request, directories=(primary.place,), servers=()))
-    alone.options, alone.checks = replace(session.options, services={"": primary.filled(primary.service)}), ()
+    alone.options = replace(session.options, services={"": primary.filled(primary.service)})
+    alone.checks = ()
     return alone
 
 

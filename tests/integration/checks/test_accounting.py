@@ -52,7 +52,9 @@ class Tenant:
     """A user of an account, who has a client and the nats command line."""
 
     def __init__(self, lab: Lab, client: Client, directory: Path) -> None:
-        self.lab, self.client, self.directory = lab, client, directory
+        self.lab = lab
+        self.client = client
+        self.directory = directory
         self.streams: list[str] = []
         self.inventory = directory / "inventory.toml"
         self.inventory.write_text("")
@@ -95,7 +97,8 @@ class Tenant:
 
     async def work(self, stream: str, name: str, count: int, answer: bytes = b"+ACK") -> list[str]:
         """Take so many deliveries, answer each, and return their subjects."""
-        inbox, subjects = self.client.new_inbox(), list[str]()
+        inbox = self.client.new_inbox()
+        subjects = list[str]()
         subscription = await self.client.subscribe(inbox)
         async with asyncio.timeout(WITHIN):
             while len(subjects) < count:
@@ -369,7 +372,8 @@ async def subscribed(lab: Lab, subject: str, queue: str, *, responds: bool) -> A
 
 def severities_in_a_bundle(tenant: Tenant) -> list[str]:
     """Return the severities of JS027 in an anonymous bundle, whose subjects are pseudonyms."""
-    doctor, bundle = Doctor(tenant.lab), str(tenant.directory / "anonymous.tar.gz")
+    doctor = Doctor(tenant.lab)
+    bundle = str(tenant.directory / "anonymous.tar.gz")
     done = call("bundle", "collect", *doctor.arguments("both"), "--anonymize", "--timeout", "60s", "--output", bundle)
     assert Path(bundle).exists(), done.stderr
     _, report = doctor.run_with("--bundle", bundle, "--select", "JS027")
@@ -648,7 +652,8 @@ async def test_fix_undo_brings_back_what_an_interrupted_step_has_deleted(alice: 
     await alice.api("STREAM.PURGE.ORIGIN")
     for request, names in (("recreate-consumer", ("QUEUE", "worker")), ("recreate-mirror", ("MIRROR",))):
         journal: list[Any] = []
-        one, kind = target(alice, *names, began=journal.append), REQUESTS[request]
+        one = target(alice, *names, began=journal.append)
+        kind = REQUESTS[request]
         # the list is empty at the second change
         ending = replace(one, client=replace(one.client, before_change=[None].pop))
         with pytest.raises(IndexError):
@@ -672,7 +677,8 @@ async def test_fix_leaders_step_down_while_a_client_writes(alice: Tenant) -> Non
     await alice.work("LED", "reader", 3)
     async with writing(alice, "LED"):
         for request, name in (("step-down", ""), ("step-down-consumer", "reader")):
-            one, subject = target(alice, "LED", name), "CONSUMER.INFO.LED.reader" if name else "STREAM.INFO.LED"
+            one = target(alice, "LED", name)
+            subject = "CONSUMER.INFO.LED.reader" if name else "STREAM.INFO.LED"
             before = (await alice.api(subject))["cluster"]["leader"]
             await REQUESTS[request].apply(one, await one.client.stream("LED"))
             assert (await alice.api(subject))["cluster"]["leader"] != before

@@ -106,7 +106,8 @@ def test_js005_fault_the_printed_restore_brings_the_bucket_back(lab: Lab, invent
 
 def test_js035_fault_a_stream_is_left_closed(lab: Lab, inventory: Path) -> None:
     """The stream is closed as a restore does it before it replaces the stream. The next restore opens it."""
-    user, stream = identity.user_name(0), "KV_ext_jobs"
+    user = identity.user_name(0)
+    stream = "KV_ext_jobs"
     save(inventory)
     config = ask(lab, user, f"STREAM.INFO.{stream}")["config"]
     ask(lab, user, f"STREAM.UPDATE.{stream}", for_replacement(config))

@@ -129,10 +129,12 @@ def blocked_in_chromium(proxy: Proxy) -> list[str]:
 
 def test_the_verdicts_agree_with_chromium(start: Callable[..., Lab], tmp_path: Path) -> None:
     program_path("chromium")
-    lab, pem = start(nodes=1, user_accounts=1), tmp_path / "proxy.pem"
+    lab = start(nodes=1, user_accounts=1)
+    pem = tmp_path / "proxy.pem"
     trustme.CA().issue_cert("symphony.test").private_key_and_cert_chain_pem.write_to_path(pem)
     (tmp_path / "page.js").write_text(PAGE)
-    seen, said = {}, {}
+    seen = {}
+    said = {}
     for case in (*((each, UPGRADE) for each in POLICIES), *((POLICIES[0], each) for each in HANDSHAKES)):
         proxy = Proxy("nginx", lab, tmp_path, NGINX, pem=str(pem), policy=case[0], handshake=case[1])
         titles = " ".join(each["title"] for each in proxy.findings("LB009"))

@@ -42,7 +42,8 @@ def roots(lab: Lab, *arguments: str) -> list[dict[str, Any]]:
 def test_rt007_fault_chain_without_intermediate(start: Callable[..., Lab]) -> None:
     """A node has loaded the certificate alone. Its routes are up, and would not come back after a restart."""
     lab = start(nodes=3, tls=True)
-    doctor, node = Doctor(lab), lab.node("node2")
+    doctor = Doctor(lab)
+    node = lab.node("node2")
     file = node.directory / certificates.FOLDER / certificates.CERTIFICATE
     intermediate = issue(lab, file.parent)
     process = lab.node_state("node2").process

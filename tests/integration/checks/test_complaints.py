@@ -25,7 +25,8 @@ Findings = list[dict[str, Any]]
 @contextmanager
 def repeating(lab: Lab, subject: str, body: bytes = b"") -> Iterator[None]:
     """Send a request as a user of alice, again and again."""
-    stop, running = threading.Event(), threading.Event()
+    stop = threading.Event()
+    running = threading.Event()
 
     async def repeat() -> None:
         async with lab.client("alice") as client:
@@ -115,7 +116,8 @@ def test_the_replicas_of_a_node_that_is_cut_off_are_one_finding(start_broken: St
 def test_an_unknown_field_is_one_finding_and_the_setting_ends_it(start: Callable[..., Lab]) -> None:
     """The counters of the account show the same refusals. Without strict, the server still logs each request."""
     lab = start(nodes=1)
-    doctor, request = Doctor(lab), ("$JS.API.STREAM.CREATE.TASKS", b'{"name": "TASKS", "no_such_field": 1}')
+    doctor = Doctor(lab)
+    request = ("$JS.API.STREAM.CREATE.TASKS", b'{"name": "TASKS", "no_such_field": 1}')
     with repeating(lab, *request):
         (finding,) = until(doctor, "both", "LG005", warnings)
         assert until(doctor, "nats", "SV015")

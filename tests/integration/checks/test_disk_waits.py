@@ -34,12 +34,14 @@ def wait_for_state(pid: int, states: str) -> None:
 
 def wait_for_long_write(pid: int) -> None:
     """Wait until a process has waited for its disk for a second."""
-    status, since = "", time.monotonic()
+    status = ""
+    since = time.monotonic()
     deadline = since + 60
     while "State:\tD" not in status or time.monotonic() - since < 1:
         now = Path(f"/proc/{pid}/status").read_text()
         if now != status:
-            status, since = now, time.monotonic()
+            status = now
+            since = time.monotonic()
         assert since < deadline
         time.sleep(0.01)
 
@@ -123,7 +125,8 @@ def slow_disk(tmp_path: Path) -> Iterator[SlowDisk]:
     if os.getuid() != 0 or not all(DISK_TOOLS) or not (THROTTLES / "blkio.throttle.write_bps_device").exists():
         pytest.skip("needs root, losetup, mkfs.ext4 and the cgroup blkio")
     losetup, make, mount = map(str, DISK_TOOLS)
-    image, directory = tmp_path / "disk", tmp_path / "slow"
+    image = tmp_path / "disk"
+    directory = tmp_path / "slow"
     with image.open("wb") as file:
         file.truncate(32 << 20)
     directory.mkdir()

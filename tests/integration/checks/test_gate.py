@@ -21,7 +21,8 @@ COMING_BACK = {forbidding.broken_configuration, forbidding.chain_without_interme
 
 @pytest.fixture(scope="module")
 def remedies(tmp_path_factory) -> list:
-    checks, found = {each.code: each for each in installed_checks()}, {}
+    checks = {each.code: each for each in installed_checks()}
+    found = {}
     for (code, _), cluster in broken_clusters(tmp_path_factory).items():
         for finding in run([checks[code]], cluster)[0].findings:
             for remedy in finding.remedies:

@@ -170,7 +170,9 @@ class Shell:
     """A directory of stubs, and a shell that finds no other programs."""
 
     def __init__(self, root: Path) -> None:
-        self.stubs, self.place, self.notes = root / "stubs", root / "place", root / "notes"
+        self.stubs = root / "stubs"
+        self.place = root / "place"
+        self.notes = root / "notes"
         self.stubs.mkdir()
         self.place.mkdir()
         for name in (*PROGRAMS, *UNEXPECTED):
@@ -212,7 +214,8 @@ def putting(text: str, end: int) -> Callable[[str], str]:
 
 def is_option(run: list[str], at: int) -> bool:
     """Tell whether a program takes a word for something else than a name."""
-    word, program = run[at], run[0]
+    word = run[at]
+    program = run[0]
     if "--" in run[:at] or run[at - 1] in TAKES_ANY_VALUE:
         return False
     if any('"$s/$p"' in script for script in run[:at]):
@@ -225,7 +228,8 @@ def test_no_name_runs_anything_and_each_arrives_whole(tmp_path: Path, tmp_path_f
     broken = broken_clusters(tmp_path_factory)
     expected = {check.code for check in installed_checks()} - WITHOUT_COMMANDS
     assert {code for code, _ in broken} == expected, "a check without any command"
-    shell, ways = Shell(tmp_path), ways_of(broken)
+    shell = Shell(tmp_path)
+    ways = ways_of(broken)
     usual = (remedy for (code, _), cluster in broken.items() for remedy in remedies_of(code, cluster))
     plain = [line for remedy in usual for line in remedy.lines]
     assert {run[0] for run in shell.paste("sh", plain)} >= set(PROGRAMS) - READ_FILES

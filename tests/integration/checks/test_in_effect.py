@@ -34,7 +34,8 @@ class Accounts:
     """New accounts, which every server loads."""
 
     def __init__(self, lab: Lab) -> None:
-        self.lab, self.clock = lab, count(int(time.time()) - 500)
+        self.lab = lab
+        self.clock = count(int(time.time()) - 500)
 
     def new(self, name: str) -> AccountKeys:
         return create_user_account(self.lab.keys.identity, name)
@@ -68,7 +69,8 @@ def test_imports_that_a_server_refuses(start: Callable[..., Lab], version: str) 
     accounts = Accounts(lab)
     reasons = ("no activation", "has expired", "revoked", "not list the key", "as a stream", "no export", "unknown")
     users = {words: accounts.new(f"user{number}") for number, words in enumerate(reasons)}
-    shop, stranger = accounts.new("shop"), accounts.new("stranger")
+    shop = accounts.new("shop")
+    stranger = accounts.new("stranger")
     private = {"subject": "private", "type": "service", "token_req": True}
     exports: list[Json] = [
         {"subject": "news.>", "type": "stream"},
@@ -120,7 +122,8 @@ def test_an_import_that_one_server_lacks(start: Callable[..., Lab]) -> None:
     """The JWT was copied into the resolvers' directories, and only two servers have restarted since."""
     lab = start(nodes=3, user_accounts=1)
     accounts = Accounts(lab)
-    shop, user = accounts.new("shop"), accounts.new("user")
+    shop = accounts.new("shop")
+    user = accounts.new("user")
     service = {"subject": "ask", "type": "service"}
     imports = [service | {"account": shop.key}]
     accounts.push(shop, exports=[service])

@@ -146,7 +146,8 @@ def test_lb004_fault(lab: Lab, tmp_path: Path) -> None:
 
 def test_lb003_and_lb004_fault_traffic_that_the_nodes_do_not_expect(lab: Lab, tmp_path: Path) -> None:
     """TLS and the PROXY protocol toward ports that have neither: the servers close such connections."""
-    nginx, proxy = page(lab), haproxy(lab)
+    nginx = page(lab)
+    proxy = haproxy(lab)
     client = f"127.0.0.1:{lab.nodes[0].client_port} check"
     for text, code, words in (
         (nginx.replace("http://symphony_ws", "https://symphony_ws"), "LB003", "uses TLS"),

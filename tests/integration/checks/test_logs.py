@@ -123,7 +123,8 @@ def test_lg004_fault_cluster_name(start_broken: StartBroken, tmp_path: Path) -> 
 
     # the same log as journald and Docker Compose hand it out, beside NATS alone
     lines = log(lab, "node1").read_text().splitlines()
-    journal, docker = tmp_path / "journal.json", tmp_path / "docker.txt"
+    journal = tmp_path / "journal.json"
+    docker = tmp_path / "docker.txt"
     journal.write_text("".join(journal_entry(line, "node1.example.com") for line in lines))
     docker.write_text("".join(f"symphony-1  | {line}\nnginx-1     | GET /\n" for line in lines))
     for given in (str(journal), f"node1={docker}"):

@@ -17,7 +17,8 @@ from symphony_doctor.lab.identity import sign_symphony, sign_user_account
 from tests.support.diagnosing import Doctor
 
 pytestmark = pytest.mark.cluster
-ORIGIN, VIEW = "KV_ext_prices", "KV_ext_view"
+ORIGIN = "KV_ext_prices"
+VIEW = "KV_ext_view"
 
 
 async def messages(lab: Lab, stream: str) -> int:
@@ -67,7 +68,8 @@ def test_js008_fault_the_origin_was_created_again(start: Callable[..., Lab]) -> 
 def test_ac011_fault_exports_and_imports_are_gone(start: Callable[..., Lab]) -> None:
     """Somebody signed the JWTs anew for other limits, and forgot what the accounts share."""
     lab = start(nodes=3)
-    identity, owner = lab.keys.identity, common.user(lab, "alice")
+    identity = lab.keys.identity
+    owner = common.user(lab, "alice")
 
     async def push(*jwts: str) -> None:
         async with lab.system_client() as system:

@@ -207,7 +207,9 @@ async def fill(lab: Lab) -> None:
 
 async def contents(lab: Lab) -> tuple[dict[str, Any], str]:
     """Return each stream's configuration and messages when all replicas are current, and a follower of ``led``."""
-    found, follower, until = {}, "", time.monotonic() + 60
+    found = {}
+    follower = ""
+    until = time.monotonic() + 60
     async with lab.client("alice") as client:
         for name in STREAMS:
             while True:

@@ -84,7 +84,8 @@ def test_lb008_fault(lab: Lab, tmp_path: Path, program: str, kind: str, lines: d
 )
 def test_lb008_near_miss_other_timeouts(lab: Lab, tmp_path: Path, program: str, lines: dict[str, str]) -> None:
     """Short timeouts that do not apply to an open WebSocket."""
-    proxy, cutting = Proxy(program, lab, tmp_path, **lines), Proxy("haproxy", lab, tmp_path, page="timeout client 1s")
+    proxy = Proxy(program, lab, tmp_path, **lines)
+    cutting = Proxy("haproxy", lab, tmp_path, page="timeout client 1s")
     assert proxy.findings("LB008") == []
     with cutting.running(), proxy.running(), connected(proxy, is_websocket=True) as client:
         outlast_two_cuts(cutting, client, is_websocket=True)
@@ -101,7 +102,8 @@ def test_lb008_near_miss_other_timeouts(lab: Lab, tmp_path: Path, program: str, 
     ],
 )
 def test_the_nodes_refuse_a_wrapper(lab: Lab, tmp_path: Path, program: str, code: str, place: str, words: str) -> None:
-    proxy, is_websocket = Proxy(program, lab, tmp_path, **{place: words}), code == "LB003"
+    proxy = Proxy(program, lab, tmp_path, **{place: words})
+    is_websocket = code == "LB003"
     (found,) = proxy.findings(code)
     assert "toward the nodes, which do not expect it" in found["title"]
     with proxy.running(), pytest.raises(ConnectionError):

@@ -47,7 +47,9 @@ def _proxied(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxied]:
 def proxied(_proxied: Proxied) -> Proxied:
     """A healthy cluster whose routes all pass through a proxy."""
     lab, proxy = _proxied
-    proxy.delay, proxy.stalls, proxy.refuses = 0.0, False, False
+    proxy.delay = 0.0
+    proxy.stalls = False
+    proxy.refuses = False
     asyncio.run(lab.wait_healthy())
     wait_for(lab, "complete and fast routes", lambda routes: len(routes) == 24 and not any(map(is_slow, routes)))
     return lab, proxy

@@ -63,7 +63,8 @@ def has_stalled(log: Path, line: str) -> bool:
 
 async def starve(lab: Lab, group: Path) -> None:
     """Take the processor time from a server that has work to do, until it has stalled for a while."""
-    server, log = lab.node_state("node2").process, lab.node("node2").directory / layout.NATS_LOG
+    server = lab.node_state("node2").process
+    log = lab.node("node2").directory / layout.NATS_LOG
     assert server is not None
     deadline = time.monotonic() + 120
     client = Client()
@@ -95,7 +96,8 @@ async def list_many_subjects(lab: Lab, group: Path) -> str:
         found = (await stream.stream_info("large")).cluster
         assert found is not None
         leader = str(found.leader)
-        server, log = lab.node_state(leader).process, lab.node(leader).directory / layout.NATS_LOG
+        server = lab.node_state(leader).process
+        log = lab.node(leader).directory / layout.NATS_LOG
         assert server is not None
         (group / "cgroup.procs").write_text(str(server.pid))
         while not has_stalled(log, "took too long"):

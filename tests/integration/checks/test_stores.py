@@ -29,7 +29,8 @@ from tests.support.program import PROGRAM
 
 pytestmark = pytest.mark.cluster
 
-MOUNT, UMOUNT = "/bin/mount", "/bin/umount"
+MOUNT = "/bin/mount"
+UMOUNT = "/bin/umount"
 
 
 def test_js015_fault_no_store_dir(start: Callable[..., Lab], tmp_path: Path) -> None:
@@ -37,7 +38,8 @@ def test_js015_fault_no_store_dir(start: Callable[..., Lab], tmp_path: Path) -> 
     lab = start(nodes=1)
     process = lab.node_state("node1").process
     assert process is not None
-    command, directory = process.command, lab.node("node1").directory
+    command = process.command
+    directory = lab.node("node1").directory
     asyncio.run(lab.stop_node("node1"))
     config = directory / layout.NATS_CONFIG
     layout.write_private(config, re.sub(r"(?m)^.*store_dir.*\n", "", config.read_text()))
@@ -225,7 +227,8 @@ needs_mounts = pytest.mark.skipif(os.getuid() != 0 or shutil.which("unshare") is
 def test_js021_fault_a_disk_that_was_mounted_by_hand(start: Callable[..., Lab], tmp_path: Path) -> None:
     """The cluster is healthy, and the next reboot takes the store of one node away."""
     lab = start(nodes=3)
-    storage, table = lab.node("node2").directory / layout.STORAGE, tmp_path / "fstab"
+    storage = lab.node("node2").directory / layout.STORAGE
+    table = tmp_path / "fstab"
     with tempfile.TemporaryDirectory(dir="/var/tmp") as disk:
         if not any(each.directory == "/" and each.source.startswith("/dev/") for each in mounts()):
             pytest.skip("needs a disk")
@@ -257,7 +260,8 @@ def test_js020_fault_servers_started_before_their_disks(
     """One server gets its replicas again from the others. After a power failure, all start with empty stores."""
     lab = start(nodes=3)
     asyncio.run(common.stop_all(lab, names))
-    table, storages = tmp_path / "fstab", {name: lab.node(name).directory / "storage" for name in names}
+    table = tmp_path / "fstab"
+    storages = {name: lab.node(name).directory / "storage" for name in names}
     for name, storage in storages.items():
         storage.rename(tmp_path / name)
         storage.mkdir()

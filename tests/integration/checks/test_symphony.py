@@ -136,7 +136,8 @@ def test_modes_are_read_over_ssh(exposed: Path, tmp_path: Path) -> None:
 
 def report_as(lab: Lab, *, version: str | None = None, advertised: str | None = None) -> None:
     state = lab.node_state("node2")
-    state.version, state.advertised = version, advertised
+    state.version = version
+    state.advertised = advertised
     lab.save()
 
 
@@ -228,7 +229,8 @@ def test_the_findings_survive_an_anonymous_bundle(lab: Lab, tmp_path: Path) -> N
 def test_sy004_fault_certificate_lacks_the_name(start: Callable[..., Lab]) -> None:
     """Symphony was set up as symphony.example.com, which its certificate lacks until it is reissued."""
     lab = start(nodes=1, tls=True, user_accounts=1)
-    node, keys = lab.nodes[0], lab.keys.identity
+    node = lab.nodes[0]
+    keys = lab.keys.identity
     claims = jwt_make.account_claims(keys.symphony.key, "symphony.example.com")
     token = jwt_make.encode(claims, keys.operator_seed, issued_at=int(time.time()))
     common.edit_symphony_config(lab, node.name, "identity.symphony.jwt", token)

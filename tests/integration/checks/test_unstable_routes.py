@@ -34,7 +34,8 @@ def cut(pid: int) -> None:
 def test_rt010_fault_connections_are_cut(start: Callable[..., Lab]) -> None:
     """Between two cuts all routes are up, and the cluster looks healthy."""
     lab = start(nodes=3)
-    server, log = lab.node_state("node2").process, lab.node("node2").directory / layout.NATS_LOG
+    server = lab.node_state("node2").process
+    log = lab.node("node2").directory / layout.NATS_LOG
     assert server is not None
 
     def losses() -> int:

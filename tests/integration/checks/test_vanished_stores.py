@@ -78,7 +78,8 @@ async def write_and_count(lab: Lab) -> tuple[list[int], int]:
 
 def test_dl008_fault_two_of_three_stores_are_deleted(lab: Lab) -> None:
     """The gate refuses a plain restart, `fix` copies the intact store, and no undo empties the stores again."""
-    doctor, service = Repairer(lab), ("--service", lab_service(lab.root))
+    doctor = Repairer(lab)
+    service = ("--service", lab_service(lab.root))
     asyncio.run(fill(lab))
     shutil.rmtree(storage(lab, "node2") / "jetstream")
     shutil.rmtree(storage(lab, "node3"))

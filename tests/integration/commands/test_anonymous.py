@@ -80,7 +80,8 @@ def arguments(lab: Lab) -> list[str]:
 
 def test_no_file_of_the_bundle_has_a_name(lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    clear, path = tmp_path / "clear.tar.gz", tmp_path / "bundle.tar.gz"
+    clear = tmp_path / "clear.tar.gz"
+    path = tmp_path / "bundle.tar.gz"
     collect(clear, *arguments(lab))
     collect(path, "--anonymize", *arguments(lab))
     assert set(found(clear)) == {each.lower() for each in NAMES} - MASKED, "the names are there to be found"

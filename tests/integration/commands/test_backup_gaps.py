@@ -27,7 +27,9 @@ async def put(lab, *keys):
 @pytest.mark.parametrize("version", [MIDDLE, NEWEST])
 def test_a_key_that_cannot_be_read_makes_the_backup_incomplete(version, start, tmp_path, monkeypatch):
     lab = start(1, server_of(version), user_accounts=1)
-    complete, as_entry, attempts = stream_copy.complete, live_messages._as_entry, count(1)
+    complete = stream_copy.complete
+    as_entry = live_messages._as_entry
+    attempts = count(1)
 
     async def after_writes(client, draft, before, after, advance):
         if before.name == "KV_cfg":
@@ -52,7 +54,8 @@ def test_a_key_that_cannot_be_read_makes_the_backup_incomplete(version, start, t
 @pytest.mark.parametrize("version", [MIDDLE, NEWEST])
 @pytest.mark.parametrize("lost", [0, 2])
 def test_an_earlier_backup_is_compared_with_the_counts_of_the_cluster(version, lost, start, tmp_path):
-    lab, directory = start(1, server_of(version), user_accounts=1), tmp_path / "backups"
+    lab = start(1, server_of(version), user_accounts=1)
+    directory = tmp_path / "backups"
     options = save_words(lab, directory, "--temporary-keys", "--yes")[2:]
     asyncio.run(put(lab, "a", "b", "c", "a", "b"))
     assert call("backup", "save", *options).returncode == 0

@@ -21,7 +21,8 @@ from tests.untidy import reading
 
 pytestmark = pytest.mark.cluster
 
-TEMPORARY, LASTING = ("--temporary-keys", "--yes"), ("--lasting-keys", "--yes")
+TEMPORARY = ("--temporary-keys", "--yes")
+LASTING = ("--lasting-keys", "--yes")
 SERVICE = [{"name": "work", "subject": "work", "type": "service"}]
 
 
@@ -43,7 +44,8 @@ async def lose_everything(lab):
 
 
 def test_a_lasting_key_is_added_once_and_can_be_removed(start, tmp_path):
-    lab, directory = start(nodes=3, user_accounts=1), tmp_path / "backups"
+    lab = start(nodes=3, user_accounts=1)
+    directory = tmp_path / "backups"
     where = save_words(lab, directory)[3:]
 
     async def succeeds(verb, *more):
@@ -96,7 +98,8 @@ def test_a_lasting_key_is_added_once_and_can_be_removed(start, tmp_path):
 
 @pytest.mark.parametrize("version", [NEWEST, OLDEST])
 def test_an_unchanged_account_gets_no_key(version, start, tmp_path):
-    lab, directory = start(nodes=3, user_accounts=1, server=server_of(version)), tmp_path / "backups"
+    lab = start(nodes=3, user_accounts=1, server=server_of(version))
+    directory = tmp_path / "backups"
     reader = {"stream_name": "orders", "config": {"durable_name": "reader", "ack_policy": "explicit"}}
 
     async def pushes():
@@ -137,7 +140,9 @@ def test_an_unchanged_account_gets_no_key(version, start, tmp_path):
 
 @pytest.mark.parametrize(("options", "drops_key"), [(TEMPORARY, False), (TEMPORARY, True), (LASTING, True)])
 def test_a_revocation_during_a_backup_stays_in_force(options, drops_key, start, tmp_path, monkeypatch):
-    lab, directory, save_stream = start(nodes=1, user_accounts=1), tmp_path / "backups", saving.save_stream
+    lab = start(nodes=1, user_accounts=1)
+    directory = tmp_path / "backups"
+    save_stream = saving.save_stream
     user = nkey.public_of_seed(next(iter(nkey.seeds_of(lab.credentials_of("alice").read_text(), nkey.Kind.USER))))
     revoked = {}
 
@@ -164,8 +169,10 @@ def test_a_revocation_during_a_backup_stays_in_force(options, drops_key, start, 
 
 
 def test_a_saved_jwt_that_only_seems_newer_undoes_no_revocation(start, tmp_path):
-    lab, directory = start(nodes=1, user_accounts=1), tmp_path / "backups"
-    claims, user = claims_of(decode(lab.keys.users[0].jwt)), nkey.public_of_seed(nkey.create_seed(nkey.Kind.USER))
+    lab = start(nodes=1, user_accounts=1)
+    directory = tmp_path / "backups"
+    claims = claims_of(decode(lab.keys.users[0].jwt))
+    user = nkey.public_of_seed(nkey.create_seed(nkey.Kind.USER))
 
     async def push(ahead):
         jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=int(time.time()) + ahead)

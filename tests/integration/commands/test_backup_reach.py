@@ -175,7 +175,8 @@ def test_an_account_is_saved_within_its_limits_or_the_reason_is_given(start, tmp
 
 
 def test_a_trial_stream_of_an_interrupted_restore_is_only_a_warning(start, tmp_path):
-    lab, name = start(nodes=1, user_accounts=1), "symphony-doctor-trial-0123456789ab"
+    lab = start(nodes=1, user_accounts=1)
+    name = "symphony-doctor-trial-0123456789ab"
 
     async def scenario():
         async with lab.client("alice") as client:

@@ -71,7 +71,8 @@ def save(lab: Lab, directory: Path, *more: str) -> Done:
 
 
 def test_only_unchanged_streams_are_linked(start: Callable[..., Lab], tmp_path: Path) -> None:
-    lab, directory = start(nodes=1, user_accounts=1), tmp_path / "backups"
+    lab = start(nodes=1, user_accounts=1)
+    directory = tmp_path / "backups"
 
     async def create(client: Client) -> None:
         await asyncio.gather(*(fill(client, each) for each in CHANGED))
@@ -112,7 +113,8 @@ def test_only_unchanged_streams_are_linked(start: Callable[..., Lab], tmp_path: 
 def test_missing_access_makes_it_incomplete_and_secrets_are_encrypted(
     start: Callable[..., Lab], tmp_path: Path
 ) -> None:
-    lab, directory = start(nodes=1, user_accounts=1), tmp_path / "backups"
+    lab = start(nodes=1, user_accounts=1)
+    directory = tmp_path / "backups"
     keys = asyncio.run(signing_keys(lab))
     planned = save(lab, directory, "--dry-run")
     assert (planned.status, directory.exists()) == (1, False)
@@ -148,7 +150,8 @@ def test_missing_access_makes_it_incomplete_and_secrets_are_encrypted(
 def test_a_full_disk_and_a_closed_stream(
     start: Callable[..., Lab], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lab, directory = start(nodes=1, user_accounts=1), tmp_path / "backups"
+    lab = start(nodes=1, user_accounts=1)
+    directory = tmp_path / "backups"
     with monkeypatch.context() as patch:
         patch.setattr("symphony_doctor.workflows.backup.save.usable_space", lambda _: 1000)
         refused = call(*save_words(lab, directory, *KEYS))
@@ -162,7 +165,9 @@ def test_a_full_disk_and_a_closed_stream(
 
 @pytest.mark.quick
 def test_the_commands_of_the_page(start: Callable[..., Lab], tmp_path: Path, documented: Documented) -> None:
-    lab, directory, passphrase = start(nodes=1, user_accounts=1), tmp_path / "backups", tmp_path / "passphrase"
+    lab = start(nodes=1, user_accounts=1)
+    directory = tmp_path / "backups"
+    passphrase = tmp_path / "passphrase"
     passphrase.write_text("four words are enough\n")
     names = {"/var/backups/symphony": directory, "/root/backup-passphrase": passphrase, "--ssh": ""}
     documented.run("backup save", tmp_path, names=names, more=[*save_words(lab, directory)[3:], "--yes"])
@@ -248,7 +253,9 @@ def test_memory_streams_of_an_old_server_are_read_and_replayed(start: Callable[.
 
 def test_the_loss_of_the_leader_during_a_snapshot(start: Callable[..., Lab], tmp_path: Path) -> None:
     """A replicated stream comes from its new leader. A single copy on the lost node makes the backup incomplete."""
-    lab, directory, count = start(nodes=3, user_accounts=1), tmp_path / "backups", 200
+    lab = start(nodes=3, user_accounts=1)
+    directory = tmp_path / "backups"
+    count = 200
 
     async def create(client: Client) -> str:
         await ask(client, "STREAM.CREATE.big", {"name": "big", "subjects": ["big.>"], "num_replicas": 3})

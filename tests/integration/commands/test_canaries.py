@@ -29,7 +29,9 @@ class Planted:
     """A cluster with canaries everywhere, and what gives the doctor all of it."""
 
     def __init__(self, lab: Lab, canaries: Canaries, more: list[str], environment: dict[str, str]) -> None:
-        self.lab, self.canaries, self.environment = lab, canaries, environment
+        self.lab = lab
+        self.canaries = canaries
+        self.environment = environment
         nodes = [argument for node in lab.nodes for argument in ("--node", str(node.directory))]
         self.arguments = [*nodes, "--creds", str(lab.system_credentials), *more]
 

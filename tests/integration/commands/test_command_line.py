@@ -159,7 +159,8 @@ def test_status_4_checks_that_cannot_be_loaded(origin: Path, tmp_path: Path) -> 
 
 def test_only_what_is_new_since_a_baseline(broken: Path, origin: Path, tmp_path: Path) -> None:
     """What the baseline has changes no status and is still told; against a healthy one everything is new."""
-    healthy, ill = tmp_path / "healthy.json", tmp_path / "ill.json"
+    healthy = tmp_path / "healthy.json"
+    ill = tmp_path / "ill.json"
     assert offline(origin, "--format", "json", "--output", healthy).status == 0
     assert offline(broken, "--format", "json", "--output", ill).status == 1
     again = offline(broken, "--baseline", ill)
@@ -392,7 +393,8 @@ def test_checks_list_and_explain() -> None:
     listed = doctor("checks", "list")
     assert listed.status == 0
     assert re.search(r"RT002\s+route-missing\s+warning", listed.out)
-    by_code, by_name = doctor("checks", "explain", "RT002"), doctor("checks", "explain", "route-missing")
+    by_code = doctor("checks", "explain", "RT002")
+    by_name = doctor("checks", "explain", "route-missing")
     assert by_code.out == by_name.out
     assert "By hand:" in by_code.out
     unknown = doctor("checks", "explain", "RT02")

@@ -39,11 +39,14 @@ async def request(lab, subject, body=None):
 
 def prepare(lab):
     """Give every command something to do, and return their command lines. Each has its own journal."""
-    root, places = lab.root, [str(node.directory) for node in lab.nodes]
+    root = lab.root
+    places = [str(node.directory) for node in lab.nodes]
     (root / "passphrase").write_text("a passphrase of a test")
-    nodes, secret = [f"--node={each}" for each in places], f"--passphrase-file={root}/passphrase"
+    nodes = [f"--node={each}" for each in places]
+    secret = f"--passphrase-file={root}/passphrase"
     login = [f"--creds={lab.system_credentials}", "--timeout=30s"]
-    access, service = [*nodes, *login], f"--service=echo {{action}} {{node}} >> {root}/services; false"
+    access = [*nodes, *login]
+    service = f"--service=echo {{action}} {{node}} >> {root}/services; false"
 
     asyncio.run(request(lab, "STREAM.CREATE.LOST", {"name": "LOST", "num_replicas": 3}))
     saved = doctor("backup", "save", root / "saved", *access, secret, f"--journal={root}/backup save")
@@ -106,10 +109,12 @@ def at_its_prompt(command):
 
 def test_no_command_changes_anything_without_the_lock_a_yes_and_the_cluster_of_its_plan(start):
     lab = start(nodes=4, user_accounts=0)
-    commands, wrong = prepare(lab), []
+    commands = prepare(lab)
+    wrong = []
 
     def judge(name, situation, run):
-        at, before = SITUATIONS.index(situation), state(lab)
+        at = SITUATIONS.index(situation)
+        before = state(lab)
         if STATUSES[name][at] is None:
             return
         status, output = run()

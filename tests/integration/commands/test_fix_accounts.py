@@ -67,7 +67,8 @@ def logs_in(lab: Lab, node: str, account: str = "alice") -> bool:
 
 async def writes_reach(lab: Lab, node: str) -> None:
     """Write through a node, and wait until its own replica has the message."""
-    bucket, key = buckets.EXTENSION_BUCKETS[0], common.user(lab, "alice").key
+    bucket = buckets.EXTENSION_BUCKETS[0]
+    key = common.user(lab, "alice").key
     async with lab.client("alice", node) as client, lab.system_client() as system:
         await buckets.put(client, f"$KV.{bucket}.proof", b"x", within=20.0)
         last = (await buckets.request(client, f"STREAM.INFO.KV_{bucket}"))["state"]["last_seq"]
@@ -80,7 +81,8 @@ async def writes_reach(lab: Lab, node: str) -> None:
 
 
 def test_a_damaged_jwt_is_copied_without_a_key_or_a_restart(lab: Lab) -> None:
-    owner, pid = common.user(lab, "alice"), lab.node("node2").pid
+    owner = common.user(lab, "alice")
+    pid = lab.node("node2").pid
     path = common.jwt_file(lab, "node2", owner.key)
     if os.geteuid() == 0:
         for each in path.parent.iterdir():

@@ -93,7 +93,8 @@ def test_a_user_made_of_the_nodes_own_seed_repairs_and_leaves_no_trace(start: Ca
 
 def test_a_made_user_can_do_nothing_but_what_its_step_needs(start: Callable[..., Lab]) -> None:
     lab = start()
-    key, stream = lab.keys.identity.symphony.key, "KV_symphony_roles"
+    key = lab.keys.identity.symphony.key
+    stream = "KV_symphony_roles"
     request = Request(
         directories=tuple(NodeDirectory(node.directory) for node in lab.nodes),
         credentials=creds_file(lab.system_credentials),
@@ -124,7 +125,8 @@ def signing_keys(lab: Lab, account: str) -> tuple[str, ...]:
 
 
 def test_many_streams_are_scaled_in_two_runs_where_the_first_is_interrupted(start: Callable[..., Lab]) -> None:
-    lab, names = start(), [f"KV_ext_small_{number}" for number in range(30)]
+    lab = start()
+    names = [f"KV_ext_small_{number}" for number in range(30)]
 
     async def create() -> None:
         async with lab.client("alice") as client:

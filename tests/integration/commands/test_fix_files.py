@@ -59,7 +59,8 @@ def test_killed_at_any_step_of_replacing_a_file(tmp_path: Path) -> None:
     new = old.replace(b"realms/other", b"realms/symphony")
     mode = path.stat().st_mode
     seen: list[bool] = []
-    at, status_of_run = 0, -9
+    at = 0
+    status_of_run = -9
     with Killer(*arguments(folders)) as killer:
         while status_of_run == -9:
             journal = tmp_path / f"journal{at}"
@@ -188,7 +189,9 @@ def test_a_repair_that_fails_says_so_by_its_status_and_leaves_nothing(
 def test_what_a_killed_repair_left_is_named_and_removed(tmp_path: Path) -> None:
     folders = written(tmp_path)
     # what comes first makes the journal and looks at the nodes
-    left, at, journal = "", 14, tmp_path
+    left = ""
+    at = 14
+    journal = tmp_path
     with Killer(*arguments(folders)) as killer:
         while not left:
             journal = tmp_path / f"journal{at}"

@@ -158,7 +158,9 @@ def test_killed_at_any_step_of_an_action_on_a_stream(start: Callable[..., Lab], 
     doctor = Repairer(lab)
     update_stream(lab, "symphony", STREAM, num_replicas=1)
     before = stream_config(lab, "symphony", STREAM)
-    states, at, status = set(), 0, -9
+    states = set()
+    at = 0
+    status = -9
     with Killer("fix", *doctor.arguments("both"), "--select", "JS001", "--yes") as killer:
         while status == -9:
             journal = lab.root / f"journal{at}"

@@ -50,7 +50,8 @@ def test_a_restart_heals(fault: str, restartable: Restartable) -> None:
 def test_a_repair_without_its_restart_is_not_called_healthy(restartable: Restartable) -> None:
     """Only the file shows this fault, so its check passes while the server still runs with the old one."""
     lab, service = restartable("config-drift")
-    doctor, before = Repairer(lab), lab.node("node2").pid
+    doctor = Repairer(lab)
+    before = lab.node("node2").pid
 
     written = doctor.fix("--yes")
     assert written.returncode == 0, written.stderr + written.stdout

@@ -40,7 +40,9 @@ class Doctor:
     """The keys of the doctor in one account, through another server than that of the writer."""
 
     def __init__(self, lab, system, account):
-        self.system, self.account, self.keys = JetStream(system), account, []
+        self.system = JetStream(system)
+        self.account = account
+        self.keys = []
         seed = f'"{lab.keys.identity.operator_seed}"'
         self.logins = AccountLogins({}, seed, makes_keys=True, note=lambda _, key: self.keys.append(key))
 
@@ -115,7 +117,8 @@ def test_an_update_that_starts_from_the_outdated_jwt_loses_nothing(lab, monkeypa
 
 @pytest.mark.parametrize("in_background", [False, True])
 def test_an_update_that_a_server_forwards_late_is_carried_over(lab, in_background, monkeypatch):
-    late, receive = [], UpdateWatch.receive
+    late = []
+    receive = UpdateWatch.receive
 
     async def held_back(watch, message):
         late.append((watch, message))

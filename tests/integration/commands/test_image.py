@@ -33,7 +33,8 @@ def test_the_image_diagnoses_a_cluster_without_privileges(
     servers = ",".join(node.client_url for node in lab.nodes)
     # the path of a socket is short
     with daemon(tmp_path_factory.mktemp("image") / "daemon", "--bridge=none") as docker:
-        names, image = {"dist": Path(RELEASE).resolve(), "nats://node1:4222": servers}, f"symphony-doctor:{__version__}"
+        names = {"dist": Path(RELEASE).resolve(), "nats://node1:4222": servers}
+        image = f"symphony-doctor:{__version__}"
         documented.run("docker build", tmp_path, names=names, environment=docker.environment)
         assert "3 nodes" in documented.run("docker run", tmp_path, names=names, environment=docker.environment).out
         least = ("--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges", "--network=host")

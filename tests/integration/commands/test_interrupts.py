@@ -33,7 +33,8 @@ def terminal(
 
 def interrupt(shown: Terminal) -> None:
     """Press Ctrl-C; it ends in one line, and nothing of it is left."""
-    session, before = shown.process, shown.settings
+    session = shown.process
+    before = shown.settings
     shown.press(b"\x03")
     status = shown.end(HUNG)
     assert status == 130, shown.text

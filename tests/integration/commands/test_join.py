@@ -95,7 +95,8 @@ def test_a_rehearsal_names_the_accounts_that_stop_the_join(start: Callable[..., 
     lab = start(nodes=1)
     places = [lab.nodes[0].directory, lab.root / "node2", lab.root / "node3"]
     rehearse: tuple[str | Path, ...] = ("join", *places, "--creds", lab.system_credentials, "--dry-run")
-    refused, planned = doctor(*rehearse), doctor(*rehearse, "--temporary-keys")
+    refused = doctor(*rehearse)
+    planned = doctor(*rehearse, "--temporary-keys")
     assert (refused.status, "No credentials for" in refused.out) == (1, True), refused.err
     assert (planned.status, "No credentials for" in planned.out) == (0, False), planned.err
     assert not places[1].exists()
@@ -186,7 +187,8 @@ def test_a_node_that_was_just_added_can_be_taken_back(tmp_path: Path, version: s
                 await _start_node4(one)
             if state == "is a peer that is down":
                 await one.lab.stop_node("node4")
-            asked, is_peer = tmp_path / "asked", tmp_path / "is-peer"
+            asked = tmp_path / "asked"
+            is_peer = tmp_path / "is-peer"
             waits = f"touch {asked}; until [ -e {is_peer} ]; do sleep 0.1; done" if state == "becomes a peer" else ""
             options = ("--undo", "--yes", "--service", lab_service(one.lab.root, waits))
             undoing = asyncio.create_task(asyncio.to_thread(one.join, *_FOUR, options=options))

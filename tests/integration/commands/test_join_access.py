@@ -24,8 +24,10 @@ NODES = ("node1", "node2", "node3")
 
 def test_each_source_of_credentials_reaches_the_primary(start: Callable[..., Lab], tmp_path: Path) -> None:
     lab = start(nodes=1)
-    system, places = str(lab.system_credentials), [lab.root / each for each in NODES]
-    context, inventory = tmp_path / "nats" / "context" / "admin.json", tmp_path / "inventory.toml"
+    system = str(lab.system_credentials)
+    places = [lab.root / each for each in NODES]
+    context = tmp_path / "nats" / "context" / "admin.json"
+    inventory = tmp_path / "inventory.toml"
     context.parent.mkdir(parents=True)
     context.write_text(json.dumps({"url": lab.urls()[0], "creds": system}))
     tables = "".join(f'[profiles.new.nodes.{each.name}]\ndir = "{each}"\n' for each in places)
@@ -61,7 +63,8 @@ def test_fix_removes_the_keys_of_a_killed_join(start: Callable[..., Lab]) -> Non
 
 def test_the_offered_join_gets_its_access_from_the_seed_of_the_operator(start: Callable[..., Lab]) -> None:
     lab = start(nodes=1, detached=True)
-    pid, places = lab.nodes[0].pid, [lab.root / each for each in NODES]
+    pid = lab.nodes[0].pid
+    places = [lab.root / each for each in NODES]
     refused = doctor("join", *places, "--service", lab_service(lab.root), "--journal", lab.root / "journal")
     _, *offered = shlex.split(refused.err.splitlines()[-1])
     assert (refused.status, offered[-3:], lab.nodes[0].pid) == (2, ["--system-key", "--temporary-keys", "--yes"], pid)

@@ -24,7 +24,8 @@ def refusal(lab: Lab, *others: Path, options: tuple[str, ...] = ()) -> str:
     def state() -> object:
         return [path.read_bytes() for each in directories for path in sorted(each.glob("*.config"))]
 
-    before, pid = state(), lab.nodes[0].pid
+    before = state()
+    pid = lab.nodes[0].pid
     done = Instance(lab).join(*map(str, directories), options=("--yes", *options))
     assert done.returncode != 0, done.stdout
     assert "Stopping" not in done.stdout
@@ -36,7 +37,8 @@ def refusal(lab: Lab, *others: Path, options: tuple[str, ...] = ()) -> str:
 def test_a_primary_that_could_not_come_back_keeps_running(start: Callable[..., Lab], fault: str) -> None:
     """Its server has loaded a good certificate, and the file has changed since."""
     lab = start(nodes=1, tls=True)
-    primary, new = lab.nodes[0].directory, [lab.root / "node2", lab.root / "node3"]
+    primary = lab.nodes[0].directory
+    new = [lab.root / "node2", lab.root / "node3"]
     for each in new:
         each.mkdir()
         certificates.write_certificate(lab.root, each.name)
@@ -55,8 +57,10 @@ def test_a_primary_that_could_not_come_back_keeps_running(start: Callable[..., L
 
 
 def test_a_node_is_not_taken_from_a_cluster_that_needs_it(start: Callable[..., Lab]) -> None:
-    lab, other = start(nodes=1), start(nodes=3)
-    taken, new = other.node("node2"), lab.root / "node4"
+    lab = start(nodes=1)
+    other = start(nodes=3)
+    taken = other.node("node2")
+    new = lab.root / "node4"
     planned = Instance(lab).join("node1", str(taken.directory), "node4", options=("--dry-run",))
     assert planned.returncode == 0, planned.stderr
     asyncio.run(other.stop_node("node1"))

@@ -59,7 +59,8 @@ def logins(seed: str, noted: list[str]) -> AccountLogins:
 
 def test_a_temporary_key_keeps_the_claims_of_the_newest_jwt(start: Callable[..., Lab]) -> None:
     lab = start()
-    alice, noted = common.user(lab, None), list[str]()
+    alice = common.user(lab, None)
+    noted = list[str]()
     newest = untidy(lab, alice.jwt)
     layout.write_private(common.jwt_file(lab, "node3", alice.key), newest)
     wanted = claims_of(decode(newest))["nats"]
@@ -100,10 +101,8 @@ def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]
         nodes = tuple(NodeDirectory(node.directory) for node in lab.nodes)
         request = Request(nodes, (), creds_file(lab.system_credentials))
         cluster = await observe(request, new_secrets())
-        repair_access, journal = (
-            repair_access_of(request, RepairOptions(), cluster),
-            Journal(lab.root / "journal", lambda _: ()),
-        )
+        repair_access = repair_access_of(request, RepairOptions(), cluster)
+        journal = Journal(lab.root / "journal", lambda _: ())
         journal.prepare()
         keys = TemporaryKeys(replace(repair_access, makes_keys=True), journal, pytest.fail, 5)
         async with keys.clients(cluster) as clients, clients.client(Access(alice.key, ("a",))):
@@ -130,6 +129,7 @@ def test_the_system_key_keeps_a_newer_jwt_of_a_node_that_was_not_read(start: Cal
         await key.push(await key.accepting())
         return nkey.public_of_seed(key.seed or "")
 
-    public, wanted = asyncio.run(run()), claims_of(decode(newest))["nats"]
+    public = asyncio.run(run())
+    wanted = claims_of(decode(newest))["nats"]
     for claims in held_claims(lab, account.key):
         assert claims == wanted | {"signing_keys": [*wanted["signing_keys"], public], "tags": claims["tags"]}

@@ -63,7 +63,8 @@ def test_the_commands_for_a_lab_with_tls(documented: Documented, tmp_path: Path)
 
 def test_a_directory_that_cannot_be_had(tmp_path: Path) -> None:
     """No permission, or a file in the way: said in a sentence, and what is there stays."""
-    locked, file = tmp_path / "locked", tmp_path / "file"
+    locked = tmp_path / "locked"
+    file = tmp_path / "file"
     locked.mkdir(mode=0o500)
     file.write_text("mine")
     for root, words in (

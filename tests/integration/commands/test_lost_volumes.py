@@ -88,7 +88,8 @@ def writing(site: Installation) -> Iterator[set[str]]:
     ended = Event()
 
     async def write() -> None:
-        numbers, nodes = count(), cycle(PODS)
+        numbers = count()
+        nodes = cycle(PODS)
         while not ended.is_set():
             with contextlib.suppress(*UNAVAILABLE):
                 async with connected(site, "alice", next(nodes)) as client:
@@ -192,7 +193,8 @@ def lose_volume(site: Installation) -> None:
 def surviving(site: Installation) -> Iterator[None]:
     """Let clients write during the block. Then require all their keys on three equal replicas, also after restarts."""
     wait(lambda: is_whole(site), "a healthy cluster")
-    streams, keys = asyncio.run(replicas_of(site))[0].keys(), asyncio.run(keys_of(site))
+    streams = asyncio.run(replicas_of(site))[0].keys()
+    keys = asyncio.run(keys_of(site))
     with writing(site) as acknowledged:
         wait(lambda: bool(acknowledged), "a write")
         yield
@@ -273,7 +275,8 @@ def test_containers_that_are_given_by_name_are_rebuilt(install: Install, tmp_pat
 
 def test_an_emptied_file_is_rebuilt_with_the_paths_of_the_container(install: Install, tmp_path: Path) -> None:
     with install(tmp_path, WIZARD).running() as site, surviving(site):
-        config, store = site.volume(LOST) / "nats.config", site.volume(LOST) / "storage/jetstream"
+        config = site.volume(LOST) / "nats.config"
+        store = site.volume(LOST) / "storage/jetstream"
         inode = store.stat().st_ino
         config.write_text("")
 

@@ -39,7 +39,8 @@ def test_progress_is_a_line_a_node_and_is_gone_when_the_report_is_there(tmp_path
 
 @pytest.mark.cluster
 def test_servers_are_shown_before_the_diagnosis_is_complete(start: Callable[..., Lab]) -> None:
-    lab, answer = start(nodes=1), threading.Event()
+    lab = start(nodes=1)
+    answer = threading.Event()
     with listening(silent_until(answer)) as port:
         servers = f"{lab.nodes[0].client_url},127.0.0.1:{port},127.0.0.1:1"
         command = (PROGRAM, "run", "--server", servers, "--creds", lab.system_credentials, "--timeout", "50s", "-q")

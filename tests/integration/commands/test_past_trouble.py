@@ -68,7 +68,8 @@ def test_an_outage_that_is_over_is_reported(start: Callable[..., Lab], tmp_path:
 
 
 def test_a_bundle_has_the_profiles_of_each_server(start: Callable[..., Lab], tmp_path: Path) -> None:
-    lab, bundle = start(user_accounts=1), tmp_path / "bundle.tar.gz"
+    lab = start(user_accounts=1)
+    bundle = tmp_path / "bundle.tar.gz"
     access = [*Doctor(lab).arguments("both"), "--timeout", "30s", "--samples", "1"]
     assert doctor("bundle", "collect", *access, "--profiles", "--output", bundle).status == 0
     with tarfile.open(bundle) as archive:
@@ -82,7 +83,8 @@ def test_a_bundle_has_the_profiles_of_each_server(start: Callable[..., Lab], tmp
 
 
 def test_only_a_stalled_server_gets_a_profile_unasked(start: Callable[..., Lab], tmp_path: Path) -> None:
-    lab, bundle = start(nodes=1, user_accounts=0), tmp_path / "bundle.tar.gz"
+    lab = start(nodes=1, user_accounts=0)
+    bundle = tmp_path / "bundle.tar.gz"
     host, _, port = lab.urls()[0].removeprefix("nats://").partition(":")
 
     def answer(server: socket.socket, client: socket.socket) -> None:
@@ -109,7 +111,8 @@ def test_only_a_stalled_server_gets_a_profile_unasked(start: Callable[..., Lab],
 
 
 def test_a_watched_cluster_is_captured_when_a_node_dies(start: Callable[..., Lab], tmp_path: Path) -> None:
-    lab, folder = start(user_accounts=0), tmp_path / "captures"
+    lab = start(user_accounts=0)
+    folder = tmp_path / "captures"
     command = [PROGRAM, "run", *Doctor(lab).arguments("both"), "--watch", "--every", "1s", "--capture", folder]
     with subprocess.Popen([*command, "--select", "QU"], stdout=subprocess.PIPE, text=True) as process:
         (hung := threading.Timer(300, process.kill)).start()

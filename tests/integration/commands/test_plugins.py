@@ -92,7 +92,8 @@ def live(lab: Lab) -> Run:
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the directory that the template was installed to, as a package with an entry point."""
-    source, target = tmp_path_factory.mktemp("acme"), tmp_path_factory.mktemp("site")
+    source = tmp_path_factory.mktemp("acme")
+    target = tmp_path_factory.mktemp("site")
     for name in ("acme_rules.py", "pyproject.toml"):
         (source / name).write_text(template(name))
     subprocess.run(

@@ -26,7 +26,8 @@ CONFIG = {"name": "DATA", "subjects": ["data"], "storage": "file", "num_replicas
 @pytest.mark.parametrize("has_tiers", [False, True])
 def test_the_limit_that_is_named_is_enough(start: Callable[..., Lab], version: str, *, has_tiers: bool) -> None:
     lab = start(3, server_of(version))
-    key, pushes = lab.add_account("tenant"), iter(range(1, 9))
+    key = lab.add_account("tenant")
+    pushes = iter(range(1, 9))
 
     async def limit(size: int) -> None:
         limits = JetStreamLimits(disk_storage=size, streams=-1, consumer=-1)

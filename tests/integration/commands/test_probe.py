@@ -91,7 +91,8 @@ def test_every_format_of_run(lab: Lab, name: str) -> None:
 
 def test_an_api_key_and_one_address_reach_all_nodes(lab: Lab, documented: Documented, tmp_path: Path) -> None:
     key = asyncio.run(add_tenant(lab, "strict", limits(max_bytes_required=True, disk_max_stream_bytes=4096)))
-    url, more = lab.nodes[0].client_url, ("--json", "--timeout", "60s")
+    url = lab.nodes[0].client_url
+    more = ("--json", "--timeout", "60s")
     names = {"nats://node1:4222": url, "api-key.creds": key}
     assert statuses(documented.run("probe --server", tmp_path, names=names, more=more)) == PASSED
     done = doctor("probe", "-s", url, "--creds", lab.system_credentials, "--creds", key, *more)
@@ -205,7 +206,8 @@ def test_an_interrupt_during_the_creation_removes_the_bucket(lab: Lab) -> None:
             channel = Channel(public_address(held.url), Tls().context())
             await channel.open(Deadline.after(60))
             await channel.log_in(user, Deadline.after(60), headers=True, no_responders=True)
-            client, bucket = Client(channel, user, 60), Bucket(new_name(), 3)
+            client = Client(channel, user, 60)
+            bucket = Bucket(new_name(), 3)
             await client.start()
             creating = asyncio.create_task(bucket.create(client))
             await asyncio.wait_for(held.reached.wait(), 60)

@@ -210,7 +210,8 @@ def test_a_huge_document_is_not_read(provider: Provider, tmp_path: Path) -> None
 def test_a_name_without_an_address_is_not_a_finding(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: str, *, is_asked: bool
 ) -> None:
-    asked, resolve = [], socket.getaddrinfo
+    asked = []
+    resolve = socket.getaddrinfo
 
     def loopback_only(name: str, *arguments: Any, **options: Any) -> object:
         asked.append(name)
@@ -243,7 +244,9 @@ server.listen(0, '127.0.0.1', () => {
 @pytest.mark.thorough
 def test_a_real_provider_before_and_after_the_remedy(tmp_path: Path) -> None:
     """With its defaults, oidc-provider has neither profile nor email. OIDC_PROVIDER may name a folder that has it."""
-    folder, node, npm = Path(os.environ.get("OIDC_PROVIDER", tmp_path)), shutil.which("node"), shutil.which("npm")
+    folder = Path(os.environ.get("OIDC_PROVIDER", tmp_path))
+    node = shutil.which("node")
+    npm = shutil.which("npm")
     if node is None or npm is None:
         pytest.skip("needs node and npm")
     install = [npm, "install", "--ignore-scripts", "--no-audit", "--prefix", str(folder), "oidc-provider@9"]

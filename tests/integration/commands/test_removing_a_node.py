@@ -68,7 +68,8 @@ def four(start: Callable[..., Lab]) -> Iterator[Lab]:
 
 @pytest.mark.quick
 def test_a_node_with_a_single_copy_is_removed(four: Lab, documented: Documented, tmp_path: Path) -> None:
-    name, options = asyncio.run(_single_copy(four)), _options(four)
+    name = asyncio.run(_single_copy(four))
+    options = _options(four)
     names = {"node5": name, "--ssh": ""}
     config = (four.node(name).directory / layout.NATS_CONFIG).read_bytes()
     assert call("remove-node", "node9", *options).status == 2

@@ -141,7 +141,8 @@ async def _switch_off(site: Instance, name: str) -> None:
 @pytest.mark.parametrize("new", ["node4", "node3"])
 def test_a_new_machine_takes_the_place_of_a_dead_one(tmp_path: Path, version: str, new: str) -> None:
     """It has a new name or the old one. The first attempt is killed and undone, the second killed and continued."""
-    nodes, options = f"node1 node2 {new}", ("--replace=node3", *_KEYS)
+    nodes = f"node1 node2 {new}"
+    options = ("--replace=node3", *_KEYS)
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
@@ -167,7 +168,8 @@ def test_a_new_machine_takes_the_place_of_a_dead_one(tmp_path: Path, version: st
 @_VERSIONS
 def test_a_replacement_that_was_begun_by_hand_is_finished(tmp_path: Path, version: str) -> None:
     """node4 has its files and runs, no route leads to node3 any more, and node3 is still a peer."""
-    nodes, options = "node1 node2 node4", ("--replace=node3", *_KEYS)
+    nodes = "node1 node2 node4"
+    options = ("--replace=node3", *_KEYS)
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
@@ -188,7 +190,8 @@ def test_a_replacement_that_was_begun_by_hand_is_finished(tmp_path: Path, versio
 @_VERSIONS
 def test_two_lost_nodes_are_replaced_and_cannot_return(tmp_path: Path, version: str) -> None:
     """The old nodes come back with a quorum of their own."""
-    nodes, options = "node1 node4 node5", (*_TWO_LOST, *_KEYS)
+    nodes = "node1 node4 node5"
+    options = (*_TWO_LOST, *_KEYS)
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
@@ -218,7 +221,8 @@ def test_two_lost_nodes_are_replaced_and_cannot_return(tmp_path: Path, version: 
 @_VERSIONS
 @pytest.mark.parametrize("new", ["node4", "node3"])
 def test_the_only_copy_of_a_stream_comes_from_the_last_backup(tmp_path: Path, version: str, new: str) -> None:
-    nodes, options = f"node1 node2 {new}", ("--replace=node3", "--temporary-keys")
+    nodes = f"node1 node2 {new}"
+    options = ("--replace=node3", "--temporary-keys")
 
     async def scenario() -> None:
         async with _cluster(tmp_path, version) as site:
@@ -268,7 +272,8 @@ def test_a_cluster_is_healthy_after_it_has_grown_to_five_nodes(tmp_path: Path) -
     async def scenario() -> None:
         async with _cluster(tmp_path, NEWEST) as site:
             async with _writing(site) as work:
-                nodes, credentials = "node1 node2 node3 node4 node5", f"--creds={site.lab.system_credentials}"
+                nodes = "node1 node2 node3 node4 node5"
+                credentials = f"--creds={site.lab.system_credentials}"
                 await _join(site, nodes, *_KEYS, credentials, kill_at="start node1")
                 assert (await _join(site, nodes, *_KEYS, credentials)).status == 0
             assert "CF011" not in (await _run(site)).output

@@ -69,7 +69,8 @@ def test_only_the_named_node_restarts(root: Path) -> None:
 
 def test_it_stops_at_a_node_that_does_not_return_and_continues_there(root: Path) -> None:
     """The command breaks the store of the second node: its server exits with a fatal line."""
-    before, ran = processes(root), root / "ran"
+    before = processes(root)
+    ran = root / "ran"
     command = (
         f"echo {{node}} >> {ran}; cd {{directory}}; "
         f'[ "$(wc -l < {ran})" -ne 2 ] || {{ mv storage kept; touch storage; }}'
@@ -99,7 +100,8 @@ def test_it_stops_at_a_node_that_does_not_return_and_continues_there(root: Path)
 
 
 def test_nothing_stops_without_consent_the_lock_and_the_right_service(root: Path) -> None:
-    before, ran = processes(root), root / "ran"
+    before = processes(root)
+    ran = root / "ran"
     holder = asyncio.run(create(root, "CACHE", "memory"))
     other = next(each for each in NODES if each != holder)
 

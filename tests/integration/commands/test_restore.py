@@ -182,7 +182,8 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
         """A connection on which another client writes after the stream was seen empty, and before it is closed."""
 
         def __init__(self, client: Client) -> None:
-            self.client, self.has_written = client, False
+            self.client = client
+            self.has_written = False
 
         async def request(self, subject: str, *arguments: Any, **options: Any) -> Any:
             if "STREAM.UPDATE" in subject and not self.has_written:
@@ -208,7 +209,8 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
 def test_a_bucket_that_is_created_again_meanwhile_gives_way(saved: Saved) -> None:
     async def scenario() -> None:
         async with saved.lab.client("alice") as client:
-            step, calls = StreamStep(stream_of(saved.backup, "AGAIN"), Action.RESTORE), []
+            step = StreamStep(stream_of(saved.backup, "AGAIN"), Action.RESTORE)
+            calls = []
 
             async def create() -> None:
                 await ask(client, "STREAM.CREATE.AGAIN", _config("AGAIN"))
@@ -320,7 +322,8 @@ def test_the_restore_test_finds_what_the_digests_cannot(saved: Saved, tmp_path: 
 
 
 def test_the_files_of_a_node_replace_others_only_by_name(saved: Saved, tmp_path: Path) -> None:
-    target, original = tmp_path / "symphony", saved.lab.node("node2").directory
+    target = tmp_path / "symphony"
+    original = saved.lab.node("node2").directory
     target.mkdir()
     (target / "symphony.config").write_text("of the setup wizard")
     options = ("--passphrase-file", saved.passphrase, "--yes", "--journal", tmp_path / "journal")

@@ -120,7 +120,8 @@ def offered(done: Done) -> list[str]:
 
 @pytest.fixture(scope="module", params=[NEWEST, MIDDLE, OLDEST])
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
-    root, server = tmp_path_factory.mktemp("followers"), server_of(request.param)
+    root = tmp_path_factory.mktemp("followers")
+    server = server_of(request.param)
     lab = asyncio.run(Lab.create(root / "lab", user_accounts=2, server=server, detached=True))
     yield lab
     asyncio.run(lab.stop())
@@ -133,7 +134,8 @@ def site(cluster: Lab, tmp_path: Path) -> Site:
 
 def test_mirrors_of_all_accounts_have_the_restored_keys(site: Site) -> None:
     name = "KV_symphony_roles"
-    origin, mirrors = f"symphony/{name}", (f"alice/{name}", f"bob/{name}", "alice/KV_second")
+    origin = f"symphony/{name}"
+    mirrors = (f"alice/{name}", f"bob/{name}", "alice/KV_second")
     site.save()
     site.make(mirrors[2], mirror={"name": name}, max_msgs_per_subject=1)
     site.call(mirrors[2], lambda it, name: it.create_consumer(name, {"durable_name": "reader"}))
@@ -157,7 +159,8 @@ def test_mirrors_of_all_accounts_have_the_restored_keys(site: Site) -> None:
 
 
 def test_mirrors_without_a_login_are_rebuilt_by_the_offered_command(site: Site) -> None:
-    origin, view = "symphony/KV_symphony_shares", "bob/KV_symphony_shares"
+    origin = "symphony/KV_symphony_shares"
+    view = "bob/KV_symphony_shares"
     site.save()
     saved = site.values(origin)
     site.put(origin, "ab")
@@ -172,7 +175,8 @@ def test_mirrors_without_a_login_are_rebuilt_by_the_offered_command(site: Site) 
 
 
 def test_mirrors_that_a_kill_has_left_are_rebuilt_by_the_same_command(site: Site) -> None:
-    origin, late = "symphony/KV_symphony_usage", "alice/KV_late"
+    origin = "symphony/KV_symphony_usage"
+    late = "alice/KV_late"
     site.save()
     site.make(late, **buckets.mirror_config("KV_symphony_usage", site.lab.keys.users[0].key, 3))
     saved = site.values(origin)
@@ -228,7 +232,8 @@ def test_the_copy_of_a_mirror_names_an_account_that_the_backup_lacks(site: Site)
 
 def test_a_mirror_that_stalls_at_a_guarded_write_is_not_called_restored(site: Site) -> None:
     """A new mirror of NATS 2.10 refuses a value whose expected revision it has never had."""
-    origin, view = "symphony/KV_symphony_business_units", "bob/KV_symphony_business_units"
+    origin = "symphony/KV_symphony_business_units"
+    view = "bob/KV_symphony_business_units"
 
     async def update(client: JetStream, name: str) -> None:
         header = (
@@ -270,7 +275,8 @@ def test_followers_of_a_stream_that_is_put_back_go_on(site: Site) -> None:
 
 def test_run_finds_only_the_views_with_other_values_and_fix_rebuilds_them(site: Site) -> None:
     name, access = "KV_symphony_licenses", save_words(site.lab, Path())[3:]
-    origin, views = f"symphony/{name}", (f"alice/{name}", f"bob/{name}")
+    origin = f"symphony/{name}"
+    views = (f"alice/{name}", f"bob/{name}")
 
     async def churn(_: JetStream, name: str) -> None:
         headers = (None, {"KV-Operation": "DEL"}, {"Nats-Expected-Stream": name}, {"Nats-Rollup": "sub"})
@@ -303,7 +309,9 @@ def test_run_finds_only_the_views_with_other_values_and_fix_rebuilds_them(site: 
 
 @pytest.mark.parametrize("kind", ["DRAINED", "UNORDERED", "UNRECORDED"])
 def test_sources_of_a_restored_queue_repeat_no_job(site: Site, kind: str) -> None:
-    origin, queue, left = f"bob/{kind}", f"bob/{kind}_JOBS", "a" if kind == "UNORDERED" else ""
+    origin = f"bob/{kind}"
+    queue = f"bob/{kind}_JOBS"
+    left = "a" if kind == "UNORDERED" else ""
     site.make(origin)
     site.make(queue, sources=[{"name": kind}], retention="workqueue")
     site.put(origin, "abc")
@@ -321,7 +329,10 @@ def test_sources_of_a_restored_queue_repeat_no_job(site: Site, kind: str) -> Non
 
 
 def test_sources_of_streams_that_stay_skip_and_repeat_nothing(site: Site) -> None:
-    origin, queue, log, part = "symphony/ORDERS", "symphony/JOBS", "alice/ALL", "symphony/PART"
+    origin = "symphony/ORDERS"
+    queue = "symphony/JOBS"
+    log = "alice/ALL"
+    part = "symphony/PART"
     site.make(origin)
     site.make(queue, sources=[{"name": "ORDERS"}], retention="workqueue")
     site.make(part, sources=[{"name": "ORDERS", "filter_subject": "ORDERS.*"}])

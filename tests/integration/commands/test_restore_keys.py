@@ -70,7 +70,8 @@ async def _fill(lab):
 
 @pytest.fixture(scope="module", params=["", "2.10.26"])
 def lab(request, tmp_path_factory):
-    root, server = tmp_path_factory.mktemp("keys"), server_of(request.param) if request.param else None
+    root = tmp_path_factory.mktemp("keys")
+    server = server_of(request.param) if request.param else None
     made = asyncio.run(Lab.create(root / "lab", server=server, user_accounts=1, detached=True, finish=_fill))
     try:
         assert asyncio.run(backup(made, "save", "--temporary-keys")).status == 0
@@ -175,8 +176,11 @@ async def test_keys_come_back_for_watchers_and_mirrors_and_are_taken_back(lab, c
 
 @with_client
 async def test_a_dry_run_changes_nothing_and_the_offered_temporary_key_goes_again(lab, client, js):
-    spoiled, keys, journal = await spoil(js, "memory"), await signing_keys(lab), lab.root / "journal" / "journal.jsonl"
-    words, entries = ("restore", "--stream", "KV_memory", "--keys", "eu.*"), journal.read_text()
+    spoiled = await spoil(js, "memory")
+    keys = await signing_keys(lab)
+    journal = lab.root / "journal" / "journal.jsonl"
+    words = ("restore", "--stream", "KV_memory", "--keys", "eu.*")
+    entries = journal.read_text()
     assert "eu.purged" in (await backup(lab, *words, "--dry-run")).output
     blind = await backup(lab, *words, "--dry-run", "--temporary-keys", has_creds=False)
     assert (journal.read_text(), await values(js, "memory")) == (entries, spoiled)
@@ -265,7 +269,8 @@ async def test_a_killed_upload_leaves_no_chunks_after_the_next_one(lab, client, 
     store = await js.object_store("killed")
     await store.delete(NAMES[2])
     await update(client, "OBJ_killed", max_msg_size=4000)
-    chunks, words = await client.subscribe("$O.killed.C.>"), ("restore", "--stream", "OBJ_killed", "--keys", "*.pdf")
+    chunks = await client.subscribe("$O.killed.C.>")
+    words = ("restore", "--stream", "OBJ_killed", "--keys", "*.pdf")
     assert (await backup(lab, *words, stop_when=lambda: chunks.next_msg(PATIENCE))).status == -9
     assert (await backup(lab, *words)).status == 0
     assert (await store.get(NAMES[2])).data == LARGE
@@ -292,14 +297,16 @@ async def test_a_terminal_asks_for_the_key_and_for_the_plan(lab, client, js):
                 terminal.press(typed)
             return terminal.end()
 
-    spoiled, keys = await spoil(js, "asked"), await signing_keys(lab)
+    spoiled = await spoil(js, "asked")
+    keys = await signing_keys(lab)
     assert (answer(b"y\n", b"n\n"), await values(js, "asked"), await signing_keys(lab)) == (1, spoiled, keys)
     assert (answer(b"y\n", b"y\n"), await values(js, "asked")) == (0, dict.fromkeys(KEYS, b"saved-value") | spoiled)
 
 
 @with_client
 async def test_a_plain_restore_offers_the_missing_keys_first(lab, client, js):
-    spoiled, saved = await spoil(js, "offered"), open_backup(lab.root / "backups")
+    spoiled = await spoil(js, "offered")
+    saved = open_backup(lab.root / "backups")
     aged = Comparison(saved, replace(stream_of(saved, "KV_offered"), config={"max_age": 1}), ["eu.>"])
     assert [each.state for each in await aged.compare(JetStream(client))] == ["expired", "expired"]
     lines = (await backup(lab, "restore", "--stream", "KV_offered")).output.splitlines()
@@ -332,7 +339,8 @@ def test_a_purged_system_bucket_comes_back_with_the_seed_of_one_node(lab):
 
 
 def test_a_killed_restore_is_undone_or_continued_beside_a_writer_and_survives_restarts(lab):
-    keys, words = [f"k{at}" for at in range(MANY)], ("restore", "--stream", "KV_many", "--missing", "--keys", "k*")
+    keys = [f"k{at}" for at in range(MANY)]
+    words = ("restore", "--stream", "KV_many", "--missing", "--keys", "k*")
 
     async def scenario():
         async with lab.client("alice") as client:

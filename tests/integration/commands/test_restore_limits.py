@@ -51,12 +51,14 @@ async def content(client, name):
 
 
 async def saved_copy(client, folder, name):
-    saved, now = await save_stream(client, "A", name, folder, name), datetime.now(UTC)
+    saved = await save_stream(client, "A", name, folder, name)
+    now = datetime.now(UTC)
     return Backup(folder, Manifest(started_at=now, finished_at=now, streams=(saved,)))
 
 
 async def restore(client, backup):
-    saved, found = backup.manifest.streams[0], client.nats.connected_server_version
+    saved = backup.manifest.streams[0]
+    found = client.nats.connected_server_version
     await client.delete_stream(saved.name)
     loaded = await Loader(client, backup, (found.major, found.minor)).load(saved, 1, None)
     assert not settings_changed(saved.config, (await client.update_stream(loaded.config)).config)
@@ -271,7 +273,8 @@ def test_an_old_server_does_not_purge_a_stream_with_a_first_sequence(start, tmp_
 
 def test_the_restore_test_has_the_limits_of_nats_config(start, tmp_path):
     on(lab := start(nodes=1, user_accounts=1), lambda it: make(it, "WIDE", ("a",), duplicate_window=600 * SECOND))
-    path, limits = lab.nodes[0].directory / "nats.config", 'limits { duplicate_window: "5m", max_ack_pending: 5000 }'
+    path = lab.nodes[0].directory / "nats.config"
+    limits = 'limits { duplicate_window: "5m", max_ack_pending: 5000 }'
     path.write_text(re.sub(r"jetstream\W*{", rf"\g<0>\n{limits}\n", path.read_text(), count=1))
     warnings_of(lab, tmp_path / "backups")
     assert open_backup(tmp_path / "backups").manifest.limits["max_ack_pending"] == 5000

@@ -38,7 +38,8 @@ async def _follow(done: Done) -> Done:
 
 
 def test_each_loss_is_named_with_its_command(start: Callable[..., Lab]) -> None:
-    lab, alice = start(nodes=1, user_accounts=1), ("--account", "alice")
+    lab = start(nodes=1, user_accounts=1)
+    alice = ("--account", "alice")
 
     async def scenario() -> None:
         async with lab.client("alice") as client:
@@ -47,7 +48,8 @@ def test_each_loss_is_named_with_its_command(start: Callable[..., Lab]) -> None:
                 await ask(client, f"STREAM.CREATE.{name}", {"name": name, "subjects": [name], **more})
                 for _ in range(5):
                     await buckets.put(client, name, b"x")
-            worker, bucket = await js.pull_subscribe("QUEUE", "worker"), await js.create_key_value(bucket="cfg")
+            worker = await js.pull_subscribe("QUEUE", "worker")
+            bucket = await js.create_key_value(bucket="cfg")
             for key in "abc":
                 await bucket.put(key, b"saved")
             assert (await _backup(lab, "save")).status == 0

@@ -136,7 +136,8 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
 
     async def run() -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            account, key = JetStream(client), await key_of(client)
+            account = JetStream(client)
+            key = await key_of(client)
             await fill(client)
             await consumer(client, "ORDERS", "single", num_replicas=1)
             await consumer(client, "EVENTS", "single", num_replicas=1)
@@ -253,7 +254,8 @@ def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(s
 
     async def run() -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            account, key = JetStream(client), await key_of(client)
+            account = JetStream(client)
+            key = await key_of(client)
             await fill(client)
             record = await take_record(account, key, ["EVENTS"])
             async with writing(client) as acknowledged:
@@ -284,7 +286,8 @@ def test_replicas_that_skipped_all_older_messages_are_copied_again(start: Callab
 
     async def run() -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            account, key = JetStream(client), await key_of(client)
+            account = JetStream(client)
+            key = await key_of(client)
             await create(client, "DATA", num_replicas=had)
             for number in range(20):
                 await buckets.put(client, f"DATA.{number}", b"x")
@@ -338,7 +341,8 @@ def test_a_scaling_that_fills_the_account_is_rolled_back(
         credentials=creds_file(lab.system_credentials),
     )
     options = RepairOptions(yes=True, journal=doctor.journal, credentials=(creds_file(lab.credentials_of("alice")),))
-    session, said = open_session(request, options, installed_checks()), list[str]()
+    session = open_session(request, options, installed_checks())
+    said = list[str]()
     session.dialogue = replace(session.dialogue, out=said.append)
     done = asyncio.run(diagnose_and_repair(session, session.checks))
     assert "rolled back: Scale stream DATA" in "".join(said)

@@ -166,7 +166,8 @@ def test_damage_survives_an_anonymous_bundle_without_its_key(stopped: Filled, tm
 def sent(tmp_path: Path) -> Iterator[tuple[Callable[[Path], str], dict[str, str], Path]]:
     """An sshd: the URL of a directory, the environment, and a file with all that the doctor asked it."""
     with host(tmp_path / "host") as remote:
-        log, wrapper = tmp_path / "asked", tmp_path / "bin" / "ssh"
+        log = tmp_path / "asked"
+        wrapper = tmp_path / "bin" / "ssh"
         real = shutil.which("ssh", path=remote.environment["PATH"])
         wrapper.parent.mkdir()
         wrapper.write_text(f'#!/bin/sh\ntee -a {log} | {real} "$@"\n')
@@ -244,7 +245,8 @@ def test_fix_rebuilds_the_damaged_copy_of_a_leader_while_clients_write(
             assert doctor(*command, *options, *killing, within=400).status == -signal.SIGKILL
             return doctor("fix", "--restart", "--verify", "OBJ_files", *access, *options, within=400)
 
-        fixing, written = asyncio.create_task(asyncio.to_thread(fix)), 2
+        fixing = asyncio.create_task(asyncio.to_thread(fix))
+        written = 2
         async with lab.client(stores.ACCOUNT, next(each.name for each in lab.nodes if each.name != leader)) as client:
             while not fixing.done():
                 with contextlib.suppress(nats.errors.Error):

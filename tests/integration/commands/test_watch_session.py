@@ -89,7 +89,8 @@ def test_what_is_unchanged_is_not_sent_again_and_changes_are_seen(start: Callabl
         watcher = Watcher(lab, session)
         first = await watcher.take_snapshot()
         assert watcher.configs >= len(first.streams) > 0
-        connections, tokens = await own_connections(lab), session.tokens
+        connections = await own_connections(lab)
+        tokens = session.tokens
 
         again = await watcher.until(lambda _: not watcher.configs)
         assert [each.config for each in again.streams] == [each.config for each in first.streams]
@@ -98,7 +99,8 @@ def test_what_is_unchanged_is_not_sent_again_and_changes_are_seen(start: Callabl
         assert (await own_connections(lab)).keys() == connections.keys()
         assert max((await own_connections(lab)).values()) <= 2
 
-        account, config = lab.keys.users[0], buckets.bucket_config("KV_new", 1)
+        account = lab.keys.users[0]
+        config = buckets.bucket_config("KV_new", 1)
         for verb, replicas in (("CREATE", 1), ("UPDATE", 3)):
             async with lab.client(account.name) as client:
                 await buckets.request(client, f"STREAM.{verb}.KV_new", {**config, "num_replicas": replicas})

@@ -32,7 +32,8 @@ async def error_of(work):
 
 @with_tenant_and_drops
 async def test_a_working_request_has_no_cause_and_nothing_is_delivered(tenant):
-    client, watcher = await tenant.stream(), await tenant.subscribe("orders.>")
+    client = await tenant.stream()
+    watcher = await tenant.subscribe("orders.>")
     await tenant.consumer(client)
     for names in (("--subject", "orders.new"), ("--stream", "ORDERS")):
         answer = await tenant.why(*names, "--as", tenant.creds)
@@ -44,7 +45,8 @@ async def test_a_working_request_has_no_cause_and_nothing_is_delivered(tenant):
 
 @with_tenant_and_drops
 async def test_no_api_of_the_servers_gets_a_traced_message(tenant):
-    ack, purge = "$JS.ACK.ORDERS.worker.1.1.1.1.0", "$JS.API.STREAM.PURGE.ORDERS"
+    ack = "$JS.ACK.ORDERS.worker.1.1.1.1.0"
+    purge = "$JS.API.STREAM.PURGE.ORDERS"
     await tenant.push(mappings={"done": [{"subject": ack}]})
     client = await tenant.stream(retention="workqueue")
     await tenant.consumer(client)
@@ -70,7 +72,8 @@ async def test_unknown_names_get_the_nearest(tenant):
 async def test_a_service_of_another_account(tenant):
     export = {"subject": "reports.*", "type": "service"}
     provider = await tenant.other(exports=[export | {"token_req": True}])
-    service, client = await provider.subscribe("reports.*"), await tenant.connect()
+    service = await provider.subscribe("reports.*")
+    client = await tenant.connect()
     error = await error_of(client.request("reports.daily"))
     assert_cause(await tenant.why(error, "--subject", "reports.daily"), "subscriber", provider.name, "no import")
     imports = [export | {"account": provider.key, "local_subject": "ext.$1"}]
@@ -104,7 +107,8 @@ async def test_a_subscriber_that_does_not_reply(tenant):
 
 @with_tenant
 async def test_refused_logins_get_their_reason(tenant):
-    plain, scoped = create_seed(Kind.ACCOUNT), create_seed(Kind.ACCOUNT)
+    plain = create_seed(Kind.ACCOUNT)
+    scoped = create_seed(Kind.ACCOUNT)
     scope = {"kind": "user_scope", "key": public_of_seed(scoped), "role": "reader", "template": {}}
     await tenant.push(signing_keys=[public_of_seed(plain), scope])
     users = {
@@ -136,7 +140,8 @@ async def test_the_connection_limit_costs_no_client_its_connection(tenant):
 @with_tenant_and_drops
 async def test_permissions(tenant):
     await tenant.stream()
-    deaf, narrow = tenant.user("deaf", subscribe=["news"]), tenant.user("narrow", deny_publish=["orders.vip"])
+    deaf = tenant.user("deaf", subscribe=["news"])
+    narrow = tenant.user("narrow", deny_publish=["orders.vip"])
     assert_cause(await tenant.why("timeout", "--stream", "ORDERS", "--as", deaf), "permission", "_INBOX")
     assert_cause(await tenant.why("--subject", "orders.vip", "--as", narrow), "permission", "publish to orders.vip")
     assert_no_cause(await tenant.why("--subject", "orders.new", "--as", narrow))
@@ -221,7 +226,8 @@ async def test_an_api_key_alone(tenant):
 
 @with_tenant_and_drops
 async def test_an_unknown_text_is_found_in_logs_and_bundles(tenant):
-    lab, stamp = tenant.lab, time.strftime("[1] %Y/%m/%d %H:%M:%S.000000")
+    lab = tenant.lab
+    stamp = time.strftime("[1] %Y/%m/%d %H:%M:%S.000000")
     with (lab.node("node2").directory / "nats.log").open("a") as log:
         log.write(f"{stamp} [ERR] widget 17 is out of tune, seed {tenant.seed}\n")
         log.write(f'{stamp} [TRC] <<- MSG_PAYLOAD: ["confidential widget 3 is out of tune"]\n')
@@ -326,7 +332,8 @@ async def test_a_service_that_may_not_subscribe_or_reply(tenant):
 
 @with_tenant
 async def test_a_scoped_user_has_the_permissions_of_its_template(tenant):
-    seed, template = create_seed(Kind.ACCOUNT), {"pub": {"allow": ["u.{{name()}}.>"]}}
+    seed = create_seed(Kind.ACCOUNT)
+    template = {"pub": {"allow": ["u.{{name()}}.>"]}}
     await tenant.push(signing_keys=[{"kind": "user_scope", "key": public_of_seed(seed), "template": template}])
     creds = tenant.user("one", seed, issuer_account=tenant.key, scoped=True)
     assert_cause(await tenant.why("--subject", "u.two.x", "--as", creds), "permission", "Allowed: u.one.>")

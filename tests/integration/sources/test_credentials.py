@@ -239,7 +239,8 @@ def test_client_certificates(verifying: Lab, tmp_path: Path) -> None:
     """--tlscert and --tlskey, NATS_CERT and NATS_KEY, a context's cert and key; without them the server refuses."""
     lab = verifying
     folder = lab.root / "client" / certificates.FOLDER
-    certificate, key = folder / certificates.CERTIFICATE, folder / certificates.KEY
+    certificate = folder / certificates.CERTIFICATE
+    key = folder / certificates.KEY
     server = lab.nodes[0].client_url
     common = ["--server", server, "--creds", str(lab.system_credentials), "--tlsca", str(lab.authority)]
     done = run(*common, "--tlscert", certificate, "--tlskey", key, "--wait", "55s")
@@ -263,7 +264,8 @@ def test_client_certificates_that_are_none(tmp_path: Path) -> None:
     for name in ("one", "two"):
         certificates.write_certificate(tmp_path, name)
     one, two = (tmp_path / name / certificates.FOLDER for name in ("one", "two"))
-    certificate, key = one / certificates.CERTIFICATE, one / certificates.KEY
+    certificate = one / certificates.CERTIFICATE
+    key = one / certificates.KEY
     other = two / certificates.KEY
     cases: tuple[tuple[list[str | Path], str], ...] = (
         (["--tlskey", key], "--tlskey needs the certificate, too. Use --tlscert FILE"),

@@ -84,7 +84,8 @@ def _connect(path: Path) -> dict[str, object]:
     text = [path.read_text()]
     while_read = _is_in_memory()
     text.clear()
-    credentials, endpoint = creds_file(path) if path.suffix == ".creds" else nkey_file(path), Door()
+    credentials = creds_file(path) if path.suffix == ".creds" else nkey_file(path)
+    endpoint = Door()
 
     async def hold() -> bool:
         server = await asyncio.start_server(endpoint, "127.0.0.1", 0)

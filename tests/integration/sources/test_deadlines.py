@@ -43,7 +43,8 @@ def test_qu004_fault_one_dead_host_of_five(mode: str, site: Site) -> None:
 
 def test_four_dead_hosts_of_five_cost_one_deadline(site: Site, tmp_path: Path) -> None:
     """Every command that looks at the network ends before a second deadline could, and says that the quorum is lost."""
-    both, nats = site.arguments("both"), site.arguments("nats")
+    both = site.arguments("both")
+    nats = site.arguments("nats")
     directories = {node.name: str(node.directory) for node in site.lab.nodes}
     urls = {node.name: node.client_url for node in site.lab.nodes}
     mixed = [

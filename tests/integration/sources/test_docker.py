@@ -356,7 +356,8 @@ def test_a_compose_project_gets_new_containers_in_turn(docker: Daemon, origin: P
 @pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")
 def test_the_daemon_is_believed_before_the_compose_file(docker: Daemon, origin: Path, tmp_path: Path) -> None:
     """The file was changed after the start. The log is the output of the container."""
-    node, port = shutil.copytree(origin / "node1", tmp_path / "node1"), free_port()
+    node = shutil.copytree(origin / "node1", tmp_path / "node1")
+    port = free_port()
     (node / "nats.config").write_text("server_name: node1, host: 127.0.0.1, port: $PORT\n")
     service = {"image": IMAGE, "volumes": ["./node1:/opt"], "command": ["nats-server", "-c", "/opt/nats.config"]}
     file = tmp_path / "compose.yaml"
@@ -407,7 +408,8 @@ def test_a_project_on_its_own_network_needs_no_published_ports(docker: Daemon, o
         }
         for name, address in addresses.items()
     }  # fmt: skip
-    file, networks = tmp_path / "compose.yaml", {"default": {"ipam": {"config": [{"subnet": "10.91.0.0/24"}]}}}
+    file = tmp_path / "compose.yaml"
+    networks = {"default": {"ipam": {"config": [{"subnet": "10.91.0.0/24"}]}}}
     file.write_text(json.dumps({"name": "bridged", "services": services, "networks": networks}))
     access = ("--docker", f"--creds={origin}/credentials/system.creds", "--format=json")
 

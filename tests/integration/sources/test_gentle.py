@@ -70,7 +70,8 @@ def test_a_stream_that_is_deleted_before_the_meta_log_is_read_has_no_directory(
     start: Callable[..., Lab], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else it would look like a stream that the meta group does not know."""
-    lab, read_states = start(), store_state.with_states
+    lab = start()
+    read_states = store_state.with_states
 
     async def late(*arguments: Any, **options: Any) -> list[NodeFiles]:
         async with lab.client("alice") as client:

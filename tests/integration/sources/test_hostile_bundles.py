@@ -103,7 +103,8 @@ def bomb(path: Path, header: tarfile.TarInfo, size: int) -> Path:
 @pytest.mark.parametrize("kind", [tarfile.XHDTYPE, tarfile.GNUTYPE_LONGNAME])
 def test_a_header_as_large_as_the_memory_is_not_read(kind: bytes, tmp_path: Path) -> None:
     header = tarfile.TarInfo("header")
-    header.type, header.size = kind, 2**33 - 512
+    header.type = kind
+    header.size = 2**33 - 512
     assert "header is too large" in refusal(bomb(tmp_path / "b.tar.gz", header, 8 * 2**20))
 
 

@@ -119,7 +119,8 @@ def run(kubernetes: Kubernetes, *arguments: str, environment: dict[str, str] | N
 def test_nodes_are_found_and_asked_through_kubectl(
     kubernetes: Kubernetes, origin: Path, documented: Documented, tmp_path: Path
 ) -> None:
-    folder, environment = origin / "credentials", kubernetes.environment
+    folder = origin / "credentials"
+    environment = kubernetes.environment
     documented.run(" fix ", folder, more=("--timeout=20s", f"--journal={tmp_path}/journal"), environment=environment)
     done = documented.run(" run ", folder, more=("--timeout=20s", "--format=json"), environment=environment)
 
@@ -340,7 +341,8 @@ def test_a_store_is_moved_while_its_pod_is_stopped(
 ) -> None:
     """A store_dir outside the volume is refused first: the second pod would take the data with it."""
     access = (f"--kubernetes={NAMESPACE}", "--timeout=20s", f"--creds={origin}/credentials/system.creds")
-    node, new = kubernetes.root.parent / "data" / "symphony-2", f"moved-{by_hand}"
+    node = kubernetes.root.parent / "data" / "symphony-2"
+    new = f"moved-{by_hand}"
     config = node / "nats.config"
     identity = ("get", "pods", "-n", NAMESPACE, "-o", "jsonpath={.items[*].metadata.uid}")
 
@@ -352,7 +354,8 @@ def test_a_store_is_moved_while_its_pod_is_stopped(
         return call("run", "--format=json").findings("DL004")[0]
 
     assert call("run", "--wait=2m", "--ignore=K8003").status == 0
-    pods, blocks = kubernetes.kubectl(*identity), {each.stat().st_ino for each in node.rglob("streams/*/msgs")}
+    pods = kubernetes.kubectl(*identity)
+    blocks = {each.stat().st_ino for each in node.rglob("streams/*/msgs")}
     (refusal,) = with_store("/elsewhere")["remedies"][0]["commands"]
     assert "is not on a persistent volume" in refusal
     assert "persistent volume" in " ".join(call("fix", "--dry-run", "--restart").out.split())
@@ -465,7 +468,8 @@ cluster { name: east, port: 6222, routes: [nats://symphony-1.symphony:6222, nats
         done = run(kubernetes, "--offline", f"--kubernetes={namespace}", "--select=K8008,K8009")
         return {each["title"]: each for each in done.report["findings"]}
 
-    before, hidden = found(), "Service symphony hides pods from routes until they are ready"
+    before = found()
+    hidden = "Service symphony hides pods from routes until they are ready"
     assert before.keys() == {
         hidden,
         "StatefulSet symphony starts each pod only after the previous one is ready",
@@ -480,7 +484,8 @@ cluster { name: east, port: 6222, routes: [nats://symphony-1.symphony:6222, nats
 
 def deployment(node: Path, data: Path) -> dict[str, Any]:
     """Return a Deployment for one node of a lab, whose store is the root of a volume."""
-    labels, paths = {"node": node.name}, {"files": (node, "/opt/symphony"), "data": (data, "/data")}
+    labels = {"node": node.name}
+    paths = {"files": (node, "/opt/symphony"), "data": (data, "/data")}
     container = {
         "name": "symphony", "image": IMAGE, "workingDir": "/opt/symphony",
         "command": ["nats-server", "-c", "/opt/symphony/nats.config"],
@@ -545,7 +550,8 @@ def test_a_certificate_need_not_name_the_forwarded_address(kubernetes: Kubernete
     lab = asyncio.run(Lab.create(tmp_path / "lab", nodes=1, tls=True))
     asyncio.run(lab.stop())
     certificates.write_certificate(lab.root, "node1", ("symphony.example.com",))
-    pods, node = Pods(kubernetes), lab.nodes[0].directory
+    pods = Pods(kubernetes)
+    node = lab.nodes[0].directory
     pods.start(node, ["nats-server", "-c", f"{node}/nats.config"])
     try:
         kubernetes.kubectl("wait", "--for=condition=Ready", "pod/node1")
@@ -559,8 +565,10 @@ def test_a_certificate_need_not_name_the_forwarded_address(kubernetes: Kubernete
 
 def with_claim(kubernetes: Kubernetes, node: Path, namespace: str, image: str, **scratch: str) -> None:
     """Run a node as a pod whose directory is a bound PersistentVolumeClaim; ``scratch`` are paths of emptyDirs."""
-    scope, size = {"name": node.name, "namespace": namespace}, {"storage": "1Gi"}
-    volume, modes = f"{namespace}-{node.name}", {"accessModes": ["ReadWriteOnce"]}
+    scope = {"name": node.name, "namespace": namespace}
+    size = {"storage": "1Gi"}
+    volume = f"{namespace}-{node.name}"
+    modes = {"accessModes": ["ReadWriteOnce"]}
     machine = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
     container = {
         "name": "symphony", "image": image, "workingDir": "/opt/symphony",
@@ -598,10 +606,12 @@ def test_a_pod_without_a_shell_is_read_through_a_debug_pod(
     with_claim(kubernetes, node, "bare", "bare:1", store="/opt/symphony/storage")
     wait(lambda: "Running" in kubernetes.kubectl("get", "pods", "-n", "bare"), "the pod")
     (node / "private").touch(0o600)
-    before, access = (node / "private").stat(), ("--kubernetes=bare", f"--creds={lab.system_credentials}")
+    before = (node / "private").stat()
+    access = ("--kubernetes=bare", f"--creds={lab.system_credentials}")
 
     def debug(pattern: str, status: int) -> Done:
-        names, more = {NAMESPACE: "bare", "busybox": IMAGE}, (access[1], "--format=json", "--timeout=20s")
+        names = {NAMESPACE: "bare", "busybox": IMAGE}
+        more = (access[1], "--format=json", "--timeout=20s")
         return documented.run(
             pattern, tmp_path, names=names, more=more, environment=kubernetes.environment, status=status
         )
@@ -659,7 +669,8 @@ def test_the_missing_permission_is_named(kubernetes: Kubernetes) -> None:
     given: list[dict[str, Any]] = []
     for rule, missing in rules:
         given.append({"apiGroups": [""], **rule})
-        api, scope = "rbac.authorization.k8s.io", {"name": "viewer", "namespace": NAMESPACE}
+        api = "rbac.authorization.k8s.io"
+        scope = {"name": "viewer", "namespace": NAMESPACE}
         kubernetes.apply(
             {"apiVersion": f"{api}/v1", "kind": "Role", "metadata": scope, "rules": given},
             {

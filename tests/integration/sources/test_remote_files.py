@@ -62,7 +62,8 @@ def behind() -> Iterator[Callable[..., RemoteFiles]]:
 @pytest.fixture
 def node(tmp_path: Path) -> Path:
     """A node's directory with all that leads out of it: store, log, certificate and include elsewhere."""
-    directory, elsewhere = tmp_path / NAME, tmp_path / "else where"
+    directory = tmp_path / NAME
+    elsewhere = tmp_path / "else where"
     identity = create_identity()
     write_node(directory, NodeAddress("node1", 4222, 9222, 6222, 8080), (), identity)
     (directory / "accounts").mkdir(exist_ok=True)
@@ -272,7 +273,8 @@ def test_root_follows_a_link_out_of_the_directory_unless_others_can_change_it(
     for path in (node / "file", node / "folder" / "secret"):
         assert settled(behind(node, by_root=True), path) == Seen(b"not for the doctor", str(path))
     node.chmod(0o777)
-    as_root, as_owner = behind(node, by_root=True), behind(node)
+    as_root = behind(node, by_root=True)
+    as_owner = behind(node)
     for path in (node / "file", node / "folder" / "secret"):
         assert missing(settled(as_root, path)).reason is Reason.LINK_NOT_FOLLOWED
         assert settled(as_owner, path) == Seen(b"not for the doctor", str(path))
@@ -311,8 +313,11 @@ def archive(*members: tuple[tarfile.TarInfo, bytes]) -> bytes:
 
 
 def test_of_an_archive_nothing_is_taken_but_files_that_were_asked_for() -> None:
-    link, device, up = tarfile.TarInfo("node/a"), tarfile.TarInfo("node/b"), tarfile.TarInfo("../node/c")
-    link.type, link.linkname = tarfile.SYMTYPE, "/etc/passwd"
+    link = tarfile.TarInfo("node/a")
+    device = tarfile.TarInfo("node/b")
+    up = tarfile.TarInfo("../node/c")
+    link.type = tarfile.SYMTYPE
+    link.linkname = "/etc/passwd"
     device.type = tarfile.CHRTYPE
     asks = tuple(Query("R", f"/node/{name}") for name in "abcd")
     facts = HostFacts()
@@ -397,7 +402,8 @@ def test_very_many_files_are_fetched_by_and_by(
 def test_variables_come_from_the_unit_on_that_host(behind: Callable[..., RemoteFiles], tmp_path: Path) -> None:
     """nats.config of a node takes its name from the environment, and the unit there sets it by a file."""
     root = tmp_path / "root"
-    directory, units = root / "opt/symphony", root / "etc/systemd/system"
+    directory = root / "opt/symphony"
+    units = root / "etc/systemd/system"
     directory.mkdir(parents=True)
     units.mkdir(parents=True)
     (directory / "nats.config").write_text("server_name: $NAME\nport: $PORT\nmax_payload: $LIMIT\n")

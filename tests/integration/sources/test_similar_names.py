@@ -33,7 +33,8 @@ def test_only_the_server_that_was_meant_counts(start: Callable[..., Lab]) -> Non
 
     async def run() -> None:
         greetings = [await greeting(node.client_port) for node in lab.nodes]
-        address, user = f"127.0.0.1:{lab.nodes[0].client_port}", creds_file(lab.system_credentials)
+        address = f"127.0.0.1:{lab.nodes[0].client_port}"
+        user = creds_file(lab.system_credentials)
         async with connect(address, user, greetings[0], Deadline.after(10)) as connection:
             connection.names = {each.server_id: "node" for each in greetings}
             for each in greetings:

@@ -90,7 +90,8 @@ def test_credentials_of_another_account(lab: Lab) -> None:
 
 def test_expired_credentials(lab: Lab, tmp_path: Path) -> None:
     """Credentials that the servers no longer take."""
-    seed, past = create_seed(Kind.USER), int(time.time()) - 3600
+    seed = create_seed(Kind.USER)
+    past = int(time.time()) - 3600
     claims = jwt_make.user_claims(public_of_seed(seed), "late", expires_at=past + 60)
     path = tmp_path / "expired.creds"
     signed = jwt_make.encode(claims, lab.keys.identity.system.seed, issued_at=past)

@@ -88,7 +88,8 @@ def test_the_verdict_is_that_of_this_machine(*, sudo: bool, remote: Host, tree: 
     )
     next((tree / "node3" / "accounts").glob("*.jwt")).unlink()
     before = listing(tree)
-    known, here = remote.connections, run(remote, *nodes(tree, *NODES))
+    known = remote.connections
+    here = run(remote, *nodes(tree, *NODES))
 
     there = run(remote, *behind(remote, tree, *NODES), *(["--sudo"] if sudo else []))
 
@@ -106,7 +107,8 @@ def test_the_verdict_is_that_of_this_machine(*, sudo: bool, remote: Host, tree: 
 
 def test_the_inventory_names_hosts(remote: Host, tree: Path) -> None:
     """By `ssh` beside `dir`, and by a URL in `dir`: the verdict is that of --node."""
-    first, second = remote.url(tree / "node1"), remote.url(tree / "node2")
+    first = remote.url(tree / "node1")
+    second = remote.url(tree / "node2")
     login, slash, directory = first.removeprefix("ssh://").partition("/")
     (tree / "symphony-doctor.toml").write_text(
         f'[nodes.node1]\ndir = "{slash}{directory}"\nssh = "{login}"\n[nodes.node2]\ndir = "{second}"\n'
@@ -279,7 +281,9 @@ def test_sudo_that_would_ask_is_said(tree: Path, tmp_path_factory: pytest.TempPa
 
 
 def test_a_bundle_of_nodes_behind_ssh(remote: Host, tree: Path) -> None:
-    path, temporary, known = tree / "bundle.tar.gz", tree / "temporary", remote.connections
+    path = tree / "bundle.tar.gz"
+    temporary = tree / "temporary"
+    known = remote.connections
     temporary.mkdir()
     collect = ("bundle", "collect", "--offline", *_PATIENT, "--output", path)
     environment = {**remote.environment, "TMPDIR": str(temporary)}

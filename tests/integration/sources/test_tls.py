@@ -252,7 +252,8 @@ def _issue_for(lab: Lab, node: str, *usages: x509.ObjectIdentifier) -> None:
 def test_rt007_fault_renewed_without_the_usage_of_clients(start: Callable[..., Lab]) -> None:
     """A public CA renewed the certificates for servers alone: one node still has routes, three have none."""
     lab = start(nodes=3, tls=True)
-    server, client = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
+    server = ExtendedKeyUsageOID.SERVER_AUTH
+    client = ExtendedKeyUsageOID.CLIENT_AUTH
     _issue_for(lab, "node2", server)
     found = Doctor(lab).run("both")[1]["findings"]
     assert [(each["code"], each["nodes"]) for each in found] == [("RT007", ["node2"])]
@@ -336,8 +337,10 @@ def test_rt002_fault_an_address_learned_from_a_peer_is_in_no_certificate(start: 
 
 def test_a_login_with_a_ca_of_plain_openssl(start: Callable[..., Lab], tmp_path: Path) -> None:
     """The default context of Python 3.13 rejects a CA without the key usage extension."""
-    lab, authority = start(nodes=1, tls=True), plain_ca()
-    issued, folder = authority.issue_cert(*certificates.NAMES), lab.nodes[0].directory / certificates.FOLDER
+    lab = start(nodes=1, tls=True)
+    authority = plain_ca()
+    issued = authority.issue_cert(*certificates.NAMES)
+    folder = lab.nodes[0].directory / certificates.FOLDER
     issued.cert_chain_pems[0].write_to_path(folder / certificates.CERTIFICATE)
     issued.private_key_pem.write_to_path(folder / certificates.KEY)
     authority.cert_pem.write_to_path(file := tmp_path / "plain.pem")

@@ -76,7 +76,8 @@ def routed(api: str, hosts: dict[str, str]) -> dict[str, tuple[set[str], bool]]:
     for layer in ("http", "tcp"):
         used = {each["service"].partition("@")[0] for each in query_api(api, f"{layer}/routers")}
         for each in query_api(api, f"{layer}/services"):
-            name, balancer = each["name"].partition("@")[0], each["loadBalancer"]
+            name = each["name"].partition("@")[0]
+            balancer = each["loadBalancer"]
             written = [one.get("url") or one["address"] for one in balancer["servers"]]
             addresses = [one.rpartition("/")[2].rpartition(":") for one in written]
             if name in used:

@@ -55,7 +55,9 @@ class Plan:
 def plan(seed: int) -> Plan:
     """Give the plan of a seed, always the same."""
     chance = random.Random(seed)  # noqa: S311 - the same for the same seed, and no secret
-    size, moment, count = chance.choice(SIZES), chance.choice(MOMENTS), chance.randint(1, 3)
+    size = chance.choice(SIZES)
+    moment = chance.choice(MOMENTS)
+    count = chance.randint(1, 3)
     names = [f"node{number}" for number in range(1, size + 1)]
     chosen: list[Fault] = []
     while len(chosen) < count:

@@ -78,7 +78,8 @@ def test_who_does_not_answer_tells_no_time() -> None:
 
 
 def test_routes_have_two_ends() -> None:
-    apart, split = planned(Fault("apart", ("node1", "node2"))), planned(Fault("split", ("node1",)))
+    apart = planned(Fault("apart", ("node1", "node2")))
+    split = planned(Fault("split", ("node1",)))
     ends = report(("RT006", "error", ("node1", "node2"), None))
     others = report(("RT006", "error", ("node2", "node3"), None))
     assert judge(apart, ends).right
@@ -103,7 +104,8 @@ def test_the_score_counts() -> None:
 
 
 def test_of_two_files_that_differ_none_is_the_odd_one() -> None:
-    backup, gone = Fault("backup", ("node1",)), Fault("symphony-config-deleted", ("node3",))
+    backup = Fault("backup", ("node1",))
+    gone = Fault("symphony-config-deleted", ("node3",))
     said = (("CF001", "error", ("node3",), None), ("CF008", "error", ("node1", "node2"), None))
     assert judge(planned(backup, gone), report(*said)).right
     assert judge(planned(backup), report(*said)).extra

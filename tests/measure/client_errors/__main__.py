@@ -80,12 +80,14 @@ async def _run_all(folder: Path, server: str, url: str, users: dict[str, str], o
 
 
 async def _record(root: Path) -> dict[str, str]:
-    folder, outputs = root / "programs", dict.fromkeys(_COMMANDS, "")
+    folder = root / "programs"
+    outputs = dict.fromkeys(_COMMANDS, "")
     await asyncio.to_thread(_build, folder)
     async with AsyncExitStack() as stack:
         lab = await Lab.create(root / "plain", user_accounts=0)
         stack.push_async_callback(lab.stop)
-        users, url = await _users(lab, stack), lab.urls("node2")[0]
+        users = await _users(lab, stack)
+        url = lab.urls("node2")[0]
         await _run_all(folder, "plain", url, users, outputs)
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
@@ -105,7 +107,8 @@ def main() -> int:
         with tempfile.TemporaryDirectory() as root:
             for client, text in asyncio.run(_record(Path(root))).items():
                 (RECORDED / f"{client}.txt").write_text(text, "utf-8")
-    right, every = Counter(), Counter()
+    right = Counter()
+    every = Counter()
     for (client, failure, style), output in recordings().items():
         for way, copy in COPIES.items():
             every[way] += 1

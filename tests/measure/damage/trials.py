@@ -14,7 +14,10 @@ from symphony_doctor.lab.cluster import Lab
 from tests.measure.damage.stores import blocks_of, changed, flipped
 from tests.support.program import call
 
-FOUND, HARMLESS, MISSED, WRONG_NODE = "found", "not found, and no client can notice it", "MISSED", "WRONG NODE"
+FOUND = "found"
+HARMLESS = "not found, and no client can notice it"
+MISSED = "MISSED"
+WRONG_NODE = "WRONG NODE"
 
 
 def findings(lab: Lab, *arguments: str, nodes: Collection[str] = ()) -> list[dict[str, Any]]:
@@ -38,7 +41,8 @@ def trials(
     outcomes: Counter[str] = Counter()
     options = () if any(each.pid for each in lab.nodes) else ("--offline",)
     for at in range(count):
-        node, stream = chance.choice(lab.nodes).name, chance.choice(list(live))
+        node = chance.choice(lab.nodes).name
+        stream = chance.choice(list(live))
         path = chance.choice(blocks_of(lab, node, stream))
         before = path.read_bytes()
         place = _place(chance, before, path, stream)

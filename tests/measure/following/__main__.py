@@ -59,9 +59,12 @@ def main() -> int:
     if why := why_impossible():
         parser.error(why)
     asked.screens.mkdir(parents=True, exist_ok=True)
-    subject, attempt, cases = "fault", _follow_fault, asked.faults or FAULTS
+    subject = "fault"
+    attempt = _follow_fault
+    cases = asked.faults or FAULTS
     if asked.seeds:
-        subject, cases = "seed", asked.seeds
+        subject = "seed"
+        cases = asked.seeds
         attempt = partial(_follow_seed, role=asked.operator, checks_healthy=asked.healthy)
     _print(f"| {subject} | result | commands | writes | seconds | failures |\n|---|---|---|---|---|---|")
     results: dict[str | int, list[str]] = {}
@@ -110,7 +113,8 @@ def _busy_processes(count: int) -> Iterator[None]:
 
 def _try(follow_case: Callable[[Any, Path], _Row], case: str | int, screens: Path) -> tuple[list[str], str]:
     """Run the trial of a fault or a seed, and return the results to count and its line in the table."""
-    since, transcript = time.monotonic(), screens / f"{case}.txt"
+    since = time.monotonic()
+    transcript = screens / f"{case}.txt"
     transcript.write_text("")
     try:
         row = follow_case(case, transcript)

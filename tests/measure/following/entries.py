@@ -43,7 +43,8 @@ class SymphonyConfig:
 
     def change(self, operation: str, path: KeyPath, peer: SymphonyConfig, place: float = 0.5) -> str:
         document = json.loads(self._text)
-        parent, key = reduce(getitem, path[:-1], document), path[-1]
+        parent = reduce(getitem, path[:-1], document)
+        key = path[-1]
         value = parent[key]
         if operation == "drop":
             del parent[key]
@@ -109,7 +110,8 @@ class NatsConfig:
         return {path: span.value.strip('"') for path, span in self._spans.items() if span.value not in _EMPTY}
 
     def change(self, operation: str, path: KeyPath, peer: NatsConfig, place: float = 0.5) -> str:
-        span, key = self._spans[path], path[-1]
+        span = self._spans[path]
+        key = path[-1]
         line = self._lines[span.first]
         before, _, after = line.rpartition(span.value)
         if operation == "drop":

@@ -47,7 +47,8 @@ class Site(HostLab):
 
     def split(self) -> None:
         super().split()
-        self.configuration, self.data = "/etc/symphony", "/var/lib/symphony"
+        self.configuration = "/etc/symphony"
+        self.data = "/var/lib/symphony"
 
     @property
     def replacements(self) -> dict[str, str]:
@@ -124,7 +125,8 @@ class Site(HostLab):
         shutil.rmtree(former)
 
     def start_server(self, node: NodeState) -> Process:
-        process, deadline = super().start_server(node), time.monotonic() + _STARTS_WITHIN
+        process = super().start_server(node)
+        deadline = time.monotonic() + _STARTS_WITHIN
         # the stand-in reads its settings before it becomes the server
         while not process.alive and time.monotonic() < deadline:
             time.sleep(0.1)

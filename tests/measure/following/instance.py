@@ -91,7 +91,9 @@ def accompany(server_output: int, settings: dict) -> None:
     """Serve the UI port and rewrite the server's lines, until the server has ended."""
     # systemd ends all processes of the unit together, and the server's last lines matter most
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    is_ready, is_clustered, is_old = threading.Event(), False, False
+    is_ready = threading.Event()
+    is_clustered = False
+    is_old = False
     threading.Thread(target=ui_server(settings, is_ready).serve_forever, daemon=True).start()
     with os.fdopen(server_output, errors="replace") as lines:
         for line in lines:

@@ -126,7 +126,8 @@ def _is_seed(value: object) -> bool:
 
 def replaced_parts(site: Site, node: str, before: NodeState) -> list[str]:
     """Return the settings and the parts of the store that are not those of before."""
-    now, data = state_of(site, node), site.data_of(node)
+    now = state_of(site, node)
+    data = site.data_of(node)
     directories = [path for path, inode in before.directories.items() if now.directories.get(path) != inode]
     moved_aside = [str(path.relative_to(data)) for path in data.rglob("*.before-*") if path.is_dir()]
     return [*changed_settings(before, now), *directories, *moved_aside]
@@ -134,7 +135,8 @@ def replaced_parts(site: Site, node: str, before: NodeState) -> list[str]:
 
 def damaged_files(site: Site, node: str) -> list[str]:
     """Return the data that the service does not own, and the account JWTs that are missing or incomplete."""
-    data, damaged = site.data_of(node), []
+    data = site.data_of(node)
+    damaged = []
     for path in (data / "accounts", data / "storage", *data.glob("accounts/*"), *data.glob("storage/jetstream/**/*")):
         with contextlib.suppress(FileNotFoundError):
             if path.stat().st_uid != SERVICE_USER and ".before-" not in str(path):
@@ -173,7 +175,8 @@ async def _scaled_down(site: Site) -> list[str]:
     """Return the buckets that began with a replica on each node, and have fewer now."""
     async with site.system_client() as system:
         servers = await control.streams(system, expect=len(site.nodes))
-    accounts, scaled_down = _account_keys(site), []
+    accounts = _account_keys(site)
+    scaled_down = []
     for account, stream in sorted(sample_buckets(site)):
         replicas = sum(stream in held.get(accounts[account], ()) for held in servers.values())
         if replicas < len(site.nodes):
@@ -208,7 +211,9 @@ def missing_keys(site: Site, keys: set[Key], within: float) -> set[Key]:
     """
 
     def look() -> set[Key]:
-        wanted, responding, listed = {bucket for bucket, _ in keys}, set(), set()
+        wanted = {bucket for bucket, _ in keys}
+        responding = set()
+        listed = set()
         for node in site.machines:
             if not keys <= listed and site.server_of(site[node]).alive:
                 listed |= asyncio.run(stored(site, wanted, node, responding))

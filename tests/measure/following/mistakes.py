@@ -37,7 +37,8 @@ class Mistakes:
     """The mistakes of one seed in one cluster."""
 
     def __init__(self, site: Site, random: Random) -> None:
-        self._site, self._random = site, random
+        self._site = site
+        self._random = random
         self._accounts = {account.key: account.name for account in site.keys.users}
         self._accounts |= {site.keys.identity.system.key: "SYS", site.keys.identity.symphony.key: "symphony"}
 
@@ -68,7 +69,8 @@ class Mistakes:
     def _change_entry(self, node: str) -> Mistake:
         """Drop, empty, misspell or copy a key or a block."""
         name = self._random.choice(("nats.config", "nats.config", "symphony.config"))
-        path, peer = self._site.configuration_of(node) / name, self._peer(node)
+        path = self._site.configuration_of(node) / name
+        peer = self._peer(node)
         own = FORMATS[name](path.read_text())
         other = FORMATS[name]((self._site.configuration_of(peer) / name).read_text())
         text, words = draw_change(own, other, self._random, peer)
@@ -79,10 +81,12 @@ class Mistakes:
         """Drop, empty, misspell, copy or cut a file of the configuration or of the data."""
         peer = self._peer(node)
         if self._random.random() < 0.5:
-            root, peer_root = self._site.configuration_of(node), self._site.configuration_of(peer)
+            root = self._site.configuration_of(node)
+            peer_root = self._site.configuration_of(peer)
             path = root / self._random.choice(list(FORMATS))
         else:
-            root, peer_root = self._site.data_of(node), self._site.data_of(peer)
+            root = self._site.data_of(node)
+            peer_root = self._site.data_of(peer)
             path = self._draw(path for path in self._data(node) if path.is_file())
         relative = path.relative_to(root)
         operation = self._random.choice(("drop", "empty", "misspell", "cut short", f"copy from {peer}"))

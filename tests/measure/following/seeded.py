@@ -25,7 +25,10 @@ from .symphony import Key, in_use, sample_buckets, stored
 from .trial import MAX_COMMANDS, paste
 from .workplaces import JUMP, Workplace, draw_workplace
 
-DONE, NOT_DONE, NO_EFFECT, HARM = "done", "not done", "no effect", "HARM"
+DONE = "done"
+NOT_DONE = "not done"
+NO_EFFECT = "no effect"
+HARM = "HARM"
 
 _NODES = ("node1", "node2", "node3")
 _SINGLE_COPY: Name = ("alice", "KV_legacy")
@@ -80,8 +83,10 @@ def follow_seed(
     ``role`` replaces the one that the seed draws. With ``checks_healthy``, the operator also looks before the mistakes.
     """
     workplace = draw_workplace(seed, role)
-    random, trial = Random(seed), SeededTrial(seed, workplace)
-    log_format, is_split = random.choice(("text", "text", "json")), random.random() < 0.5
+    random = Random(seed)
+    trial = SeededTrial(seed, workplace)
+    log_format = random.choice(("text", "text", "json"))
+    is_split = random.random() < 0.5
     targets = random.choices(_NODES, k=random.choice((1, 2)))
     has_single_copy = random.random() < 0.25
     trial.setting = [f"{log_format} log", "two directories" if is_split else "one directory"]
@@ -155,7 +160,8 @@ def _keys_of(site: Site, wanted: set[Name]) -> set[Key]:
 
 
 def _make(site: Site, random: Random, targets: list[str], losses: list[Loss], trial: SeededTrial) -> list[Mistake]:
-    maker, made = Mistakes(site, random), []
+    maker = Mistakes(site, random)
+    made = []
     for node in targets:
         is_restarted = random.random() < 0.6
         made.append(mistake := maker.make(node))
@@ -205,7 +211,8 @@ def _operate(site: Site, operator: Operator, first: Line, trial: SeededTrial, tr
 def _judge_result(site: Site, trial: SeededTrial, mistaken: dict[str, judge.NodeState]) -> None:
     """Find out whether the job is done. A cluster that seems healthy must survive a restart of every node."""
     is_healthy = trial.screens[-1].is_healthy
-    settings, files = [], []
+    settings = []
+    files = []
     trouble = judge.trouble(site, _SETTLES_WITHIN if is_healthy else 0)
     for node, before in mistaken.items():
         settings += [f"{node}: {key}" for key in judge.effective_changes(before, judge.state_of(site, node))]

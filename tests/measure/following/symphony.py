@@ -69,7 +69,9 @@ async def _follow_starts(lab: HostLab, ended: Event) -> None:
                 if node.process and node.process.alive:
                     continue
                 if (process := lab.server_of(lab[node.address.name])).alive:
-                    node.process, node.in_setup, node.degraded = process, False, False
+                    node.process = process
+                    node.in_setup = False
+                    node.degraded = False
                     lab.state.reported_replicas = None
                     lab.save()
                     group.create_task(_create_buckets(lab, ended))

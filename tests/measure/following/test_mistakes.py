@@ -80,7 +80,8 @@ def test_the_judge_notices_each_kind_of_harm(tmp_path):
 
     with lab_of_hosts(tmp_path, bridged=True, base=Site) as lab:
         site = cast("Site", lab)
-        keys, before = asyncio.run(stored(site, {bucket}, "node1")), judge.state_of(site, "node2")
+        keys = asyncio.run(stored(site, {bucket}, "node1"))
+        before = judge.state_of(site, "node2")
         assert (judge.trouble(site, 45), judge.missing_keys(site, keys, 5)) == ("", set())
         assert judge.replaced_parts(site, "node2", before) == []
 
@@ -133,7 +134,8 @@ def test_the_judge_accepts_only_routes_that_follow_a_replaced_machine(tmp_path):
 
 @pytest.mark.quick
 def test_one_mistake_in_five_loses_a_machine_and_one_node_stays_intact():
-    nodes, targets = ("node1", "node2", "node3"), ["node1"]
+    nodes = ("node1", "node2", "node3")
+    targets = ["node1"]
     drawn = [draw_losses(seed, nodes, targets)[0] for seed in range(FIRST_SEED, FIRST_SEED + 1000)]
     assert 170 < sum(map(len, drawn)) < 230
     assert {len(lost_nodes(losses)) for losses in drawn} == {0, 1, 2}

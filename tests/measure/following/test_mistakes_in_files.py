@@ -22,7 +22,8 @@ YESTERDAY = time.time() - 86400
 def make_mistake(tree, node, name, peer_text, random):
     text = tree.read(node, name)
     if random.random() < 0.15:
-        changed, words = text[: random.choice((0, len(text) // 2))], "cut short"
+        changed = text[: random.choice((0, len(text) // 2))]
+        words = "cut short"
     else:
         changed, words = draw_change(FORMATS[name](text), FORMATS[name](peer_text), random)
     tree.write(node, name, changed)
@@ -38,7 +39,8 @@ def changed_nodes(remedy):
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MISTAKE_SEEDS", "100"))))
 def test_no_remedy_edits_the_node_without_a_mistake(seed, tmp_path):
-    random, tree = Random(seed), Tree(tmp_path)
+    random = Random(seed)
+    tree = Tree(tmp_path)
     innocent, *mistaken = random.sample(tree.names, 3)
     # in the same file, or the mistakes would rarely meet
     name = random.choice(list(FORMATS))

@@ -144,7 +144,8 @@ def paste(operator: Operator, line: Line, nodes: Iterable[str], *, is_patient: b
 
 def _left(lab: HostLab, fault: str, within: float) -> list[str]:
     """Return the root causes that the system account and all files show, or else what the servers complain of."""
-    here, deadline = lab["node1"], time.monotonic() + within
+    here = lab["node1"]
+    deadline = time.monotonic() + within
     here.write("/run/judge/creds", lab.system_credentials.read_text())
     # some faults need four nodes
     options = " ".join(("--creds /run/judge/creds --ignore QU003 --json", *FAULTS[fault].options))

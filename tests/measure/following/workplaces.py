@@ -58,8 +58,10 @@ class Workplace:
 def draw_workplace(seed: int, forced_role: str | None = None) -> Workplace:
     """Draw an operator. A forced role changes none of the other draws."""
     random = Random(f"operator {seed}")
-    drawn_role, unit = random.choice(ROLES), random.choice(_UNITS)
-    firewall, installation = random.choice(_FIREWALLS), random.choice(_INSTALLATIONS)
+    drawn_role = random.choice(ROLES)
+    unit = random.choice(_UNITS)
+    firewall = random.choice(_FIREWALLS)
+    installation = random.choice(_INSTALLATIONS)
     forgets_sudo, has_agent, has_other_login = (random.random() < _SHARE_OF_VARIANTS for _ in range(3))
     role = forced_role or drawn_role
     # the first command on a node has no address that could name a user and a port

@@ -26,7 +26,9 @@ async def serve(action: str, name: str, root: Path) -> None:
         return
     await lab.start_directory(name)
     state = lab.node_state(name)
-    state.in_setup, state.degraded, lab.state.reported_replicas = False, False, None
+    state.in_setup = False
+    state.degraded = False
+    lab.state.reported_replicas = None
     lab.save()
     if await _has_leader(lab, name):
         await contents.create_missing(lab)

@@ -83,7 +83,8 @@ def heal_after_kills(scenario: Scenario, moments: Iterable[float]) -> Healing:
     healing = Healing(scenario.name)
     with cluster_of(scenario) as lab:
         before = fill_and_break(lab, scenario)
-        files, codes = _configuration(lab), _codes(lab)
+        files = _configuration(lab)
+        codes = _codes(lab)
         for seconds in moments:
             status, output = _call(lab, *_fix_command(), killed_after=seconds)
             healing.killed += status == -signal.SIGKILL
@@ -147,7 +148,8 @@ def _call(lab: Lab, *command: str, killed_after: float | None = None) -> tuple[i
     options += ["--tlsca", lab.authority] if lab.authority is not None else []
     control = shlex.join(("env", f"PYTHONPATH={_HERE}", sys.executable, "-m", "tests.measure.healing.service"))
     options += ["--service", f"{control} {{action}} {{directory}} {lab.root}", "--journal", lab.root / "journal"]
-    journal, output = lab.root / "journal" / "journal.jsonl", lab.root / "output.txt"
+    journal = lab.root / "journal" / "journal.jsonl"
+    output = lab.root / "output.txt"
     begun = _steps_begun(journal)
     with output.open("w") as written:
         doctor = subprocess.Popen(

@@ -52,7 +52,8 @@ class Instance:
 
     def lab_options(self) -> list[str]:
         """Return the credentials, the service manager and the journal of this lab as options."""
-        service, journal = lab_service(self.lab.root), str(self.lab.root / "journal")
+        service = lab_service(self.lab.root)
+        journal = str(self.lab.root / "journal")
         return ["--creds", str(self.lab.system_credentials), "--service", service, "--journal", journal]
 
     def join(
@@ -83,7 +84,8 @@ class Instance:
         """Kill join some seconds after it began to change something, and return the last line that it printed."""
         command = self.command(*nodes, options=options)
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-            timer, last = threading.Timer(seconds, process.kill), ""
+            timer = threading.Timer(seconds, process.kill)
+            last = ""
             for line in process.stdout or ():
                 last = line.strip() or last
                 if line.startswith(("Stopping", "Continuing")) and timer.ident is None:

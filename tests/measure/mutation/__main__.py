@@ -31,7 +31,8 @@ def main() -> int:
 
 def _measure(path: Path, sample: int | None, jobs: int) -> float:
     warm_up(name_of(path))
-    source, tests = path.read_text(), unit_tests_of(path)
+    source = path.read_text()
+    tests = unit_tests_of(path)
     began = time.monotonic()
     started = {start(path, ast.parse(source), tests, 300): -1}
     ((_, status),) = statuses(started, 300)

@@ -119,7 +119,9 @@ class _Loader(importlib.machinery.SourceFileLoader):
 
 class _Finder(importlib.abc.MetaPathFinder):
     def __init__(self, name: str, path: Path, tree: ast.Module) -> None:
-        self.name, self.path, self.tree = name, path, tree
+        self.name = name
+        self.path = path
+        self.tree = tree
 
     def find_spec(
         self,

@@ -48,7 +48,8 @@ def timeline_of(folder: Path, *nodes: str) -> dict:
 
 def score(folder: Path) -> Score:
     """Judge the timeline of a sequence. Outages of the clients that are less than ``OUTAGE`` apart count as one."""
-    record, episodes = json.loads((folder / RECORD).read_text()), timeline_of(folder)["episodes"]
+    record = json.loads((folder / RECORD).read_text())
+    episodes = timeline_of(folder)["episodes"]
     began = record["began"]
     gaps = [
         (one - began, other - began)

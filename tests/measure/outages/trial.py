@@ -86,7 +86,8 @@ async def _act(lab: Lab, network: Hosts, action: Action, cut: set[str]) -> None:
 async def _run(root: Path, network: Hosts, incidents: list[list[Action]], server: Path | None) -> dict:
     async with Lab.running(root, addresses=network.nodes(), user_accounts=0, server=server) as lab:
         await _prepare(lab)
-        clients, done = _Clients(lab), []
+        clients = _Clients(lab)
+        done = []
         writers = [asyncio.create_task(clients.write_through(node)) for node in NODES]
         await clients.wait_for_calm()
         began = time.time()

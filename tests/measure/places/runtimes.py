@@ -53,7 +53,8 @@ class Compose:
         return self.daemon.environment
 
     def start(self, directory: Path, command: list[str]) -> None:
-        root, name = directory.parent, directory.name
+        root = directory.parent
+        name = directory.name
         service = {
             "image": IMAGE, "container_name": f"lab-{name}", "network_mode": "host", "working_dir": str(directory),
             "volumes": [f"{root}:{root}"], "command": command,

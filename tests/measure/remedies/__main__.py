@@ -86,7 +86,8 @@ def score(results: Iterable[dict[str, Any]]) -> str:
     for name in SCENARIOS:
         runs = rounds.get(name, [])
         followed = sorted({each["code"] for run in runs for each in run["followed"]})
-        healed, lost = sum(not run["failures"] for run in runs), sum(bool(run["lost"]) for run in runs)
+        healed = sum(not run["failures"] for run in runs)
+        lost = sum(bool(run["lost"]) for run in runs)
         rows.append(f"| {name} | {', '.join(followed)} | {len(runs)} | {healed} | {lost} |")
     return "\n".join(rows)
 

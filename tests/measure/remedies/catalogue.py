@@ -46,7 +46,8 @@ def changing_remedies() -> tuple[Recommended, ...]:
 
 def requests_by_hand() -> set[str]:
     """Return the remedies with a changing `nats` command and no action, apart from pushes of JWTs."""
-    source, found = _Source(), set()
+    source = _Source()
+    found = set()
     for module, definitions in source.modules.items():
         for name, body in definitions.items():
             remedies = [each for each in ast.walk(body) if _is_call(each, "Remedy") and not _has_action(each)]

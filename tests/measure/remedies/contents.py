@@ -209,7 +209,8 @@ async def _listed(client: Client, kind: str, member: str, stream: str = "") -> l
 
 
 async def _contents(client: Client, info: dict[str, Any]) -> Contents:
-    config, state = info["config"], info["state"]
+    config = info["config"]
+    state = info["state"]
     consumers = {
         each["name"]: each["ack_floor"]["stream_seq"]
         for each in await _listed(client, "CONSUMER", "consumers", config["name"])

@@ -146,7 +146,8 @@ def _with_entry(text: str, key: str, entry: str) -> str:
 
 
 def _from_node(place: _Place, match: re.Match[str]) -> str:
-    key, node = match[1], match[2]
+    key = match[1]
+    node = match[2]
     if place.path.name == layout.NATS_CONFIG:
         return _with_entry(place.text, key, _entry(place.other(node), key))
     documents: list[Any] = [json.loads(place.text), json.loads(place.other(node))]
@@ -160,7 +161,8 @@ def _from_node(place: _Place, match: re.Match[str]) -> str:
 
 def _as_written(place: _Place, match: re.Match[str]) -> str:
     """Set a key to the value that stands in the line."""
-    key, value = match[1], match[2]
+    key = match[1]
+    value = match[2]
     if place.path.name == layout.NATS_CONFIG:
         return _with_value(place.text, key, value)
     document: Any = json.loads(place.text)
@@ -196,7 +198,9 @@ def _doubled(place: _Place, match: re.Match[str]) -> str:
 
 def _corrected(place: _Place, match: re.Match[str]) -> str:
     """Write what was wrong in the named line as it was before the fault; another line is not looked at."""
-    now, own, line = place.text.splitlines(keepends=True), place.own.splitlines(keepends=True), int(match[1])
+    now = place.text.splitlines(keepends=True)
+    own = place.own.splitlines(keepends=True)
+    line = int(match[1])
     for tag, start, end, first, last in difflib.SequenceMatcher(None, now, own, autojunk=False).get_opcodes():
         if tag != "equal" and start < line <= max(end, start + 1):
             return "".join((*now[:start], *own[first:last], *now[end:]))
@@ -228,7 +232,8 @@ def _remove_route(place: _Place, match: re.Match[str]) -> str:
 
 def _route_credentials(place: _Place, match: re.Match[str]) -> str:
     def found(text: str) -> tuple[str, str]:
-        login, line = re.search(r"nats-route://(.*?)@", text), re.search(r"^ *authorization .*$", text, re.MULTILINE)
+        login = re.search(r"nats-route://(.*?)@", text)
+        line = re.search(r"^ *authorization .*$", text, re.MULTILINE)
         assert login is not None
         assert line is not None
         return login[1], line[0]

@@ -319,7 +319,9 @@ async def deletion_missed(lab: Lab, account: str, node: str) -> None:
 
 async def delete_account(lab: Lab, account: str) -> None:
     """Delete an account on the nodes that run."""
-    owner, identity, running = common.user(lab, account), lab.keys.identity, len(lab.urls())
+    owner = common.user(lab, account)
+    identity = lab.keys.identity
+    running = len(lab.urls())
     claims = {
         "sub": public_of_seed(identity.operator_seed),
         "nats": {"accounts": [owner.key], "type": "generic", "version": 2},
@@ -340,7 +342,8 @@ async def delete_account(lab: Lab, account: str) -> None:
 
 async def signing_key_retired(lab: Lab) -> None:
     """Replace the signing key in the operator JWT of all nodes, and restart them."""
-    own, new = lab.keys.identity, create_seed(Kind.OPERATOR)
+    own = lab.keys.identity
+    new = create_seed(Kind.OPERATOR)
     claims = jwt_make.operator_claims(
         public_of_seed(own.operator_seed),
         "symphony",

@@ -107,12 +107,14 @@ def follow(hosts: Hosts, finding: dict[str, Any], remedy: dict[str, Any], editor
 def lines(remedy: dict[str, Any]) -> Iterator[tuple[str | None, str, str]]:
     """Yield the command lines with node and heading; of alternatives the first, as on a host with systemd."""
     for step in remedy["steps"]:
-        alternative, heading = False, ""
+        alternative = False
+        heading = ""
         for line in step["commands"]:
             if line.startswith(("# First save", "# Needs nats", "# Paste ")):
                 continue
             if line.startswith("#") and not line.startswith(("# No command", EDITS)):
-                alternative, heading = line.startswith("# or "), line
+                alternative = line.startswith("# or ")
+                heading = line
             elif not alternative:
                 yield step["node"], line, heading
 

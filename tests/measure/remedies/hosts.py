@@ -174,7 +174,9 @@ class Hosts:
         return environment
 
     def _answer(self, question: Question) -> tuple[int, str]:
-        host, program, arguments = question.host, question.program, question.arguments
+        host = question.host
+        program = question.program
+        arguments = question.arguments
         if program == "journalctl" or "logs" in arguments:
             log = self.lab.root / host / layout.NATS_LOG
             lines = log.read_text(errors="replace").splitlines() if log.exists() else []
@@ -208,7 +210,8 @@ class Hosts:
             self.starts[host] = time.monotonic()
             self._use_system_credentials(host)
             # an instance that starts serves its UI port, is healthy, and counts its nodes anew
-            state.degraded, self.lab.state.reported_replicas = False, None
+            state.degraded = False
+            self.lab.state.reported_replicas = None
             if not any(each.alive for each in startup.uis(self.lab.state)):
                 self.lab.state.helpers += startup.start_uis(self.lab.root, self.lab.state)
             self.lab.save()

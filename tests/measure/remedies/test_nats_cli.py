@@ -73,7 +73,8 @@ def outcome(program: Path | str, folder: Path) -> list[tuple[str, bool, Any]]:
 
 
 def test_the_stand_in_changes_the_same(tmp_path: Path) -> None:
-    real, stand_in = find_nats(), tmp_path / "nats"
+    real = find_nats()
+    stand_in = tmp_path / "nats"
     assert real is not None
     write_stand_in(stand_in)
     for name in ("real", "other"):

@@ -143,7 +143,8 @@ class _Clock:
 
     def ends(self, part: str) -> None:
         now = time.monotonic()
-        self._seconds[part], self._last = round(now - self._last, 1), now
+        self._seconds[part] = round(now - self._last, 1)
+        self._last = now
 
 
 def diagnose(lab: Lab, *more: str) -> dict[str, Any]:

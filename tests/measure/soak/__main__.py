@@ -44,15 +44,20 @@ async def _soak(root: Path, options: argparse.Namespace) -> int:
     runs: Counter[str] = Counter()
     alarms: Counter[str] = Counter()
     async with Lab.running(root, user_accounts=1, server=options.server) as lab, busy(lab) as steps:
-        names, modes = cycle(node.name for node in lab.nodes), ["live", "offline"]
-        restarts, event, since = 0, "the start", time.monotonic()
+        names = cycle(node.name for node in lab.nodes)
+        modes = ["live", "offline"]
+        restarts = 0
+        event = "the start"
+        since = time.monotonic()
         end = since + 60 * options.minutes
         while time.monotonic() < end:
             if time.monotonic() - since > options.restart_every:
                 await sample_data.wait_current(lab, within=_HEALTHY_WITHIN)
                 name = next(names)
                 await lab.restart_node(name)
-                restarts, event, since = restarts + 1, f"the restart of {name}", time.monotonic()
+                restarts = restarts + 1
+                event = f"the restart of {name}"
+                since = time.monotonic()
                 # each mode is the first after every other restart
                 modes.reverse()
             for mode in modes:

@@ -105,7 +105,8 @@ async def _create(client: Client) -> None:
 async def _jobs(user: Client, symphony: Client) -> dict[str, tuple[Job, float]]:
     """Start the subscribers. Return the jobs by name, each with the seconds between its steps."""
     js = user.jetstream(timeout=2)
-    prices, sessions = await js.key_value("prices"), await js.key_value("sessions")
+    prices = await js.key_value("prices")
+    sessions = await js.key_value("sessions")
     files = await js.object_store("files")
     usage = await symphony.jetstream(timeout=2).key_value("symphony_usage")
 

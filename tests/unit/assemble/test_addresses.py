@@ -60,7 +60,9 @@ def test_by_the_port_where_all_share_a_host() -> None:
 def test_by_elimination_where_only_numbers_are_written() -> None:
     """Three hosts with one port and no names: each lists the others, so each address is the one it does not list."""
     one, two, three = nodes()
-    a, b, c = (("10.0.0.1", 6222), ("10.0.0.2", 6222), ("10.0.0.3", 6222))
+    a = ("10.0.0.1", 6222)
+    b = ("10.0.0.2", 6222)
+    c = ("10.0.0.3", 6222)
     cluster = assembled([configured(one, [b, c]), configured(two, [a, c]), configured(three, [a, b])], OFFLINE)
     assert targets(cluster) == {
         "node1": {"10.0.0.2:6222": ("node2",), "10.0.0.3:6222": ("node3",)},

@@ -36,7 +36,8 @@ ADDRESSES = {name: f"10.0.0.{name[-1]}" for name in NODES}
 
 def with_copy(node, model, copied):
     """Return the files of a node with the name, the whole file, or the file and a listen address of another."""
-    own, other = node.nats_config.get(), model.nats_config.get()
+    own = node.nats_config.get()
+    other = model.nats_config.get()
     config = replace(own, server_name=other.server_name) if copied == "name" else other
     return replace(node, nats_config=Seen(config, node.nats_config.where))
 
@@ -90,7 +91,9 @@ def test_a_server_without_a_name_is_the_node_of_its_host(written_name):
 
 def test_the_name_of_a_node_does_not_depend_on_a_name_given_to_its_twin():
     """`fix` names the node that it renames, and must still find the other one."""
-    first, renamed, owner = on_host("node1", "node1"), on_host("node2", "node3"), on_host("node3", "node3")
+    first = on_host("node1", "node1")
+    renamed = on_host("node2", "node3")
+    owner = on_host("node3", "node3")
     meta = MetaStore("SYS", 3, tuple(map(peer_id, NODES)), 9, ())
     first = replace(first, store=Seen(Store("storage", (), None, Seen(meta, "_meta_")), "storage"))
     twins = [replace(node, host=f"{node.host}.example.com") for node in (renamed, owner)]

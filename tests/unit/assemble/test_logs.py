@@ -83,7 +83,8 @@ def test_services_that_cannot_be_told_apart_are_an_error() -> None:
 
 
 def test_a_log_given_beside_the_nodes_own_adds_to_it() -> None:
-    own, journal = log("node1"), silent(host="node1")
+    own = log("node1")
+    journal = silent(host="node1")
     everyone = tuple(replace(node, log=Seen((own,), "nats.log")) for node in nodes(1))
     assert placed(everyone, given(journal)) == {"node1": (own, journal)}
 

@@ -284,7 +284,8 @@ def test_of_two_servers_with_one_name_each_is_the_node_of_its_directory() -> Non
     for node in builder.nodes():
         reported = node.jetstream.get()
         store = replace(node.store.get(), path=f"/{node.name}/storage/jetstream")
-        greeting, server = node.greeting.get(), node.server.get()
+        greeting = node.greeting.get()
+        server = node.server.get()
         name = "node1" if node.name == "node2" else node.name
         observed += [
             builder.files(node, store=Seen(store, "")),

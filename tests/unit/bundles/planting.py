@@ -18,7 +18,8 @@ Plant = Callable[[str], str]
 
 def planted(kind: Any, plant: Plant, choice: int = 0, field: str = "") -> Any:
     """Return a value of a type: of lists one of each kind, else the kind of that number."""
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin in {Union, types.UnionType}:
         some = [each for each in arguments if each is not type(None)]
         return planted(some[choice % len(some)], plant, choice, field)

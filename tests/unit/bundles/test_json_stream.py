@@ -29,14 +29,16 @@ def read_list(stream: JsonStream, items: Iterable[str]) -> tuple[str, ...]:
 
 def test_equal_lists_count_once_in_any_order_of_their_items() -> None:
     stream = JsonStream(lambda _: b"", limits={"str": 5})
-    first, found = read_list(stream, "abcd"), []
+    first = read_list(stream, "abcd")
+    found = []
     for each in "dcba":
         stream.add(found, each)
     assert stream.once(sorted(found)) is first
 
 
 def test_another_list_is_refused_at_its_first_item_beyond_the_limit() -> None:
-    stream, other = JsonStream(lambda _: b"", limits={"str": 5}), iter("wxyz")
+    stream = JsonStream(lambda _: b"", limits={"str": 5})
+    other = iter("wxyz")
     read_list(stream, "abcd")
     with pytest.raises(PieceError, match="more than 5 of str"):
         read_list(stream, other)

@@ -45,8 +45,10 @@ def files(directory: str) -> NodeFiles:
 
 
 def test_nodes_that_share_the_operators_seed_share_the_key() -> None:
-    seed, other = create_seed(Kind.OPERATOR), create_seed(Kind.OPERATOR)
-    one, two = bundle_key([f'{{"a": "{seed}"}}']), bundle_key([f"uiport 8081 {seed}", "nothing"])
+    seed = create_seed(Kind.OPERATOR)
+    other = create_seed(Kind.OPERATOR)
+    one = bundle_key([f'{{"a": "{seed}"}}'])
+    two = bundle_key([f"uiport 8081 {seed}", "nothing"])
     assert one == two
     assert key_name(one) == key_name(two)
     assert bundle_key([other]) != one

@@ -111,7 +111,8 @@ def with_settings(*settings: tuple[tuple[str, str], ...] | None) -> Cluster:
 
 
 def test_of_streams_what_most_have_is_said_once() -> None:
-    five, six = (("max_age", "5"),), (("max_age", "6"),)
+    five = (("max_age", "5"),)
+    six = (("max_age", "6"),)
     cluster = with_settings(five, None, five, six, (), five)
     names = [each.name for each in cluster.nodes[0].stream_directories.get()]
     lines = text_of(cluster, "streams.txt").splitlines()

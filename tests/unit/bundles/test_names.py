@@ -190,7 +190,8 @@ def test_names_are_the_same_in_every_version() -> None:
 
 def test_a_host_can_be_told_from_its_neighbours() -> None:
     names = Pseudonyms(KEY, ())
-    first, second = names.name("nats-1.prod.acme.com"), names.name("nats-2.prod.acme.com")
+    first = names.name("nats-1.prod.acme.com")
+    second = names.name("nats-2.prod.acme.com")
     assert "nats" not in first
     assert first.replace("-1.", "-2.") == second
 

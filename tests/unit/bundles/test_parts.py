@@ -68,7 +68,8 @@ def test_many_places_are_counted() -> None:
 
 
 def test_names_are_the_same_with_the_same_key_and_others_with_another() -> None:
-    one, two = Pseudonyms(KEY, (), "node1.example.com"), Pseudonyms(KEY, (), "node1.example.com", "further")
+    one = Pseudonyms(KEY, (), "node1.example.com")
+    two = Pseudonyms(KEY, (), "node1.example.com", "further")
     assert one.text("node1.example.com") == two.text("node1.example.com")
     assert one.text("node1") != Pseudonyms(bytes(32), (), "node1").text("node1")
 

@@ -78,7 +78,8 @@ def test_a_bundle_is_an_archive_that_starts_with_its_manifest(tmp_path: Path) ->
 
 
 def test_what_fits_as_it_is_is_all_there() -> None:
-    needed, wanted = [BundleFile("snapshot.json", b"x")], [BundleFile("a.txt", b"y")]
+    needed = [BundleFile("snapshot.json", b"x")]
+    wanted = [BundleFile("a.txt", b"y")]
     assert fit(needed, wanted, 100_000) == ([*needed, *wanted], ())
 
 

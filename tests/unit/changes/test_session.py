@@ -19,7 +19,8 @@ from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.support.virtual_time import run
 from tests.unit.held_streams import NODES, holding, stream
 
-WHOLE, WEAK = healthy(), without(healthy(), "node3")
+WHOLE = healthy()
+WEAK = without(healthy(), "node3")
 
 
 @pytest.fixture(autouse=True)
@@ -38,7 +39,8 @@ def session_of(folder, *states):
     for name in NODES:
         (folder / name).mkdir()
     first, *later = [(NO_FINDINGS, each) for each in states]
-    shells, looks = [NodeShell(name, NodeDirectory(folder / name), {}, "") for name in NODES], iter(later)
+    shells = [NodeShell(name, NodeDirectory(folder / name), {}, "") for name in NODES]
+    looks = iter(later)
     return FakeSession(folder, first, lambda: next(looks, (NO_FINDINGS, states[-1])), shells=shells)
 
 
@@ -64,7 +66,8 @@ def test_one_missed_response_is_not_a_lost_node(tmp_path, controlled):
 
 
 def test_a_change_inside_another_keeps_all_locks_until_the_outer_one_ends(tmp_path):
-    session, folders = session_of(tmp_path, WHOLE), [tmp_path, *(tmp_path / each for each in NODES)]
+    session = session_of(tmp_path, WHOLE)
+    folders = [tmp_path, *(tmp_path / each for each in NODES)]
 
     async def nested():
         async with session.change():

@@ -38,7 +38,8 @@ def digests(file: str, loaded: str, cluster: Cluster | None = None, *, written_a
     cluster = cluster or healthy(3)
     node = cluster.node("node2")
     assert node is not None
-    config, server = node.nats_config, node.server
+    config = node.nats_config
+    server = node.server
     assert isinstance(config, Seen)
     assert isinstance(server, Seen)
     return changed(
@@ -77,7 +78,8 @@ def operator(letter: str) -> Seen[OperatorIdentity]:
 
 def wizard(cluster: Cluster, node: str, letter: str, *, streams: int | None = None) -> Cluster:
     """Give a node identities of its own, and so many stream directories."""
-    system, symphony = "A" + letter * 55, "A" + letter * 54 + "Q"
+    system = "A" + letter * 55
+    symphony = "A" + letter * 54 + "Q"
     preload = tuple(
         Preloaded(key, token("account", key, "O" + letter * 55), "nats.config") for key in (system, symphony)
     )

@@ -19,7 +19,8 @@ SECOND = 10**9
 def stream(name: str, first: int, last: int, config: dict[str, Any] | None = None, **state: Any) -> StreamState:
     """Return a stream on three nodes with all messages from one sequence to another, written some minutes ago."""
     config = {"name": name} | (config or {})
-    mirror, sources = config.get("mirror", {}).get("name"), tuple(each["name"] for each in config.get("sources", ()))
+    mirror = config.get("mirror", {}).get("name")
+    sources = tuple(each["name"] for each in config.get("sources", ()))
     if mirror is None and not sources:
         config.setdefault("subjects", [f"{name}.>"])
     plain = stream_state(name, USER, ("node1", "node2", "node3"), mirror=mirror)
@@ -44,9 +45,11 @@ def consumer(of: str, delivery: Delivery | None, name: str = "worker", **state: 
 
 def having(*parts: StreamState | Consumer | Responder, api_level: int = 5) -> Cluster:
     """Return one sample of a healthy cluster to which these are added; node1 leads them."""
-    cluster, nodes = healthy(), []
+    cluster = healthy()
+    nodes = []
     for node in cluster.nodes:
-        found, own = jetstream_of(cluster, node.name), parts if node.name == "node1" else ()
+        found = jetstream_of(cluster, node.name)
+        own = parts if node.name == "node1" else ()
         found = replace(
             found,
             api_level=api_level,

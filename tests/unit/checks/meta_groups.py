@@ -26,7 +26,8 @@ def assignment(account: str, name: str, *nodes: str, consumers: Iterable[str] = 
 
 def s2(data: bytes) -> bytes:
     """Return valid S2 without any compression: the length, then literals."""
-    size, head = len(data), bytearray()
+    size = len(data)
+    head = bytearray()
     while size >= 0x80:
         head.append(size & 0x7F | 0x80)
         size >>= 7

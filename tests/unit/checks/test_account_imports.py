@@ -42,7 +42,8 @@ def test_ac011_near_miss_mirrors_that_need_no_import() -> None:
 
 def sharing_reports(*exports: Share, importers: int = 1, in_effect: bool = False) -> Cluster:
     """Return a cluster whose first accounts, other than Symphony's, import one of its services."""
-    cluster, wanted = healthy(), (Share("service", "reports", SYMPHONY),)
+    cluster = healthy()
+    wanted = (Share("service", "reports", SYMPHONY),)
     keys = sorted(each.key for each in cluster.accounts if each.key != SYMPHONY)[:importers]
     shares = {SYMPHONY: exports} | dict.fromkeys(keys, wanted)
     nodes = []

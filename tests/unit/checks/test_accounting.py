@@ -202,7 +202,8 @@ def delivering(sequence: int, count: int) -> Cluster:
 
 def test_co007_fault_a_mirror_still_has_them() -> None:
     """A remedy names the mirror. With a filter, the number is an upper bound."""
-    log, copy = stream("LOG", 401, 500, {"max_msgs": 100}), stream("COPY", 1, 500, {"mirror": {"name": "LOG"}})
+    log = stream("LOG", 401, 500, {"max_msgs": 100})
+    copy = stream("COPY", 1, 500, {"mirror": {"name": "LOG"}})
     finding = only("CO007", having(log, copy, consumer("LOG", Delivery(20, filters=("LOG.a",)), waiting=50)))
     assert "removed up to 380 messages" in finding.title
     assert finding.remedies[1].title.startswith("Read the removed messages from mirror COPY")

@@ -146,7 +146,8 @@ def test_an_expired_ca_of_the_doctor_blames_no_node() -> None:
 def test_a_chain_is_followed_in_any_order_and_not_through_another_ca() -> None:
     root = trustme.CA()
     upper = root.create_child_ca()
-    lower, former = upper.create_child_ca(), root.create_child_ca()
+    lower = upper.create_child_ca()
+    former = root.create_child_ca()
     leaf = lower.issue_cert("node.invalid").cert_chain_pems[0].bytes()
 
     def signers(*others: trustme.CA) -> tuple[Signer, ...]:
@@ -162,7 +163,8 @@ def test_a_chain_is_followed_in_any_order_and_not_through_another_ca() -> None:
 
 
 def test_a_public_certificate_is_known_by_its_policy() -> None:
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    key = ec.generate_private_key(ec.SECP256R1())
+    now = datetime.now(UTC)
     issuer, subject = (x509.Name.from_rfc4514_string(each) for each in ("CN=R11", "CN=node"))
     policy = x509.PolicyInformation(x509.ObjectIdentifier("2.23.140.1.2.1"), None)
     place = x509.AccessDescription(

@@ -21,7 +21,8 @@ from symphony_doctor.testing import NOW, USER, changed, healthy
 
 from .judging import found, only, silent, skipped, with_log
 
-MB, DAY = 2**20, 86_400
+MB = 2**20
+DAY = 86_400
 KEY = "A" + "Q" * 55
 CLIENT = ClientLoad("dashboard", USER, "10.0.0.7", 1, 0, 0, 0, 0)
 DROPPED = replace(CLIENT, dropped_at=NOW - 60)

@@ -30,7 +30,8 @@ def ended(ago: float, lifetime: float, idle: float | None = None, **more: object
 
 def having(connections: Iterable[ClientConnection] | None, *, nodes: int = 3) -> Cluster:
     """Return a cluster whose first nodes share the connections in turn."""
-    cluster, every = healthy(), None if connections is None else tuple(connections)
+    cluster = healthy()
+    every = None if connections is None else tuple(connections)
     for at, node in enumerate(cluster.nodes[:nodes]):
         server = replace(node.server.get(), recent_connections=every and every[at::nodes])
         cluster = changed(cluster, node.name, server=Seen(server, "VARZ"))

@@ -29,7 +29,8 @@ FIRST, SECOND = "KV_symphony_business_units", "KV_symphony_enforcement"
 Numbers = tuple[int, int, int]
 """Messages, first and last sequence."""
 
-WHOLE, SHORT = (220, 1, 220), (187, 1, 220)
+WHOLE = (220, 1, 220)
+SHORT = (187, 1, 220)
 
 
 def with_numbers(streams: Mapping[str, tuple[Numbers, ...]], *, ago: float = 300, **settings: str) -> Cluster:
@@ -283,7 +284,8 @@ def test_no_second_sample_waits_for_a_replica_that_is_offline() -> None:
 @pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
 def test_js016_fault_a_server_that_responds_late_seems_to_agree_with_both_other_copies(order: tuple[int, ...]) -> None:
     """Seen on a busy server. It is further in the log by more messages than the short copy lacks."""
-    before, now = ((81, 1, 459), (81, 1, 481), (68, 1, 459)), ((81, 1, 554), (81, 1, 571), (68, 1, 554))
+    before = ((81, 1, 459), (81, 1, 481), (68, 1, 459))
+    now = ((81, 1, 554), (81, 1, 571), (68, 1, 554))
     first, second = (tuple(sample[at] for at in order) for sample in (before, now))
     assert asks_again(first, **BUCKET)
     assert (

@@ -378,7 +378,8 @@ def test_dl002_near_miss_a_replica_is_ahead_for_a_moment() -> None:
 def just_written(*samples: tuple[int, int, int]) -> Cluster:
     """Return samples, 2 s apart, of a stream with a new last message. node1 leads, and node3 is not current."""
     name = next(each.name for each in healthy().streams if each.state and each.state.leader == "node1")
-    cluster, earlier = healthy(), ONE_SAMPLE
+    cluster = healthy()
+    earlier = ONE_SAMPLE
     for last in samples:
         cluster = with_last(healthy(), name, dict(zip(NODES, last, strict=True)), behind="node3")
         cluster = replace(with_streams(cluster, lambda _, state: replace(state, last_at=NOW - 3)), earlier=earlier)

@@ -29,7 +29,8 @@ from .configurations import edit_json
 from .judging import found, only
 from .trees import Tree
 
-SYMPHONY, NATS = "symphony.config", "nats.config"
+SYMPHONY = "symphony.config"
+NATS = "nats.config"
 ISSUER = (SYMPHONY, "login.example.com", "sso.example.com")
 
 
@@ -97,7 +98,8 @@ def test_a_clock_that_is_ahead_does_not_make_a_file_newer(tmp_path: Path) -> Non
 
 def test_a_node_that_does_not_work_is_repaired(tmp_path: Path) -> None:
     cluster = running(edited(tmp_path, *ISSUER))
-    ui, greeting = cluster.nodes[0].ui.get(), cluster.nodes[0].greeting.get()
+    ui = cluster.nodes[0].ui.get()
+    greeting = cluster.nodes[0].greeting.get()
     for state in (
         {"running": Seen(Running(up=False, how="refused"), "node1:4222")},
         {"ui": Seen(replace(ui, answers=(UiAnswer("/api/v1/ready", 503),)), "ui")},
@@ -151,7 +153,8 @@ def request_of(tree: Tree) -> Request:
 
 
 def plan(tree: Tree, cluster: Cluster, value_of: str) -> WholePlan:
-    actions, report = load_actions([BUILT_IN_ACTIONS]).actions, report_of(cluster)
+    actions = load_actions([BUILT_IN_ACTIONS]).actions
+    report = report_of(cluster)
     planner = Planner(cluster, request_of(tree), RepairOptions(restart=True, value_of=value_of), actions, {})
     return planner.plan("p", report, frozenset({Permit.RESTART}), restarting=report.roots)
 

@@ -112,14 +112,17 @@ def test_a_fault_of_all_accounts_or_streams_takes_no_more_work_for_each(
     fault: str, copy: multiplying.Copy, tmp_path: Path
 ) -> None:
     code, make = FAULTS[fault]
-    check, cluster = next(each for each in installed_checks() if each.code == code), make(tmp_path)
+    check = next(each for each in installed_checks() if each.code == code)
+    cluster = make(tmp_path)
 
     def work(times: int) -> int:
         many = multiplied(cluster, copy, times)
         findings = explain([judge(code, many)])
         return instructions(lambda: (list(check(many)), safeguard(findings, many, ())))[0]
 
-    one, few, many = work(1), work(9), work(17)
+    one = work(1)
+    few = work(9)
+    many = work(17)
 
     # equal steps in size cost equal steps in work
     assert many - few <= 1.05 * (few - one)

@@ -109,7 +109,8 @@ def test_a_node_gets_the_accounts_before_it_starts_with_another_identity() -> No
 @pytest.mark.parametrize("has_started", [True, False])
 def test_id002_moves_only_a_meta_group_that_exists(*, has_started: bool) -> None:
     """A node that has not started with its new system account has no directory of it."""
-    own, store = "A" + "X" * 55, healthy().nodes[1].store.get()
+    own = "A" + "X" * 55
+    store = healthy().nodes[1].store.get()
     accounts = (*store.accounts, healthy().nodes[0].system_account.get(), *([own] if has_started else []))
     cluster = changed(
         healthy(),
@@ -180,7 +181,8 @@ def test_id003_absent_on_three_nodes() -> None:
 def test_id003_near_miss_quotes_and_order(tmp_path: Path) -> None:
     """The same JWTs in quotes and in another order are the same preload."""
     tree = Tree(tmp_path)
-    system, symphony = tree.identity.system, tree.identity.symphony
+    system = tree.identity.system
+    symphony = tree.identity.symphony
     tree.replace(
         "node2",
         "nats.config",

@@ -60,7 +60,8 @@ from .balancers import findings, http, location, of_fixture, on_three_hosts, ups
 def test_what_to_change_is_said_for_each_program(code: str, name: str, subject: str, what: str, test: str) -> None:
     """The remedy names the very line, tests the file with the program that reads it, and reloads that."""
     (finding,) = judge(code, of_fixture(name)).findings
-    remedy, where = finding.remedies[0], finding.evidence[0].where
+    remedy = finding.remedies[0]
+    where = finding.evidence[0].where
     assert finding.subject == Subject("setting", f"proxy.conf: {subject}")
     assert remedy.title == f"Edit {where} on the load balancer: {what}. Then test and reload"
     assert remedy.lines[0] == f"# Edit proxy.conf line {where.partition(':')[2]}"

@@ -149,7 +149,8 @@ def test_a_new_store_beside_the_former_one_is_reported_if_its_name_is_misspelt(s
     cluster = with_groups()
     for name, value in {"node1": "storage", "node2": store_dir, "node3": "storage"}.items():
         cluster = with_store_dir(cluster, name, value)
-    node, path = node_of(cluster, "node2"), f"/node2/{store_dir}/jetstream"
+    node = node_of(cluster, "node2")
+    path = f"/node2/{store_dir}/jetstream"
     former = UnusedStore("/node2/storage/jetstream", (Position(*JOBS, 0, 0.0),))
     store = Seen(replace(node.store.get(), path=path, unused=(former,)), path)
     cluster = changed(cluster, "node2", store=store, jetstream=Seen(replace(node.jetstream.get(), store_dir=path), ""))

@@ -264,7 +264,8 @@ def test_js007_near_miss_there_is_redundancy_left() -> None:
 
 def test_qu003_near_miss_only_greetings_were_read() -> None:
     """Two servers that greet can be two of three."""
-    cluster, late = healthy(2), Missing(State.TIMED_OUT, "not read in time")
+    cluster = healthy(2)
+    late = Missing(State.TIMED_OUT, "not read in time")
     for node in cluster.nodes:
         cluster = changed(cluster, node.name, nats_config=late, server=late)
     assert skipped("QU003", cluster) == "the number of nodes is unknown"

@@ -9,7 +9,9 @@ from symphony_doctor.testing import changed, healthy
 
 from .judging import causes, only, silent, with_log
 
-START, READY, SHUTDOWN = "[INF] Starting nats-server", "[INF] Server is ready", "[INF] Initiating Shutdown..."
+START = "[INF] Starting nats-server"
+READY = "[INF] Server is ready"
+SHUTDOWN = "[INF] Initiating Shutdown..."
 
 
 def logged(*lines: tuple[float, str]) -> Cluster:

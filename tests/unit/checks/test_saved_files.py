@@ -211,7 +211,8 @@ def test_sarif_has_the_relative_paths_that_were_given(doctor: Doctor, tree: Tree
 
 
 def test_a_ca_certificate_is_read_with_a_mark_and_its_encoding_is_named(tmp_path: Path) -> None:
-    text, path = trustme.CA().cert_pem.bytes().decode(), tmp_path / "ca.pem"
+    text = trustme.CA().cert_pem.bytes().decode()
+    path = tmp_path / "ca.pem"
     path.write_text(text, "utf-8-sig")
     assert len(checked_tls(path, None, None, "--tlsca").context().get_ca_certs()) == 1
 

@@ -293,7 +293,10 @@ class Machine(DelegatingFiles):
 
     def __init__(self, fstab: str, mount: str, device: str = "", *units: str) -> None:
         super().__init__(LOCAL)
-        self._fstab, self._mount, self._device, self._units = fstab, mount, device, units
+        self._fstab = fstab
+        self._mount = mount
+        self._device = device
+        self._units = units
 
     def kind(self, path: Path | str) -> Literal["file", "directory", "other"] | None:
         return "file" if str(path) in self._units else super().kind(path)

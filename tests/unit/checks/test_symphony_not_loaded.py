@@ -19,7 +19,8 @@ from .judging import found, only, silent, skipped
 
 NODES = ("node1", "node2", "node3")
 STARTED = NOW - 7200
-OLD, NEW = "login.example.com/realm", "sso.example.com/realm"
+OLD = "login.example.com/realm"
+NEW = "sso.example.com/realm"
 
 
 def cluster_with(

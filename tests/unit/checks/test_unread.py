@@ -47,6 +47,7 @@ def test_the_remedy_has_the_reason_of_a_failed_read(reason: Reason, title: str, 
 
 
 def test_a_store_that_was_read_in_part_is_not_known_to_be_safe() -> None:
-    cluster, rest = healthy(), Missing.of(Reason.PARTLY_READ, detail="3 of 10 accounts")
+    cluster = healthy()
+    rest = Missing.of(Reason.PARTLY_READ, detail="3 of 10 accounts")
     directories = replace(cluster.nodes[0].stream_directories, lacking=rest)
     assert Gap("node1", rest) in judge("DL001", changed(cluster, "node1", stream_directories=directories)).result.gaps

@@ -60,7 +60,8 @@ def test_no_node_starts_before_each_empty_one_has_a_copy():
     cluster = emptied(running(), "node2", "node3")
     (remedy,) = only("DL008", cluster).remedies
     order = [(type(step), step.node) for step in remedy.procedure if isinstance(step, Stop | CopyFiles | Start)]
-    stops, copies = [(Stop, "node2"), (Stop, "node3"), (Stop, "node1")], [(CopyFiles, "node1")] * 2
+    stops = [(Stop, "node2"), (Stop, "node3"), (Stop, "node1")]
+    copies = [(CopyFiles, "node1")] * 2
     assert order == [*stops, *copies, (Start, "node2"), (Start, "node3"), (Start, "node1")]
     losses = Prediction(cluster).forecast(Operation.RESTART, ["node3"]).losses
     assert Danger.STORE_GONE in {loss.danger for loss in losses}

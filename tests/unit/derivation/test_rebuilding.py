@@ -23,7 +23,8 @@ from symphony_doctor.testing import installed_checks
 from tests.measure.following.entries import FORMATS, draw_change
 from tests.unit.checks.trees import Tree
 
-NATS, SYMPHONY = "nats.config", "symphony.config"
+NATS = "nats.config"
+SYMPHONY = "symphony.config"
 LONG_AGO = (1e9, 1e9)
 
 
@@ -75,12 +76,14 @@ def values(file, text):
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MISTAKE_SEEDS", "60"))))
 def test_a_generated_mistake_is_taken_back_and_no_other_node_is_rebuilt(seed, tmp_path):
-    random, tree = Random(seed), tree_of(tmp_path)
+    random = Random(seed)
+    tree = tree_of(tmp_path)
     file = random.choice((NATS, NATS, SYMPHONY))
     whole = tree.read("node2", file)
     is_cut = random.random() < 0.3
     if is_cut:
-        broken, words = whole[: random.randrange(len(whole) - 3)], "cut short"
+        broken = whole[: random.randrange(len(whole) - 3)]
+        words = "cut short"
     else:
         broken, words = draw_change(FORMATS[file](whole), FORMATS[file](tree.read("node1", file)), random)
     tree.write("node2", file, broken)

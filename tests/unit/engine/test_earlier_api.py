@@ -18,7 +18,9 @@ from symphony_doctor.model.command import paste_lines
 from symphony_doctor.repairs.actions.procedure import is_procedure
 from symphony_doctor.testing import checks_in, healthy, judge, read_directories, replace
 
-VERSION_1, UNDECLARED, LATER = "API_VERSION = 1", "", "API_VERSION = 4"
+VERSION_1 = "API_VERSION = 1"
+UNDECLARED = ""
+LATER = "API_VERSION = 4"
 
 CHECK = '''
 import shlex
@@ -194,7 +196,8 @@ def action(folder: Path, names: str, wait: str) -> Any:
     ("names", "wait"), [("Hands", ""), ("Gap\nAPI_VERSION = 1", ""), ("ActionIO", "await "), ("Gap", "await ")]
 )
 def test_an_action_changes_a_file_and_puts_it_back(tmp_path: Path, names: str, wait: str) -> None:
-    edit, files = action(tmp_path, names, wait), Files()
+    edit = action(tmp_path, names, wait)
+    files = Files()
     (step,) = edit.plan({}, healthy())
     assert paste_lines(step.afterwards, in_order=True) == ("sync && ls ~",)
     assert (asyncio.run(edit.apply(step, files)), files.content) == ("file.before", b"old new")

@@ -16,9 +16,13 @@ from symphony_doctor.testing.growth import instructions
 
 from .builder import CLUSTER, check, finding, saying
 
-ROOT, LEAF, TIP = "AA001", "BB001", "CC001"
-ACCOUNT, OTHER_ACCOUNT = Subject("account", "AXY"), Subject("account", "AZZ")
-STREAM, OTHER_STREAM = Subject("stream", "KV_a", "AXY"), Subject("stream", "KV_b", "AXY")
+ROOT = "AA001"
+LEAF = "BB001"
+TIP = "CC001"
+ACCOUNT = Subject("account", "AXY")
+OTHER_ACCOUNT = Subject("account", "AZZ")
+STREAM = Subject("stream", "KV_a", "AXY")
+OTHER_STREAM = Subject("stream", "KV_b", "AXY")
 
 
 def outcomes(*checks: tuple[str, tuple[Because, ...], tuple[Finding, ...]]) -> tuple[Outcome, ...]:

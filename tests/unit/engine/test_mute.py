@@ -89,7 +89,8 @@ def test_the_account_tells_objects_apart() -> None:
 
 def test_what_it_explains_stays_folded_beneath_it() -> None:
     """At any depth, and nothing of it counts."""
-    root, below = found("XY001", "S1"), found("XY002", "S2", cause="XY001-S1")
+    root = found("XY001", "S1")
+    below = found("XY002", "S2", cause="XY001-S1")
     deep = found("XY002", "S3", severity=Severity.INFO, cause=below.id)
     done = mute(report(root, below, deep), CHECKS, [muting()])
     assert (ids(done.findings), ids(done.muted)) == ([], [root.id, below.id, deep.id])

@@ -38,7 +38,8 @@ def with_streams(cluster: Cluster, change: Callable[[StreamState], StreamState |
     for node in cluster.nodes:
         if nodes and node.name not in nodes:
             continue
-        jetstream, held = node.jetstream.get(), node.streams.get()
+        jetstream = node.jetstream.get()
+        held = node.streams.get()
         reported = [change(each) if each.config.name == "KV_jobs" else each for each in jetstream.streams]
         kept = {(each.account, each.config.name): each for each in reported if each is not None}
         cluster = changed(

@@ -264,7 +264,8 @@ def test_what_a_check_prints_after_it_was_given_up_does_not_reach_the_report(
 ) -> None:
     monkeypatch.setattr(sys, "stdout", sys.stdout)  # put back afterwards
     monkeypatch.setattr(sys, "stderr", sys.stderr)
-    given_up, printed = threading.Event(), threading.Event()
+    given_up = threading.Event()
+    printed = threading.Event()
 
     def function(_cluster: Cluster) -> Iterator[Finding | Gap]:
         given_up.wait()

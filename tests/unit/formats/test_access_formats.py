@@ -59,7 +59,8 @@ def test_a_seed_is_found_by_its_key_under_any_name(
 
 
 def test_the_added_key_follows_from_the_operator_and_the_salt() -> None:
-    seed, content = derived_seed(OPERATOR, KEY, "salt"), json.dumps({"seed": OPERATOR}).encode()
+    seed = derived_seed(OPERATOR, KEY, "salt")
+    content = json.dumps({"seed": OPERATOR}).encode()
     keys = frozenset({nkey.public_of_seed(seed)})
     assert signer_in(content, replace(ACCOUNT, key_salt="salt"), keys) == seed
     assert signer_in(content, replace(ACCOUNT, key_salt="other"), keys) is None

@@ -10,7 +10,8 @@ import pytest
 from symphony_doctor.formats.nats.buckets import Bucket
 from symphony_doctor.formats.nats.stream_archive import Entry
 
-KV, OBJECTS = Bucket("KV_b"), Bucket("OBJ_b")
+KV = Bucket("KV_b")
+OBJECTS = Bucket("OBJ_b")
 NAMES = ("a", "ab", "a.b", "a.b.c", "a+(")
 
 
@@ -31,7 +32,8 @@ def block(*lines):
     ],
 )
 def test_a_pattern_selects_names(pattern, keys, objects):
-    of_keys, of_objects = KV.matcher([pattern]), OBJECTS.matcher([pattern])
+    of_keys = KV.matcher([pattern])
+    of_objects = OBJECTS.matcher([pattern])
     assert tuple(it for it in NAMES if of_keys(f"$KV.b.{it}".encode())) == keys
     assert tuple(it for it in NAMES if of_objects(b"$O.b.M." + base64.urlsafe_b64encode(it.encode()))) == objects
 
@@ -53,8 +55,6 @@ def test_no_saved_header_makes_the_server_act_again():
     [("", 0, 0), ("", 9, 9), ("5", 9, 5), ("1m30s", 0, 90), ("1h", 9, 9), ("never", 9, 0)],
 )
 def test_the_shorter_time_to_live_counts(ttl, max_age, seconds):
-    entry, config = (
-        Entry(b"k", 0, 1, block(f"Nats-TTL: {ttl}"), b""),
-        {"max_age": max_age * 10**9, "allow_msg_ttl": True},
-    )
+    entry = Entry(b"k", 0, 1, block(f"Nats-TTL: {ttl}"), b"")
+    config = {"max_age": max_age * 10**9, "allow_msg_ttl": True}
     assert next((at for at in range(4000) if entry.is_expired(config, datetime.fromtimestamp(at, UTC))), 0) == seconds

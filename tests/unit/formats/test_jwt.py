@@ -80,7 +80,8 @@ def parts(header: object, claims: object, seed: str, *, version: int = 2) -> str
         raw = value if isinstance(value, bytes) else json.dumps(value).encode()
         return base64.urlsafe_b64encode(raw).decode().rstrip("=")
 
-    head, body = part(header), part(claims)
+    head = part(header)
+    body = part(claims)
     signed = f"{head}.{body}" if version > 1 else body
     return f"{head}.{body}.{part(nkey.sign(seed, signed.encode()))}"
 
@@ -341,7 +342,8 @@ FIELDS = ["type", "version", "limits", "signing_keys", "tiered_limits", "pub", "
 @settings(max_examples=200)
 def test_any_json_as_claims_is_a_jwt_or_a_jwt_error(claims: dict[str, Any], kind: str, nats: dict[str, Any]) -> None:
     kinds = {"operator": Kind.OPERATOR, "account": Kind.ACCOUNT, "user": Kind.USER, "generic": Kind.SERVER}
-    public, issuer = keys(kinds[kind])[1], keys(Kind.ACCOUNT)[1]
+    public = keys(kinds[kind])[1]
+    issuer = keys(Kind.ACCOUNT)[1]
     base = {"sub": public, "iss": issuer, "nats": {"type": kind, "version": 2, **nats}, **claims}
     with contextlib.suppress(JwtError):
         hash(decode(parts({"typ": "JWT", "alg": "ed25519-nkey"}, base, keys(Kind.ACCOUNT)[0])))
@@ -396,7 +398,8 @@ def test_strict_signing() -> None:
 
 
 def test_account_of_another_operator() -> None:
-    one, other = Trust(), Trust()
+    one = Trust()
+    other = Trust()
     assert UNTRUSTED in flaw(one.account, other.operator)
     assert not flaw(one.account, other.operator, one.operator)
     assert "expected type account" in flaw(one.operator, one.operator)

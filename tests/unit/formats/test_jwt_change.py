@@ -28,7 +28,8 @@ def jwt(at: int, signer: str = OWN, account: str = ACCOUNT, expires: int | None 
 
 
 def test_only_jwts_of_the_account_and_the_operator_count() -> None:
-    good, forged = jwt(10), f"{jwt(40).text.rpartition('.')[0]}.{jwt(41).text.rpartition('.')[2]}"
+    good = jwt(10)
+    forged = f"{jwt(40).text.rpartition('.')[0]}.{jwt(41).text.rpartition('.')[2]}"
     files = [f'resolver_preload {{ A: "{good.text}" }}', jwt(20, FOREIGN).text, jwt(30, account=OTHER).text, forged, ""]
     assert list(trusted_jwts((each.encode() for each in files), ACCOUNT, {OWN})) == [good]
 
@@ -54,7 +55,8 @@ def test_the_issuer_signs_again_else_another_trusted_key() -> None:
 
 
 def test_a_successor_does_not_overtake_a_jwt_that_was_not_seen() -> None:
-    seen, unseen = jwt(10), jwt(1000)
+    seen = jwt(10)
+    unseen = jwt(1000)
     successor = reissued(seen, jwt_make.account_claims(ACCOUNT, "alice"), SEEDS[OWN])
     assert (newest([seen, successor]), newest([successor, unseen])) == (successor, unseen)
 

@@ -54,7 +54,8 @@ def test_every_flipped_bit_is_damage_or_another_digest_and_costs_one_message() -
             if not block.damage:
                 unseen.append(at)
     # no checksum covers the length of a subject, so that only another copy shows it
-    starts, at = set(), 0
+    starts = set()
+    at = 0
     while at < len(content):
         starts.add(at)
         at += int.from_bytes(content[at : at + 3], "little")
@@ -80,7 +81,8 @@ def test_every_flipped_bit_of_compressed_data_is_damage_or_changes_no_message() 
 def test_both_ways_compute_the_same_checksums() -> None:
     lanes = pytest.importorskip("symphony_doctor.formats.nats.highway_lanes")
     chance = random.Random(1)  # noqa: S311 - repeatable on purpose
-    key, messages = chance.randbytes(32), [chance.randbytes(size % 131) for size in range(2100)]
+    key = chance.randbytes(32)
+    messages = [chance.randbytes(size % 131) for size in range(2100)]
     assert lanes.checksums(key, messages) == plain_checksums(key, messages)
 
 

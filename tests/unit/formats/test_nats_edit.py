@@ -25,7 +25,8 @@ cluster {
 }
 resolver { type: full, dir: "acc", interval: "5m" }
 """.replace('"old name".', '"old-name"   # the name')
-NAME, ROUTES = ("cluster", "name"), ("cluster", "routes")
+NAME = ("cluster", "name")
+ROUTES = ("cluster", "routes")
 
 
 def read(text: str) -> nats_config.Map:

@@ -73,7 +73,8 @@ def test_repr_of_a_decoded_seed_keeps_it() -> None:
 
 def test_verify_is_false_for_whatever_is_wrong() -> None:
     seed = nkey.create_seed(Kind.ACCOUNT)
-    public, signature = nkey.public_of_seed(seed), nkey.sign(seed, b"message")
+    public = nkey.public_of_seed(seed)
+    signature = nkey.sign(seed, b"message")
     assert nkey.verify(public, b"message", signature)
     assert not nkey.verify(public, b"massage", signature)
     assert not nkey.verify(public, b"message", signature[:-1])
@@ -112,7 +113,8 @@ def test_a_seed_inside_a_longer_run_of_its_alphabet_is_found() -> None:
 
 @pytest.mark.parametrize("letters", ["SU", "SUAA", "PA"])
 def test_a_long_run_of_what_seeds_begin_with_hides_none(letters: str) -> None:
-    run, seed = letters * (100_000 // len(letters)), nkey.encode_seed(Kind.USER, bytes(range(32)))
+    run = letters * (100_000 // len(letters))
+    seed = nkey.encode_seed(Kind.USER, bytes(range(32)))
     text = f"{run}{seed}{run}"
     assert seed in [text[span.start : span.end] for span in nkey.find_seeds(text)]
 

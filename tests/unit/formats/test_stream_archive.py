@@ -26,7 +26,8 @@ def tar(files):
     with tarfile.open(fileobj=(content := io.BytesIO()), mode="w") as opened:
         for name, data in files.items():
             info = tarfile.TarInfo(f"msgs/{name}")
-            info.size, info.mtime = len(data), 1.5
+            info.size = len(data)
+            info.mtime = 1.5
             opened.addfile(info, io.BytesIO(data))
     return content.getvalue()
 

@@ -61,7 +61,9 @@ def for_every_request(monkeypatch, tmp_path):
             monkeypatch.setattr(login, "_Client", lambda servers=servers: servers)
 
             def begin(servers=servers, number=number):
-                servers.requests, servers.writes, servers.acts = [], True, loss == "response"
+                servers.requests = []
+                servers.writes = True
+                servers.acts = loss == "response"
                 servers.lost = range(number, 10**9) if loss == LOSSES[2] else {number}
 
             try:
@@ -78,7 +80,8 @@ def for_every_request(monkeypatch, tmp_path):
 
 async def fix(servers, folder):
     """Scale the stream to three replicas as `fix` does, and return the outcome."""
-    seen, stream = healthy().nodes[0].streams, stream_state(NAME, USER, ["node1"])
+    seen = healthy().nodes[0].streams
+    stream = stream_state(NAME, USER, ["node1"])
     streams = replace(seen, value=(*seen.value, HeldStream(USER, stream.config, stream)))
     cluster = changed(healthy(), "node1", streams=streams)
     remedy = Remedy(
@@ -129,7 +132,8 @@ def test_a_scaling(for_every_request, version, settings, loss):
 
 async def backup_of(servers, folder):
     servers.create(SAVED, num_replicas=3)
-    saved, at = await save_stream(JetStream(servers), USER, NAME, folder, "stream"), datetime.now(UTC)
+    saved = await save_stream(JetStream(servers), USER, NAME, folder, "stream")
+    at = datetime.now(UTC)
     identity = {"operators": (OPERATOR,), "system_account": SYSTEM, "accounts": (SavedAccount(USER, "alice"),)}
     servers.stream = None
     await asyncio.sleep(60)
@@ -150,7 +154,8 @@ def test_a_restore(for_every_request, case, loss):
     existing = [] if case == "new" else ["old1", "old2"]
 
     async def scenario(servers, begin, folder):
-        backup, session = await backup_of(servers, folder / "backup"), ChangeSession(folder / "journal")
+        backup = await backup_of(servers, folder / "backup")
+        session = ChangeSession(folder / "journal")
         selection = Selection(confirmed=frozenset([NAME] if existing else ()))
         if existing:
             servers.create(existing, num_replicas=3)

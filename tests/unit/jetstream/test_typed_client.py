@@ -21,7 +21,8 @@ LOST = []
 
 def scripted(*responses):
     """Return a client that gets these lists of responses in turn, and then none."""
-    servers, left = FakeServers(), iter(responses)
+    servers = FakeServers()
+    left = iter(responses)
     servers.respond = lambda *_: next(left, LOST)
     return JetStream(servers)
 
@@ -58,7 +59,10 @@ def test_a_deletion_is_not_repeated_on_a_stream_that_a_client_has_created_again(
     async def scenario():
         servers.create(["old"])
         seen = await JetStream(servers).stream(NAME)
-        servers.lost, servers.acts, servers.declares, servers.writes = {1}, True, True, True
+        servers.lost = {1}
+        servers.acts = True
+        servers.declares = True
+        servers.writes = True
         await JetStream(servers).delete_stream(NAME, seen)
 
     with pytest.raises(RequestUncertain):
@@ -73,7 +77,8 @@ def test_an_error_that_is_not_json_gives_its_reason():
 
 
 def test_a_page_with_a_missing_item_does_not_shift_the_next():
-    servers, pages = FakeServers(), {0: {"streams": ["a"], "missing": ["b"]}, 2: {"streams": ["c"]}}
+    servers = FakeServers()
+    pages = {0: {"streams": ["a"], "missing": ["b"]}, 2: {"streams": ["c"]}}
     servers.respond = lambda _, body: [{"total": 3, "limit": 2, **pages[json.loads(body)["offset"]]}]
     assert run(JetStream(servers).pages("s", Page[str])) == (["a", "c"], ["b"])
 
@@ -88,7 +93,8 @@ def test_a_leader_steps_down_once_although_the_response_is_lost():
 
     async def scenario():
         servers.create(num_replicas=3)
-        servers.lost, servers.acts = {1}, True
+        servers.lost = {1}
+        servers.acts = True
         return await move_leader(JetStream(servers), NAME, away_from="node1")
 
     assert run(scenario())

@@ -57,7 +57,8 @@ def test_a_user_is_made_of_a_seed_that_the_account_lists(tmp_path: Path, which: 
     repair_access = RepairAccess({}, {"node1": tmp_path})
     login = asyncio.run(log_in(Access(KEY, SUBJECTS), repair_access, cluster_with(tmp_path, seed), time.time()))
     assert login.made is not None
-    user, said = jwt.decode(login.made.jwt, kind="user"), claims(login.made.jwt)
+    user = jwt.decode(login.made.jwt, kind="user")
+    said = claims(login.made.jwt)
     assert user.signature_valid
     assert (user.effective_account, user.issuer) == (KEY, nkey.public_of_seed(seed))
     assert user.expires_at is not None

@@ -125,7 +125,8 @@ def test_one_edit(before: str, change: SettingChange, after: str) -> None:
 
 def running(tree: Tree) -> Cluster:
     """Return the files with servers that are up, and whose route ports answer where the files say."""
-    cluster, model = tree.cluster(), healthy().nodes[0]
+    cluster = tree.cluster()
+    model = healthy().nodes[0]
     cluster = replace(cluster, nodes=tuple(each for each in cluster.nodes if each.directory))
     ports = {f"{it.name}.example.com:{it.nats_config.get().cluster.listen.port}": it.name for it in cluster.nodes}
     for node in cluster.nodes:

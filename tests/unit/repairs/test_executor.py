@@ -205,7 +205,8 @@ def test_a_change_that_is_not_in_the_journal_is_not_made(tmp_path: Path) -> None
 )
 def test_a_procedure_is_not_blamed_for_a_fault_that_it_uncovers(subject: Subject, node: str, is_uncovered) -> None:
     """Before the procedure on node2, node2 and node3 had an error."""
-    old, new = found("old"), found("new")
+    old = found("old")
+    new = found("new")
     before = report(replace(old, finding=replace(old.finding, nodes=("node2", "node3"))))
     step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, subject=subject, nodes=(node,)))
@@ -216,7 +217,8 @@ def test_a_node_that_gets_its_server_name_back_keeps_its_earlier_fault() -> None
     *others, last = CLUSTER.nodes
     blank = replace(last, directory="ssh://host.example.com/opt/symphony")
     former = replace(CLUSTER, nodes=(*others, replace(blank, name="host.example.com")))
-    old, new = found("old"), found("new")
+    old = found("old")
+    new = found("new")
     before = report(replace(old, finding=replace(old.finding, nodes=("host.example.com",))))
     step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, nodes=(blank.name,)))

@@ -15,7 +15,8 @@ from symphony_doctor.model.action import RepairFailed, RepairRefused
 
 
 def test_owner_and_mode_stay_and_the_old_file_keeps_its_time(tmp_path: Path) -> None:
-    path, kept = tmp_path / "f", tmp_path / "f.before"
+    path = tmp_path / "f"
+    kept = tmp_path / "f.before"
     path.write_bytes(b"old")
     path.chmod(0o640)
     if os.geteuid() == 0:
@@ -34,7 +35,8 @@ def test_owner_and_mode_stay_and_the_old_file_keeps_its_time(tmp_path: Path) -> 
 
 def test_a_link_stays_a_link(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
-    real, link = tmp_path / "real" / "f", tmp_path / "link"
+    real = tmp_path / "real" / "f"
+    link = tmp_path / "link"
     real.write_bytes(b"old")
     link.symlink_to(real)
     files.replace(link, b"old", b"new", None)
@@ -131,7 +133,8 @@ def test_a_replacement_that_fails_anywhere_leaves_nothing_beside_the_file(
     for at in range(40):
         folder = tmp_path / str(at)
         folder.mkdir()
-        path, kept = folder / "nats.config", folder / "nats.config.before-a-1"
+        path = folder / "nats.config"
+        kept = folder / "nats.config.before-a-1"
         path.write_bytes(b"old")
         accident = Accident(error, at, after=after)
         raised = False
@@ -161,7 +164,8 @@ def test_a_copy_that_stays_where_there_are_no_links_is_removed_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An immutable file has no second name either: it was copied, and the copy was left behind."""
-    path, kept = tmp_path / "nats.config", tmp_path / "nats.config.before-a-1"
+    path = tmp_path / "nats.config"
+    kept = tmp_path / "nats.config.before-a-1"
     path.write_bytes(b"old")
 
     def refuses(*_: object) -> None:
@@ -175,7 +179,8 @@ def test_a_copy_that_stays_where_there_are_no_links_is_removed_too(
 
 
 def test_what_a_killed_doctor_left_is_removed_where_it_is_what_it_was(tmp_path: Path) -> None:
-    path, kept = tmp_path / "f", tmp_path / "f.before-a-1"
+    path = tmp_path / "f"
+    kept = tmp_path / "f.before-a-1"
     path.write_bytes(b"old")
     kept.write_bytes(b"old")
     (tmp_path / ".f.symphony-doctor").write_bytes(b"half")

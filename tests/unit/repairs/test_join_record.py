@@ -81,7 +81,7 @@ class Joining:
             context.complete(Phase.COMPLETE)
             return 0
 
-        monkeypatch.setattr(workflow, "Site", Offline)
+        monkeypatch.setattr(workflow, "JoinContext", Offline)
         monkeypatch.setattr(workflow, "plan_join", plan)
         monkeypatch.setattr(workflow, "check_plan", nothing)
         monkeypatch.setattr(workflow, "check_stops", nothing)
@@ -158,7 +158,8 @@ def test_a_join_that_continues_exempts_only_the_losses_that_it_shows(joining: Jo
     ("streams", "is_exempt"), [((_ON_DISK,), True), ((_IN_MEMORY, _ON_DISK), False)], ids=["unique", "ambiguous"]
 )
 def test_a_record_with_names_alone_opens(tmp_path: Path, streams: tuple[StreamRecord, ...], *, is_exempt: bool) -> None:
-    file, record = RecordFile(tmp_path, "/opt/a"), JoinRecord("1", ("/opt/a",), Phase.STARTED, streams=streams)
+    file = RecordFile(tmp_path, "/opt/a")
+    record = JoinRecord("1", ("/opt/a",), Phase.STARTED, streams=streams)
     file.save(record)
     file.path.write_text(json.dumps({**msgspec.to_builtins(record), "confirmed": ["TASKS", "node3"]}))
     read = file.load()

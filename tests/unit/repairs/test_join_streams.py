@@ -20,7 +20,8 @@ from symphony_doctor.join.state import ChangedMeanwhile, as_stopped, assets, dig
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 _CREATED = "2026-01-02T03:04:05.123456789Z"
-_ORDERS, _BILLING = "A/streams/ORDERS", "A/streams/ORDERS/obs/billing"
+_ORDERS = "A/streams/ORDERS"
+_BILLING = "A/streams/ORDERS/obs/billing"
 _SERVER = ServerState("node1", "ID", "2.15.1", "", (), 0, is_clustered=False)
 
 
@@ -59,7 +60,8 @@ def test_streams_that_the_server_did_not_load_stay_out() -> None:
 
 
 def test_an_encrypted_store_is_as_its_server_reported_it_if_no_file_changed() -> None:
-    files, reported = {_ORDERS: b"\x93\x01", _BILLING: b"\x93\x02"}, stream("ORDERS", consumer())
+    files = {_ORDERS: b"\x93\x01", _BILLING: b"\x93\x02"}
+    reported = stream("ORDERS", consumer())
     assert as_stopped([reported], digests(files), files) == (reported,)
 
 

@@ -111,7 +111,8 @@ def test_four_times_the_findings_take_four_times_the_work(actions: dict[str, Act
         )
         return instructions(lambda: make_plan("p", report, cluster, actions.values(), repair_access))
 
-    (few, one), (many, four) = work(100), work(400)
+    (few, one) = work(100)
+    (many, four) = work(400)
 
     assert (len(one.steps) + len(one.declined), len(four.steps) + len(four.declined)) == (100, 400)
     assert bool(one.steps) is bool(actions)

@@ -100,7 +100,8 @@ def planned(*commands: Command) -> Step:
 
 @pytest.mark.parametrize("path", ["storage", "absent"])
 def test_a_directory_that_is_made_only_to_be_moved_does_not_come_back(path: str, tmp_path: Path) -> None:
-    nodes, move = Nodes(tmp_path, "true"), MoveAside(path, Aside(path), node="node2")
+    nodes = Nodes(tmp_path, "true")
+    move = MoveAside(path, Aside(path), node="node2")
     step = planned(stop("node2"), MakeDirectory(path, node="node2"), move, start("node2"))
     run(procedure.apply(step, nodes.step_io))
     run(procedure.undo(step, nodes.before, nodes.step_io))
@@ -108,7 +109,8 @@ def test_a_directory_that_is_made_only_to_be_moved_does_not_come_back(path: str,
 
 
 def test_the_plan_names_the_backup_that_the_step_makes(tmp_path: Path) -> None:
-    nodes, step = Nodes(tmp_path, "true"), planned(*MOVE_STORE)
+    nodes = Nodes(tmp_path, "true")
+    step = planned(*MOVE_STORE)
     plan = Plan("s", (PlannedStep("s-1", "JS013-1", "JS013", "The store is elsewhere", step),), ())
     run(procedure.apply(step, nodes.step_io))
     assert "node2: move storage to storage.before-s-1\n" in plan_text(plan, render=lambda _: ())
@@ -117,7 +119,8 @@ def test_the_plan_names_the_backup_that_the_step_makes(tmp_path: Path) -> None:
 
 def test_a_procedure_is_carried_out_and_put_back_exactly(tmp_path: Path) -> None:
     nodes = Nodes(tmp_path, f"echo {{action}} {{node}} >> {tmp_path / 'services'}")
-    before, step = nodes.files(), planned(*MOVE_STORE)
+    before = nodes.files()
+    step = planned(*MOVE_STORE)
     run(procedure.apply(step, nodes.step_io))
     after = nodes.files()
     assert after["node2/storage/data"] == "node1"
@@ -151,7 +154,9 @@ def test_a_procedure_that_is_killed_at_any_moment_is_put_back_exactly(
     nodes = Nodes(tmp_path, "true")
     copy = CopyFiles("storage", "node2", "storage", node="node1")
     step = planned(*MOVE_STORE[:2], copy, *MOVE_STORE[3:])
-    before, execute, left = nodes.files(), actions._execute, [done]
+    before = nodes.files()
+    execute = actions._execute
+    left = [done]
 
     async def killed(each, files: Mapping[str, bytes], action_io: ActionIO, awaited: str) -> None:
         if not left[0]:
@@ -247,7 +252,8 @@ def test_what_only_a_person_can_do_makes_all_of_it_one_for_people(command: Comma
 
 
 def test_the_undo_of_a_second_repair_restores_the_state_before_that_one(tmp_path: Path) -> None:
-    nodes, step = Nodes(tmp_path, "true"), planned(*MOVE_STORE[:3], start("node2"))
+    nodes = Nodes(tmp_path, "true")
+    step = planned(*MOVE_STORE[:3], start("node2"))
     run(procedure.apply(step, nodes.step_io))
     (tmp_path / "node2" / "storage" / "data").write_text("newer")
     before = nodes.files()
@@ -260,7 +266,8 @@ def test_the_undo_of_a_second_repair_restores_the_state_before_that_one(tmp_path
 
 def test_a_procedure_does_not_stop_its_node_after_another_one_has_failed(tmp_path):
     nodes = Nodes(tmp_path, f"echo {{action}} >> {tmp_path / 'services'}")
-    before, nodes.cluster = nodes.files(), without(nodes.cluster, "node3")
+    before = nodes.files()
+    nodes.cluster = without(nodes.cluster, "node3")
     with pytest.raises(RepairFailed, match="node2 was not stopped: Quorum"):
         run(procedure.apply(planned(*MOVE_STORE), nodes.step_io))
     assert (nodes.files(), (tmp_path / "services").exists()) == (before, False)
@@ -274,7 +281,8 @@ REFILL = (
 
 
 def test_an_undo_leaves_torn_parts_aside_and_the_node_running(tmp_path: Path) -> None:
-    nodes, step = Nodes(tmp_path, f"echo {{action}} >> {tmp_path / 'services'}"), planned(*REFILL)
+    nodes = Nodes(tmp_path, f"echo {{action}} >> {tmp_path / 'services'}")
+    step = planned(*REFILL)
     run(procedure.apply(step, nodes.step_io))
     (tmp_path / "node2/storage/data").write_text("copied from the peers")
     after = nodes.files()
@@ -284,7 +292,8 @@ def test_an_undo_leaves_torn_parts_aside_and_the_node_running(tmp_path: Path) ->
 
 
 def test_a_node_whose_torn_parts_could_not_be_moved_is_not_started(tmp_path: Path) -> None:
-    nodes, step = Nodes(tmp_path, f"echo {{action}} >> {tmp_path / 'services'}"), planned(*REFILL)
+    nodes = Nodes(tmp_path, f"echo {{action}} >> {tmp_path / 'services'}")
+    step = planned(*REFILL)
     (tmp_path / "node2/storage.before-s-1").touch()
     with pytest.raises(RepairFailed, match="node2 stays stopped"):
         run(procedure.apply(step, nodes.step_io))

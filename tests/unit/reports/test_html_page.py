@@ -186,7 +186,8 @@ def test_of_very_many_streams_those_of_an_account_that_lie_alike_share_a_row() -
 
 
 def test_streams_that_share_a_row_may_have_several_leaders() -> None:
-    led, leading = (Copy(CopyState.REPLICA), Copy(CopyState.LEADER), Copy(CopyState.REPLICA)), many(5_001)[1:]
+    led = (Copy(CopyState.REPLICA), Copy(CopyState.LEADER), Copy(CopyState.REPLICA))
+    leading = many(5_001)[1:]
     read = page.read(
         page.with_overview(builder.report(), page.overview(*leading, *(replace(leading[0], copies=led),) * 2))
     )

@@ -27,7 +27,9 @@ def test_the_parts_are_the_indented_document(count: int, parts: int) -> None:
 
 
 def test_secrets_are_masked_in_all_parts_and_counted_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    secrets, secret, path = Secrets(bytes(32)), "Tr0ub4dor-3-horse", tmp_path / "report.json"
+    secrets = Secrets(bytes(32))
+    secret = "Tr0ub4dor-3-horse"
+    path = tmp_path / "report.json"
     mark = secrets.fingerprint(secret)
     items = [secret, *["x"] * ITEMS, secret]
 

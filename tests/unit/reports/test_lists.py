@@ -151,8 +151,11 @@ def test_one_node_is_compared_with_nothing() -> None:
 
 
 def test_new_gone_and_still_there() -> None:
-    well, ill = report_of(healthy()), report_of(with_one_replica(healthy()))
-    worse, better, same = compare(well, ill), compare(ill, well), compare(ill, ill)
+    well = report_of(healthy())
+    ill = report_of(with_one_replica(healthy()))
+    worse = compare(well, ill)
+    better = compare(ill, well)
+    same = compare(ill, ill)
     assert "JS001" in {each.code for each in worse.new}
     assert worse.is_worse
     assert {each.id for each in better.gone} == {each.id for each in worse.new}

@@ -41,7 +41,8 @@ def test_remedies_are_not_repeated_before_the_report() -> None:
 
 
 def test_a_repair_that_changed_nothing_ends_with_one_next_command() -> None:
-    report, remedy = diagnose((), healthy()), Remedy("Raise it", ())
+    report = diagnose((), healthy())
+    remedy = Remedy("Raise it", ())
     assert next_text(report, "run") == ""
     assert next_text(replace(report, next_command=("run", "--ssh")), "run") == "To see the rest:\n  run --ssh\n"
     finding = Finding("Stream S is full", "", Subject("stream", "S"), (), (), (remedy,))

@@ -14,7 +14,8 @@ from symphony_doctor.reports.text.screen import to_screen
 from . import builder, scenes
 from .page import with_overview
 
-LINES, COLUMNS = 24, 80
+LINES = 24
+COLUMNS = 80
 
 
 def screen(report: Report, verbosity: int = 0, width: int = COLUMNS) -> str:

@@ -23,9 +23,12 @@ def removals(**settings: object) -> Removals:
     return Removals.of(StreamConfig("S", "file", 3, None, (), spelled))
 
 
-PLAIN, LIMITED, AGED = removals(), removals(max_msgs=5), removals(max_age=60 * 10**9)
+PLAIN = removals()
+LIMITED = removals(max_msgs=5)
+AGED = removals(max_age=60 * 10**9)
 BUCKET = removals(max_msgs_per_subject=1, deny_delete="true")
-QUEUE, TTL = removals(retention='"workqueue"'), removals(allow_msg_ttl="true")
+QUEUE = removals(retention='"workqueue"')
+TTL = removals(allow_msg_ttl="true")
 
 
 def copy(messages: int | None, last: int, **more: object) -> Copy:
@@ -39,7 +42,10 @@ def relations(kind: Removals, *samples: Pair, is_quiet: bool = False) -> tuple[R
     return tuple(comparison.relation(*each) for each in permutations(now.values()))
 
 
-WHOLE, LATER, SHORT, GAP = copy(100, 100), copy(120, 120), copy(90, 90), copy(90, 100)
+WHOLE = copy(100, 100)
+LATER = copy(120, 120)
+SHORT = copy(90, 90)
+GAP = copy(90, 100)
 TRIMMED = copy(99, 100, first=2)
 
 TABLE = {

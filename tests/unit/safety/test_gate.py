@@ -31,7 +31,8 @@ from tests.support.sessions import obstacle
 
 from .. import forbidding  # noqa: TID252
 
-ASK, RESTART = "symphony-doctor ok-to-stop node2", "sudo systemctl restart symphony"
+ASK = "symphony-doctor ok-to-stop node2"
+RESTART = "sudo systemctl restart symphony"
 EDIT_AND_RESTART = (Edit(("nats.config",), node="node2"), Restart(node="node2"))
 
 

@@ -26,7 +26,8 @@ from symphony_doctor.safety.ledger import (
 from symphony_doctor.safety.scaling import obstacle, stages
 
 NODES = ("node1", "node2", "node3")
-CREATED, LATER = "2026-01-01T00:00:00.123456789Z", "2026-01-01T00:10:00Z"
+CREATED = "2026-01-01T00:00:00.123456789Z"
+LATER = "2026-01-01T00:10:00Z"
 CONFIG = {"name": "S", "num_replicas": 1, "retention": "limits"}
 READER = ConsumerCopy("c", {"durable_name": "c"}, CREATED, Position(60, 60), Position(50, 50), "node1", ("node1",))
 BEFORE = StreamCopy("S", CONFIG, CREATED, 100, 1, 100, "node1", ("node1",), consumers=(READER,))

@@ -95,7 +95,8 @@ def test_limits_of_an_account(tiers: tuple[Tier, ...] | None, changed: dict[str,
 
 @pytest.mark.parametrize(("version", "fits"), [("2.10.26", False), ("2.12.8", True)])
 def test_old_servers_multiply_the_reservations_of_other_streams(version: str, *, fits: bool) -> None:
-    others, nodes = (stream("x", max_bytes=40 * MB),), (node("n1", version=version),)
+    others = (stream("x", max_bytes=40 * MB),)
+    nodes = (node("n1", version=version),)
     assert judge(stream(), tiers=disk(100 * MB), others=others, nodes=nodes)[0].fits is fits
 
 

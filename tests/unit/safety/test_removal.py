@@ -86,7 +86,8 @@ def test_a_server_that_does_not_list_its_streams_is_not_taken_for_empty() -> Non
 @pytest.mark.parametrize(("version", "expected"), [("2.12.8", ("KV_jobs > reader",)), ("2.15.1", ())])
 def test_older_servers_delete_a_consumer_without_a_durable_name(version: str, expected: tuple[str, ...]) -> None:
     cluster = healthy(5)
-    server, state = cluster.nodes[0].server, cluster.nodes[0].jetstream
+    server = cluster.nodes[0].server
+    state = cluster.nodes[0].jetstream
     assert isinstance(server, Seen)
     assert isinstance(state, Seen)
     reader = Consumer(USER, "KV_jobs", "reader", "node1", 0, 0, 0, 0, True, False, 0.0, is_durable=True)  # noqa: FBT003

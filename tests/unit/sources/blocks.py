@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 from symphony_doctor.formats.nats.highway_hash import checksum
 
-TOMBSTONE, ERASED = 1 << 62, 1 << 63
+TOMBSTONE = 1 << 62
+ERASED = 1 << 63
 LONG_AGO = 1_700_000_000
 
 
@@ -26,7 +27,8 @@ def messages(sequences: Iterable[int]) -> list[Record]:
 
 
 def block(stream: str, number: int, records: Iterable[Record]) -> bytes:
-    key, found = hashlib.sha256(f"{stream}-{number}".encode()).digest(), b""
+    key = hashlib.sha256(f"{stream}-{number}".encode()).digest()
+    found = b""
     for each in records:
         stamp = struct.pack("<Qq", each.sequence, int(each.time * 1e9))
         content = (
@@ -40,7 +42,8 @@ def block(stream: str, number: int, records: Iterable[Record]) -> bytes:
 
 def index(stream: str, ranges: dict[int, tuple[int, int]], last_checksum: bytes) -> bytes:
     """Return an index.db of version 1, without subjects and deleted messages. All numbers are below 128."""
-    first, last = min(each for each, _ in ranges.values()), max(each for _, each in ranges.values())
+    first = min(each for each, _ in ranges.values())
+    last = max(each for _, each in ranges.values())
     content = bytes([11, 1, 0, 0, first, 0, last, 0, 0, len(ranges)])
     content += b"".join(bytes([number, 0, low, 0, high, 0, 0]) for number, (low, high) in ranges.items())
     content += bytes([max(ranges)]) + last_checksum

@@ -60,7 +60,8 @@ def test_an_interrupt_ends_work_and_gives_what_stands_instead() -> None:
 
 def test_after_an_interrupt_nothing_is_begun() -> None:
     async def interrupted() -> tuple[Missing | str, list[tuple[str, str, str]]]:
-        stop, listener = asyncio.Event(), Listener()
+        stop = asyncio.Event()
+        listener = Listener()
         stop.set()
         return await ProgressControl(listener, stop).do(
             "node1", "x", 1.0, partial(value, ""), lambda missing: missing

@@ -46,7 +46,8 @@ def connect(
             writer.close()
 
     async def run() -> Channel | PathError:
-        client, own = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        own = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         if tls is not None:
             tls.issue_cert("127.0.0.1").configure_cert(own)
             tls.configure_trust(client)

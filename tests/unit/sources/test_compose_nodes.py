@@ -134,7 +134,8 @@ def test_a_file_is_found_upwards(name: str, place: Place) -> None:
 def test_files_that_variables_and_options_name(place: Place) -> None:
     place.write("services: {symphony: {volumes: ['./data:/opt/symphony']}}\n", "x/base.yaml")
     place.write("services: {symphony: {volumes: ['./other:/opt/symphony']}}\n", "x/more.yaml")
-    data, other = place.node(place.project / "x/data"), place.node(place.project / "x/other")
+    data = place.node(place.project / "x/data")
+    other = place.node(place.project / "x/other")
     assert place.found(COMPOSE_FILE="x/base.yaml") == [(None, data)]
     # relative paths of all files count from the first
     assert place.found(COMPOSE_FILE="x/base.yaml:x/more.yaml") == [(None, other)]
@@ -185,7 +186,8 @@ def test_where_in_a_mount_a_node_is(service: str, path: str, place: Place) -> No
 
 def test_absolute_and_home_directories(place: Place) -> None:
     place.write("services:\n  a: {volumes: ['/data/a:/d']}\n  b: {volumes: ['~/b:/d']}\n")
-    one, two = place.node(place.root / "data/a"), place.node(place.root / "home/me/b")
+    one = place.node(place.root / "data/a")
+    two = place.node(place.root / "home/me/b")
     assert place.found(HOME="/home/me") == [("a", one), ("b", two)]
 
 

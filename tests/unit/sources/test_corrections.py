@@ -26,14 +26,16 @@ SYSTEM = CONFIG.get().system_account.value
 DENIED = "Can't start JetStream: storage directory is not a directory"
 CORRUPT = "Can't start JetStream: raft: snapshot corrupt"
 TAKEN = "Error listening on port: 0.0.0.0:8443: bind: address already in use"
-BEFORE_THE_CHANGE, AFTER_THE_CHANGE = -600.0, 600.0
+BEFORE_THE_CHANGE = -600.0
+AFTER_THE_CHANGE = 600.0
 
 
 class Host:
     """The directory of a node, whose files were all changed just now."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.store = directory, directory / "storage" / "jetstream"
+        self.directory = directory
+        self.store = directory / "storage" / "jetstream"
         self.meta = self.store / SYSTEM / "_js_" / "_meta_"
         (self.meta / "snapshots").mkdir(parents=True)
         for file in (self.meta / "snapshots" / "snap.1.9", directory / "nats.config", directory / "nats.log"):
@@ -97,7 +99,8 @@ def test_a_directory_that_still_belongs_to_root_keeps_the_line(host: Host, path:
 def test_a_running_server_is_judged_by_its_first_complaint_and_the_file_that_it_names(host: Host) -> None:
     file = host.meta / "snapshots" / "snap.1.9"
     text = f"RAFT [x] open {file.relative_to(host.directory)}: permission denied"
-    first_at, last_at = time.time() + BEFORE_THE_CHANGE, time.time() + AFTER_THE_CHANGE
+    first_at = time.time() + BEFORE_THE_CHANGE
+    last_at = time.time() + AFTER_THE_CHANGE
     complaining = log("node1", LogEvent(LogKind.STORE, "permission", "", 2, 2, first_at, last_at, text, "log:1"))
     assert host.corrections().mark(complaining).events[0].is_corrected
     file.chmod(0o400)
@@ -118,7 +121,8 @@ def test_a_port_on_which_nothing_listens_is_free_again(host: Host) -> None:
 def test_a_log_of_another_time_zone_does_not_make_files_look_new(host: Host) -> None:
     written_at = time.time() + 60
     fatal = FatalLine(fatal_reason(CORRUPT), CORRUPT, "log:1", written_at - 5 * 3600)
-    path, history = str(host.directory / "nats.log"), History(written_at=written_at)
+    path = str(host.directory / "nats.log")
+    history = History(written_at=written_at)
     misread = replace(log("node1"), path=path, fatal=fatal, last_at=fatal.at, history=history)
     assert host.corrections().mark(misread).fatal == fatal
 

@@ -52,7 +52,8 @@ class Endless:
     """Work that ends when it is released, or when the test hangs."""
 
     def __init__(self) -> None:
-        self.release, self.has_ended = threading.Event(), False
+        self.release = threading.Event()
+        self.has_ended = False
 
     def __call__(self) -> None:
         self.release.wait(60)

@@ -20,7 +20,8 @@ from symphony_doctor.testing import stream_state
 
 class Server:
     def __init__(self, **responses: dict[str, Any]) -> None:
-        self.responses, self.accounts = responses, list[str]()
+        self.responses = responses
+        self.accounts = list[str]()
 
     async def __call__(self, endpoint: str, account: str = "", **_: object) -> Evidence[Response]:
         self.accounts.append(account)
@@ -35,7 +36,8 @@ def stream(account: str, name: str = "KV_a") -> StreamState:
 
 
 def test_accounts_with_unusual_imports_or_clients_come_first() -> None:
-    identity, read = create_identity(), TokenReader()
+    identity = create_identity()
+    read = TokenReader()
     tokens = [it for _ in range(20) if isinstance(it := read(create_user_account(identity, "a").jwt), Token)]
     assert tokens[0].shares is tokens[1].shares  # although each subject contains the key of its account
     tokens[15] = replace(tokens[15], shares=(Share("service", "odd", "A"),))

@@ -19,7 +19,8 @@ def put(folder: Path) -> Path:
 
 def test_the_nearest_one_upwards_goes_before_the_configuration_folder(tmp_path: Path) -> None:
     """Then its own folder there goes before the file itself."""
-    below, around = tmp_path / "a" / "b" / "c", {"XDG_CONFIG_HOME": str(tmp_path / "config")}
+    below = tmp_path / "a" / "b" / "c"
+    around = {"XDG_CONFIG_HOME": str(tmp_path / "config")}
     below.mkdir(parents=True)
     assert find_inventory(below, around) is None
     for folder in (tmp_path / "config", tmp_path / "config" / "symphony-doctor", tmp_path / "a", below):
@@ -31,7 +32,8 @@ def test_the_nearest_one_upwards_goes_before_the_configuration_folder(tmp_path: 
 
 def test_home_stands_for_a_configuration_folder_that_is_not_named(tmp_path: Path) -> None:
     """A folder that is not absolute is none (XDG base directory specification)."""
-    path, elsewhere = put(tmp_path / "home" / ".config"), tmp_path / "elsewhere"
+    path = put(tmp_path / "home" / ".config")
+    elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
     found = find_inventory(elsewhere, {"HOME": str(tmp_path / "home")})
     assert found is not None

@@ -31,7 +31,8 @@ class Server:
     async def ask(self, *request: Any, **options: Any) -> Evidence[Any]:
         """Answer one page; the third argument is the type of the answer, the fourth what is made of it."""
         _, _, answer, understand, _ = request
-        offset, limit = options["offset"], options["limit"]
+        offset = options["offset"]
+        limit = options["limit"]
         self.offsets.append(offset)
         if offset == self.lost_at:
             return Missing(State.TIMED_OUT, "JSZ was not answered in time")

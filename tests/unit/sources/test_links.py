@@ -8,7 +8,8 @@ import pytest
 
 from symphony_doctor.sources.files.links import Entry, trusted_target
 
-OWNER, OTHER = 990, 1000
+OWNER = 990
+OTHER = 1000
 
 
 def folder(user: int = 0, mode: int = 0o755) -> Entry:

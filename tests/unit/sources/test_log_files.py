@@ -159,7 +159,8 @@ def test_no_more_than_the_budget_is_read(tmp_path: Path, monkeypatch: pytest.Mon
 def test_every_byte_is_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "nats.log"
     path.write_text(line(1) * 10_000)
-    size, asked = path.stat().st_size, []
+    size = path.stat().st_size
+    asked = []
     whole = os.pread
 
     def counted(handle: int, length: int, at: int) -> bytes:

@@ -31,7 +31,8 @@ class Client:
     """A client that gets the replies of ``respond(body)``, each after its seconds."""
 
     def __init__(self, respond):
-        self.respond, self.replies = respond, asyncio.Queue()
+        self.respond = respond
+        self.replies = asyncio.Queue()
 
     def new_inbox(self):
         return "inbox"
@@ -84,7 +85,9 @@ def test_a_resolver_sends_its_jwts_only_if_they_differ_from_those_read(read, wal
     keys = identity.create_identity()
     texts = {"system": keys.system.jwt, "operator": keys.operator_jwt, "junk": "x"}
     texts |= {"old": identity.sign_symphony(keys, issued_at=1), "new": identity.sign_symphony(keys, issued_at=2)}
-    held, reader, walked = [texts["system"].encode(), texts["new"].encode()], TokenReader(), []
+    held = [texts["system"].encode(), texts["new"].encode()]
+    reader = TokenReader()
+    walked = []
     for name in read.split():
         reader(texts[name])
 
@@ -101,7 +104,8 @@ def test_a_resolver_sends_its_jwts_only_if_they_differ_from_those_read(read, wal
 
 @pytest.mark.parametrize(("reported", "read", "seconds"), [(99, 99, 5), (1500, 0, 20), (3, 1500, 20), (10**9, 0, 60)])
 def test_the_default_timeout_grows_with_the_accounts(reported, read, seconds):
-    default, given = Pacer(jwts=lambda: read), Pacer()
+    default = Pacer(jwts=lambda: read)
+    given = Pacer()
     deadlines = default.deadline(5), given.deadline(5)
     default.accounts = given.accounts = reported
     assert [each.total for each in deadlines] == [seconds, 5]
@@ -115,7 +119,8 @@ def test_a_timeout_of_the_user_does_not_grow(timeout, extends):
 
 
 def test_work_in_a_thread_goes_on_while_its_deadline_moves():
-    done, waits = threading.Event(), []
+    done = threading.Event()
+    waits = []
 
     def extension():
         waits.append(None)

@@ -29,7 +29,8 @@ def snapshot(*streams: str, file: str = "A.jwt") -> Snapshot:
 
 @pytest.mark.parametrize("spelt", [str, str.lower, lambda seed: seed.encode().hex(), lambda seed: f"KV_{seed}"])
 def test_a_secret_in_a_name_is_masked_wherever_the_name_stands(spelt: Callable[[str], str]) -> None:
-    secrets, seed = Secrets(bytes(32)), create_seed(Kind.ACCOUNT)
+    secrets = Secrets(bytes(32))
+    seed = create_seed(Kind.ACCOUNT)
     secrets.fingerprint(seed)
     name = spelt(seed)
     for seen in (snapshot("KV_a", name), snapshot("KV_a", file=f"{name}.jwt")):

@@ -44,7 +44,8 @@ def denied(store: Path, user: int = OTHER) -> list[tuple[str, bool]]:
 
 
 def remote_tree(path: Path) -> tree.Tree | None:
-    asks, facts = (script.Query("Y", str(path)),), script.HostFacts()
+    asks = (script.Query("Y", str(path)),)
+    facts = script.HostFacts()
     program = script.script("MARK").decode().replace("command -v gzip", "false")
     done = subprocess.run(["/bin/sh", "-c", program], input=script.request(asks), capture_output=True, check=True)
     script.add_answers(facts, asks, done.stdout.split(b"MARK")[1].removeprefix(b"p"))
@@ -109,7 +110,8 @@ def test_owners_change_and_return_without_following_links(store, tmp_path):
     (store / "link").symlink_to(outside)
     (store / "hard").hardlink_to(outside / "secret")
     os.chown(store / GROUP, 7, 7)
-    shell, step = NodeShell("node1", NodeDirectory(tmp_path), os.environ, ""), ChangeOwner(str(store), 990)
+    shell = NodeShell("node1", NodeDirectory(tmp_path), os.environ, "")
+    step = ChangeOwner(str(store), 990)
 
     def owners(*paths: Path) -> list[int]:
         return [path.stat().st_uid for path in paths]

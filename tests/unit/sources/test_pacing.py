@@ -23,7 +23,8 @@ async def send(pacer: Pacer, request: str, sent: list[str]) -> None:
 
 @pytest.mark.parametrize(("is_gentle", "order"), [(True, "aaabbb"), (False, "ababab")])
 def test_equal_requests_share_a_round(order: str, *, is_gentle: bool) -> None:
-    pacer, sent = Pacer(is_gentle=is_gentle), list[str]()
+    pacer = Pacer(is_gentle=is_gentle)
+    sent = list[str]()
 
     async def send_all() -> None:
         await asyncio.gather(*(send(pacer, each, sent) for each in "ababab"))
@@ -35,7 +36,8 @@ def test_equal_requests_share_a_round(order: str, *, is_gentle: bool) -> None:
 def test_a_deadline_stands_still_during_a_pause() -> None:
     async def observe() -> None:
         pacer = Pacer(is_gentle=True)
-        deadline, sending = pacer.deadline(100), asyncio.create_task(send(pacer, "a", []))
+        deadline = pacer.deadline(100)
+        sending = asyncio.create_task(send(pacer, "a", []))
         await asyncio.sleep(0)
         assert len({deadline.remaining for _ in range(1000)}) == 1
         await sending
@@ -45,7 +47,8 @@ def test_a_deadline_stands_still_during_a_pause() -> None:
 
 
 def test_a_cancelled_request_blocks_no_other() -> None:
-    pacer, sent = Pacer(is_gentle=True), list[str]()
+    pacer = Pacer(is_gentle=True)
+    sent = list[str]()
 
     async def cancel_first() -> None:
         first, *others = (asyncio.create_task(send(pacer, each, sent)) for each in "aab")

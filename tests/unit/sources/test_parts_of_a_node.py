@@ -76,13 +76,15 @@ class Late(Silent):
         super().request(path)
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        over, loop = asyncio.Event(), asyncio.get_running_loop()
+        over = asyncio.Event()
+        loop = asyncio.get_running_loop()
 
         def noted() -> T:
             self.here.is_over = lambda: loop.call_soon_threadsafe(over.set)
             return work()
 
-        reading, waiting = asyncio.create_task(run_in_thread(noted, deadline)), asyncio.create_task(over.wait())
+        reading = asyncio.create_task(run_in_thread(noted, deadline))
+        waiting = asyncio.create_task(over.wait())
         await asyncio.wait({reading, waiting}, return_when=asyncio.FIRST_COMPLETED)
         waiting.cancel()
         if over.is_set():
@@ -94,7 +96,8 @@ class Late(Silent):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Three directories with the same accounts and streams; a limit differs in the configuration of one."""
-    folder, identity = tmp_path_factory.mktemp("cluster"), create_identity()
+    folder = tmp_path_factory.mktemp("cluster")
+    identity = create_identity()
     addresses = tuple(NodeAddress(name, 4222 + at, 9222 + at, 6222 + at, 8080 + at) for at, name in enumerate(NODES))
     seeds = sorted((create_seed(Kind.ACCOUNT) for _ in range(ACCOUNTS)), key=nkey.public_of_seed)
     tokens = {}
@@ -314,7 +317,8 @@ def test_a_stream_is_not_missing_where_its_account_was_not_listed(cluster: Path,
 
 
 def test_an_interrupt_shows_what_was_read(cluster: Path) -> None:
-    stop, go_on = asyncio.Event(), threading.Event()
+    stop = asyncio.Event()
+    go_on = threading.Event()
 
     class Stopping(Progress):
         """Interrupts once some files were read, and lets no more be read."""

@@ -74,7 +74,8 @@ def test_a_server_that_hangs_is_not_waited_for_again() -> None:
 
 
 def test_a_watch_walks_again_only_after_a_change_or_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
-    walks, kept = [], session.Session()
+    walks = []
+    kept = session.Session()
 
     async def walk() -> tuple[ClientPath, ...]:
         walks.append(1)

@@ -159,7 +159,8 @@ def test_how_long_a_server_of_another_host_waited_for_disks() -> None:
 
 def server(machine: Path, cgroup: str, files: dict[str, str]) -> Path:
     """Make the directory in /proc of a server in a cgroup with these files."""
-    node, process = machine / "opt/symphony", machine / "proc/7"
+    node = machine / "opt/symphony"
+    process = machine / "proc/7"
     for each in (node, process):
         each.mkdir(parents=True)
     (node / "nats.config").touch()

@@ -55,7 +55,8 @@ class Stores:
         self, *copies: Mapping[str, bytes], how: Verification | None = ALL, is_live: bool = False, **settings: str
     ) -> list[StoredCopy]:
         config = StreamConfig(NAME, "file", 3, None, (), tuple(settings.items()))
-        nodes, directories = [], []
+        nodes = []
+        directories = []
         for at, files in enumerate(copies):
             self.folder(at).mkdir(parents=True, exist_ok=True)
             for name, content in files.items():
@@ -63,7 +64,8 @@ class Stores:
             path = str(self.root / f"n{at}")
             directories.append(NodeDirectory(name=None, directory=Path(path)))
             listed = Seen((StreamDirectory("A", NAME, config, None),), path)
-            store, instance = Seen(Store(path, ("A",), None), path), Seen(Instance(is_running=is_live), path)
+            store = Seen(Store(path, ("A",), None), path)
+            instance = Seen(Instance(is_running=is_live), path)
             nodes.append(NodeFiles(None, path, NOT_ASKED, NOT_ASKED, NOT_ASKED, listed, store=store, instance=instance))
         request = Request(tuple(directories), seconds=60, verification=how, control=self.control)
         found = asyncio.run(verification.with_stored_copies(request, nodes, (), NodeHosts({}), str))

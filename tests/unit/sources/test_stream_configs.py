@@ -37,7 +37,8 @@ def test_equal_files_are_one_configuration_and_others_are_not() -> None:
 
 def test_streams_that_are_set_alike_share_their_settings_and_are_shown_with_their_own_name() -> None:
     read = reader()
-    one, other = read(bucket("orders"), "one"), read(bucket("people"), "other")
+    one = read(bucket("orders"), "one")
+    other = read(bucket("people"), "other")
     assert one.settings is other.settings
     assert (other.name, other.shown["name"], other.shown["subjects.0"]) == (
         "KV_people",

@@ -30,9 +30,12 @@ def trusting(request, tmp_path):
 
 
 def verified_names(context: ssl.SSLContext, certificate: trustme.LeafCert) -> list[str]:
-    own, there, back = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.MemoryBIO(), ssl.MemoryBIO()
+    own = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    there = ssl.MemoryBIO()
+    back = ssl.MemoryBIO()
     certificate.configure_cert(own)
-    client, server = context.wrap_bio(back, there, server_hostname="node1"), own.wrap_bio(there, back, server_side=True)
+    client = context.wrap_bio(back, there, server_hostname="node1")
+    server = own.wrap_bio(there, back, server_side=True)
     for side in (client, server) * 3:
         with contextlib.suppress(ssl.SSLWantReadError):
             side.do_handshake()
@@ -54,7 +57,8 @@ def test_another_ca_or_name_is_rejected(trusting) -> None:
 
 
 def test_a_given_ca_replaces_those_of_the_system_for_a_login(tmp_path, monkeypatch) -> None:
-    system, given = trustme.CA(), trustme.CA()
+    system = trustme.CA()
+    given = trustme.CA()
     system.cert_pem.write_to_path(tmp_path / "system.pem")
     given.cert_pem.write_to_path(file := tmp_path / "given.pem")
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system.pem"))

@@ -27,7 +27,8 @@ def test_one_reader_waits_for_another_that_gets_on(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"x")
     turns = ReaderQueue()
     order: list[str] = []
-    begun, waits = threading.Event(), threading.Event()
+    begun = threading.Event()
+    waits = threading.Event()
     files = QueuedFiles(LOCAL, turns)
 
     def first() -> None:
@@ -65,7 +66,8 @@ def test_one_reader_waits_for_another_that_gets_on(tmp_path: Path) -> None:
 
 def test_nobody_waits_for_a_reader_that_hangs() -> None:
     turns = ReaderQueue()
-    begun, release = threading.Event(), threading.Event()
+    begun = threading.Event()
+    release = threading.Event()
 
     def hang() -> None:
         begun.set()

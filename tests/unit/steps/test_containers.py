@@ -19,7 +19,8 @@ STOP, START, RESTART = (each(node="node1") for each in (Stop, Start, Restart))
 def containers(namespace: str, workload: str = "StatefulSet symphony") -> Cluster:
     mounts = (PodMount("/data", "persistentVolumeClaim" if namespace else "volume", "data", is_persistent=True),)
     pod = Pod(namespace, "", "main", workload, "", 0, "", None, "", mounts, None, image="i:1", files_manifest="{}")
-    cluster, scheme = healthy(), f"k8s://{namespace}/" if namespace else "docker://"
+    cluster = healthy()
+    scheme = f"k8s://{namespace}/" if namespace else "docker://"
     nodes = (
         replace(each, directory=f"{scheme}{each.name}/opt", pod=Seen(replace(pod, name=each.name), ""))
         for each in cluster.nodes

@@ -73,7 +73,8 @@ def test_a_restart_alone_takes_part() -> None:
 
 
 def test_one_alone_a_procedure_and_a_consequence_stay_as_they_are() -> None:
-    alone, move = edit("nats.config", "node1"), Move("storage", "old", node="node1")
+    alone = edit("nats.config", "node1")
+    move = Move("storage", "old", node="node1")
     procedure = Remedy("Move the store", (move, *on_each(("node1",), RESTART)), Risk.DISRUPTIVE)
     (same,) = shared(alone)
     assert (same.title, same.procedure) == (alone.title, alone.commands)

@@ -10,8 +10,16 @@ from typing import Final
 
 from symphony_doctor.formats.secrets.harmless import Block, Shape, every
 
-_FLAG, _NUMBER, _SIZE, _DURATION, _WORD = Shape.FLAG, Shape.NUMBER, Shape.SIZE, Shape.DURATION, Shape.WORD
-_NAME, _PATH, _ADDRESS, _PORT, _PUBLIC = Shape.NAME, Shape.PATH, Shape.ADDRESS, Shape.PORT, Shape.PUBLIC
+_FLAG = Shape.FLAG
+_NUMBER = Shape.NUMBER
+_SIZE = Shape.SIZE
+_DURATION = Shape.DURATION
+_WORD = Shape.WORD
+_NAME = Shape.NAME
+_PATH = Shape.PATH
+_ADDRESS = Shape.ADDRESS
+_PORT = Shape.PORT
+_PUBLIC = Shape.PUBLIC
 
 
 _SUBJECTS: Final = Block(every(_NAME, "allow deny"), plain=_NAME)

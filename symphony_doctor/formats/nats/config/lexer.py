@@ -202,7 +202,8 @@ class Source(Cursor):
     _ended_value = True
 
     def _value(self, levels: list[str]) -> Iterator[Token]:
-        offset, character = self.at, self.peek()
+        offset = self.at
+        character = self.peek()
         self._ended_value = character not in {"[", "{"}
         if character in {"[", "{"} and character:
             if len(levels) >= MAX_LEVELS:

@@ -131,7 +131,9 @@ class _Reader:
             if isinstance(item, _Include):
                 included = self._included(item, path)
                 if included.unread is not None:
-                    entries, scope.values, scope.unread = [], {}, included.unread
+                    entries = []
+                    scope.values = {}
+                    scope.unread = included.unread
                 entries.extend(included.entries)
                 scope.values |= {entry.key: entry.value for entry in entries}
             else:
@@ -153,7 +155,8 @@ class _Reader:
         return raw
 
     def _looked_up(self, variable: _Variable, scopes: list[_Scope], path: tuple[str, ...]) -> Value:
-        name, place = variable.name, variable.position
+        name = variable.name
+        place = variable.position
         if name.startswith(_BCRYPT):
             return Scalar("$" + name, place, quoted=False, written="$" + name)
         for scope in reversed(scopes):

@@ -27,10 +27,13 @@ OPERATOR: Final = ("operator", "operators", "root", "roots", "root_operator", "r
 _RESOLVER: Final = ("resolver", "account_resolver", "accounts_resolver")
 _USER: Final = ("user", "username")
 _LEAFNODES: Final = ("leafnodes", "leaf")
-_GLOBAL, _DEFAULT_SYSTEM = "$G", "$SYS"
+_GLOBAL = "$G"
+_DEFAULT_SYSTEM = "$SYS"
 
-_MAX_PAYLOAD, _MAX_PENDING = 1024**2, 64 * 1024**2
-_LAME_DUCK, _GRACE = 120.0, 10.0
+_MAX_PAYLOAD = 1024**2
+_MAX_PENDING = 64 * 1024**2
+_LAME_DUCK = 120.0
+_GRACE = 10.0
 _MAX_THRESHOLDS: Final = 4
 _COMPRESSION: Final = frozenset(
     {
@@ -99,7 +102,8 @@ class _Block:
     @property
     def listens(self) -> bool:
         """Tell whether a port is set, so that the server uses the block at all."""
-        port, listen = scalar(self.get("port")), scalar(self.get("listen"))
+        port = scalar(self.get("port"))
+        listen = scalar(self.get("listen"))
         if isinstance(listen, str):
             listen = listen.rpartition(":")[2].lstrip("+-0")
         return bool(port) or bool(listen)
@@ -170,7 +174,8 @@ class _Setup(_Block):
 
 
 def _limits(setup: _Setup) -> Iterator[Problem]:
-    payload, pending = setup.number(_MAX_PAYLOAD, "max_payload"), setup.number(_MAX_PENDING, "max_pending")
+    payload = setup.number(_MAX_PAYLOAD, "max_payload")
+    pending = setup.number(_MAX_PENDING, "max_pending")
     if payload is not None and pending is not None and payload > pending:
         place = setup.get("max_payload") or setup.get("max_pending")
         if place is not None:
@@ -324,7 +329,8 @@ def _users(setup: _Setup) -> Iterator[Problem]:
 
 
 def _user(user: Map) -> Iterator[Problem]:
-    key, name = user.get("nkey"), user.get(*_USER)
+    key = user.get("nkey")
+    name = user.get(*_USER)
     if isinstance(key, Unknown) or isinstance(name, Unknown) or user.unread is not None:
         return
     text = scalar(key)
@@ -351,7 +357,8 @@ def _gateway(setup: _Setup) -> Iterator[Problem]:
     gateway = setup.gateway
     if gateway.map is None or gateway.map.unread is not None:
         return
-    place, name = gateway.map.position, gateway.get("name")
+    place = gateway.map.position
+    name = gateway.get("name")
     if gateway.lacks("name"):
         if gateway.listens:
             yield Problem(place, "gateway: expected a name")
@@ -367,7 +374,8 @@ def _gateway(setup: _Setup) -> Iterator[Problem]:
         urls = remote.get("urls")
         if remote.get("url") is None and (urls is None or (isinstance(urls, Array) and not urls.items)):
             yield Problem(remote.position, "gateways: expected a URL in each entry")
-    own, of_cluster = scalar(name), setup.cluster.text("name")
+    own = scalar(name)
+    of_cluster = setup.cluster.text("name")
     if isinstance(own, str) and own and of_cluster and own != of_cluster and name is not None:
         yield Problem(name.position, "gateway.name and cluster.name differ: the server needs the same name in both")
 
@@ -603,7 +611,9 @@ def _certificates(setup: _Setup) -> Iterator[Problem]:
     for block in tls_blocks(setup.config):
         if block.unread is not None:
             continue
-        certificate, key, several = block.get("cert_file"), block.get("key_file"), block.get("certs", "certificates")
+        certificate = block.get("cert_file")
+        key = block.get("key_file")
+        several = block.get("certs", "certificates")
         if scalar(certificate) and key is None:
             yield Problem(block.position, "tls: expected a key_file for the cert_file")
         elif scalar(key) and certificate is None:
