@@ -35,33 +35,54 @@ class RepairUncertain(Exception):  # noqa: N818 - named by what it is
 
 
 class Access(Struct, frozen=True):
-    """The login that a step needs: the account's public key, and all subjects that the step publishes to."""
+    """The login that a step needs.
+
+    The doctor uses the credentials that the user has supplied for the account, or else creates a temporary user.
+    If it can do neither, it declines the repair.
+    """
 
     account: str
+    """the public key of the account"""
     publish: tuple[str, ...]
+    """all subjects that the step and its undo publish to; a temporary user gets the permission for these"""
 
 
 class Step(Struct, frozen=True):
     """One planned change, with everything that the user sees before confirming it.
 
-    ``where`` is a file or an account. ``changes`` describe the result, with fingerprints in place of secrets.
-    ``confirm`` is the text that the user must type for a destructive step. ``afterwards`` are commands that the user
-    must run; with ``waits`` the change takes effect only after them. ``operation`` is the effect on the data of
-    ``targets``, which are nodes or peer ids.
+    Right before it applies a step, the doctor plans the finding again from fresh evidence. It refuses the step unless
+    the new plan has an equal one. So a step must not contain a time or a counter that keeps changing.
+    It is shown and written to the journal, so it must not contain a secret.
+
+    ``step["name"]`` returns a parameter. The doctor itself reads these parameters: ``node`` is the node whose files
+    the step changes, and ``path`` is the file. ``nodes`` are the nodes that it stops, separated by commas.
+    ``account`` is the public key of the account that it changes. Some properties of ``Action`` require further ones.
     """
 
     action: str
+    """the name of the action that applies the step"""
     parameters: tuple[tuple[str, str], ...]
+    """pairs of a name and a value, with all that ``apply`` and ``undo`` need from the plan"""
     title: str
+    """one line that begins with an imperative verb"""
     where: str
+    """the place of the change, such as a file or an account"""
     changes: tuple[str, ...]
+    """the lines that describe the result, with fingerprints in place of secrets"""
     risk: Risk
+    """safer repairs come first, and each destructive step needs a separate confirmation"""
     access: Access | None = None
+    """the login for its requests; ``None`` if it sends no request"""
     confirm: str = ""
+    """the text that the user must type for a destructive step"""
     afterwards: tuple[AnyStep | Command | str, ...] = ()
+    """the commands that must follow, such as a restart"""
     waits: bool = False
+    """the change takes effect only with ``afterwards``; ``fix --restart`` restarts the nodes that these name"""
     operation: Operation | None = None
+    """its effect on the data of ``targets``; the doctor declines the step if that would lose data"""
     targets: tuple[str, ...] = ()
+    """the names of the nodes, or the ids of the peers, that ``operation`` concerns"""
 
     @property
     def stops(self) -> tuple[str, ...]:
@@ -84,9 +105,13 @@ class Step(Struct, frozen=True):
 
 
 class Refusal(Struct, frozen=True):
-    """The reason why an action plans no step, as a sentence that also names the next thing to do."""
+    """The result of ``Action.plan`` if the repair is not possible or not safe. Return it; it is not an exception.
+
+    The doctor then tries the further safe actions among the remedies of the finding.
+    """
 
     reason: str
+    """a sentence for the user on why the repair is declined, followed by the next thing to do"""
 
 
 class NodeControl(Protocol):
@@ -128,7 +153,12 @@ class NodeControl(Protocol):
 
 
 class ActionIO(Protocol):
-    """The requests, files and services that an action can use. Call ``began`` before any change."""
+    """The requests, files and services that an action can use. The doctor passes one to ``apply`` and ``undo``.
+
+    First read the present state, and raise ``RepairRefused`` if it differs from the plan. Then call ``began``, and
+    only then make the change. Requests need a step with ``access``. Files must be in the directory of a node, of its
+    resolver or of the journal. A path on another host has the form ``ssh://HOST/PATH``.
+    """
 
     @property
     def now(self) -> float:
@@ -157,40 +187,45 @@ class ActionIO(Protocol):
         """Wait until the checks with these codes find nothing, or nothing on one ``node``. Raises ``RepairFailed``."""
 
     async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
-        """Send a request as the step's account and return the response.
+        """Send a request that changes nothing, and return the JSON response, also if that reports an error.
 
-        Raises ``RepairFailed`` or ``RepairUncertain``.
+        A ``body`` of bytes is sent unchanged, ``None`` as an empty message, and any other value as JSON.
+        The request is sent once, as the step's account. Raises ``RepairFailed`` or ``RepairUncertain``.
         """
 
     async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
-        """Send a request to all servers, and return up to ``expect`` responses that arrive in time."""
+        """Send a request to all servers, and return up to ``expect`` responses. Wait at most 3 seconds for them."""
 
     async def change(self, subject: str, body: object) -> dict[str, Any]:
-        """Send a request that changes something, after ``began``."""
+        """Send a request that changes something, as ``ask`` does. Raises ``RepairRefused`` before ``began``."""
 
     async def change_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
-        """Send a change to every server, after ``began``."""
+        """Send a change to every server, as ``ask_all`` does. Raises ``RepairRefused`` before ``began``."""
 
     async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
         """Poll until the condition holds or ``seconds`` have passed. Return true if it holds."""
 
     async def read(self, path: str) -> bytes | None:
-        """Read a file in a node's directory; ``None`` if it does not exist.
-
-        In this and the following methods, a path on another host has the form ``ssh://HOST/PATH``.
-        """
+        """Read a file; ``None`` if it does not exist. Raises ``RepairRefused`` outside the permitted directories."""
 
     def keep(self, content: bytes) -> str:
         """Store a backup of ``content`` next to the journal, and return its path."""
 
     def began(self, before: Mapping[str, object]) -> None:
-        """Write the state that the step will replace to the journal. Changes are refused until this is done."""
+        """Write the state that the step will replace to the journal, as JSON without secrets. ``undo`` receives it.
+
+        Store content with secrets by ``keep``, and write only its path. The keys ``sudo`` and ``jump`` are reserved.
+        """
 
     def kept_name(self, path: str) -> str:
         """Return the name that ``replace`` gives to the old file."""
 
     async def replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool = True) -> None:
-        """Replace a file atomically if it still has the ``expected`` content. ``None`` stands for no file."""
+        """Replace a file atomically if it still has the ``expected`` content. ``None`` stands for no file.
+
+        With ``keep``, the old file stays under ``kept_name``. Raises ``RepairRefused`` for another content, and before
+        ``began``.
+        """
 
     async def discard(self, path: str, kept: str, expected: str) -> bool:
         """Remove the backup ``kept`` of ``path`` if its SHA-256 is ``expected``. Return true if it existed."""
@@ -204,21 +239,53 @@ UndoFunction: TypeAlias = Callable[[Step, Mapping[str, Any], ActionIO], Awaitabl
 class Action(Struct, frozen=True, metaclass=Version1Arguments):
     """A kind of repair. Remedies of any check can refer to it by ``name``.
 
-    ``plan`` is a pure function from the parameters and the snapshot to steps, or to a refusal. ``apply`` makes one step
-    and returns a sentence on the result. ``undo`` receives the state that ``apply`` wrote to the journal. If it is
-    ``None``, ``why_no_undo`` is the reason. With ``needs_quorum``, the action changes replicas or peers, and is refused
-    while the quorum is lost or at risk.
+    Assign it to a public name in a module of checks, and the doctor loads it. The doctor shows the planned steps, asks
+    for the confirmation, logs in, and calls ``apply``. The repair counts once a new diagnosis lacks the finding.
+
+    ``apply`` and ``undo`` raise ``RepairRefused`` if they have changed nothing, ``RepairFailed`` if the change was
+    rejected, and ``RepairUncertain`` if its result is unknown. Safe steps with the same action, account and cause form
+    a batch, which one diagnosis verifies. The steps of a batch can run concurrently if they have ``access``.
     """
 
     name: str
+    """a unique name such as ``stream.set-replicas``; the journal stores it, so it must not change"""
     title: str
+    """one line that describes the kind of repair"""
     plan: PlanFunction
+    """``plan(parameters, cluster)`` returns a tuple of steps or a ``Refusal`` for a remedy; it must be pure"""
     apply: ApplyFunction
+    """``await apply(step, action_io)`` makes the change of one step, and returns a sentence on the result"""
     undo: UndoFunction | None = None
+    """``await undo(step, before, action_io)`` restores the state ``before``, which ``apply`` has passed to ``began``,
+    and returns a sentence; its step has only ``action``, ``parameters``, ``title``, ``where`` and ``access``"""
     why_no_undo: str = ""
+    """the reason that the user sees if ``undo`` is ``None``"""
     needs_quorum: bool = True
+    """it changes replicas or peers, so it is refused while the quorum is lost or at risk"""
     repairs_identity: bool = False
     """it may run while the identities of the nodes differ, which blocks all other actions"""
     origin: str = ""
+    """the package or directory that provides it; the doctor sets this when it loads the action"""
     scales: bool = False
-    """its steps scale ``stream`` of ``account`` to ``replicas``, so the preflight and the ledger apply to them"""
+    """its steps scale ``stream`` of ``account`` from ``had`` to ``replicas``, which are parameters; the doctor checks
+    the free space before, and compares the messages and consumers of the replicas afterwards"""
+    replaces_replicas: bool = False
+    """with ``scales``: its steps replace all replicas by copies from the server in the parameter ``leader``; the
+    doctor may copy from that server again if the replicas differ afterwards"""
+    is_batchable: bool = False
+    """its safe steps form a batch even if they have neither ``access`` nor ``waits``"""
+    pushes_jwt: bool = False
+    """its steps push the JWT of their parameter ``account``, so the plan warns if services can lose open replies"""
+    edits_configuration: bool = False
+    """its steps with ``waits`` edit the configuration of their parameter ``node``; the edits of a node are applied
+    together or not at all, so the action needs an ``undo``"""
+    uses_all_accounts: bool = False
+    """it logs in to all accounts, so its plan uses ``--system-key`` and ``--temporary-keys``"""
+    reveals_faults: bool = False
+    """it brings nodes or stores back, so a step is not blamed for new errors of streams that no server had, of checks
+    that were skipped, or of faulty nodes that it did not stop"""
+    stops_are_gated: bool = False
+    """the effect of its stops on the quorum was judged with the plan, so a loss of the quorum that is foreseeable when
+    the step begins does not prevent a stop"""
+    undo_stops_all_nodes: bool = False
+    """its undo needs all nodes in the list ``before["nodes"]`` down at once, so they are judged and stopped together"""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 
 from msgspec import Struct
@@ -23,7 +23,6 @@ from symphony_doctor.jetstream import ledger
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import AT_ONCE
 from symphony_doctor.model.action import (
-    PROCEDURE,
     Access,
     Action,
     RepairFailed,
@@ -119,8 +118,6 @@ def _uncovering(steps: Sequence[Step], before: Report, former: Cluster) -> Calla
     They concern a stream that no server had before, or only nodes that had an error and that it did not touch. Or
     their check lacked the access that the start of a node has brought.
     """
-    if any(step.action != PROCEDURE for step in steps):
-        return lambda *_: False
     faulty = {name for found in before.findings if found.severity >= Severity.ERROR for name in found.finding.nodes}
     untouched = faulty.difference(name for step in steps for name in step.stops)
     skipped = {result.code for result in before.results_of(Status.SKIPPED)}
@@ -144,19 +141,17 @@ def _way_back(planned: PlannedStep, action: Action) -> str:
     return f"To roll it back, run {doctor_command('fix undo', planned.id)}"
 
 
-def batches(steps: Iterable[PlannedStep], scaling: Collection[str] = ()) -> list[list[PlannedStep]]:
-    """Group the steps that can be verified together: safe ones with the same action, account and cause.
-
-    ``scaling`` are the actions that scale streams.
-    """
+def batches(steps: Iterable[PlannedStep], actions: Mapping[str, Action]) -> list[list[PlannedStep]]:
+    """Group the steps that can be verified together: safe ones with the same action, account and cause."""
     found: list[list[PlannedStep]] = []
     open_: dict[tuple[str, str | None, str | None], list[PlannedStep]] = {}
     for planned in steps:
         step = planned.step
+        action = actions[step.action]
         key = step.action, step.access.account if step.access else None, planned.cause
-        can_wait = step.risk is Risk.SAFE and (step.access is not None or step.waits or step.action == "account.copy")
+        can_wait = step.risk is Risk.SAFE and (step.access is not None or step.waits or action.is_batchable)
         batch = open_.get(key) if can_wait else None
-        if batch is None or len(batch) >= (_MAX_STREAMS if step.action in scaling else _MAX_BATCH_STEPS):
+        if batch is None or len(batch) >= (_MAX_STREAMS if action.scales else _MAX_BATCH_STEPS):
             batch = []
             found.append(batch)
             if can_wait:
@@ -230,7 +225,7 @@ class Executor(Struct, frozen=True):
         """Apply the steps in order, and return the outcome of each step."""
         self.session.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
         outcomes: dict[str, Outcome] = {}
-        for batch in batches(plan.steps, {name for name, action in self.actions.items() if action.scales}):
+        for batch in batches(plan.steps, self.actions):
             # the steps of a batch have the same cause
             earlier = {
                 kind: _alike(each, outcomes.values()) for kind, each in {_kind(each): each for each in batch}.items()
@@ -375,7 +370,7 @@ class Executor(Struct, frozen=True):
             if guard is not None:
                 await guard.record(step["stream"], int(step["replicas"]))
             words = await self.actions[step.action].apply(step, action_io)
-            if guard is not None and step.action == "stream.refill":
+            if guard is not None and self.actions[step.action].replaces_replicas:
                 guard.copied_from(step["stream"], step["leader"])
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             words = str(error)
@@ -426,12 +421,20 @@ class Executor(Struct, frozen=True):
 
     def _action_io(self, client: JetStream | None, record: StepRecord, together: Sequence[str] = ()) -> StepIO:
         return StepIO(
-            client, self.change, self.repair_access, record, together=together, join=self.join, compose=self.compose
+            client,
+            self.change,
+            self.repair_access,
+            record,
+            together=together,
+            stops_are_gated=self.actions[record.template.action].stops_are_gated,
+            join=self.join,
+            compose=self.compose,
         )
 
     async def _judge(self, made: Sequence[_Made], before: Report, former: Cluster) -> list[Outcome]:
         """Diagnose until the findings are gone or the time is over. ``before`` is the report on ``former``."""
         known = {found.id for found in before.findings}
+        reveals_faults = self.actions[made[0].planned.step.action].reveals_faults
         is_uncovered = _uncovering([each.planned.step for each in made], before, former)
         awaited = [each for each in made if each.audit is None or not each.audit.is_rolled_back]
         repaired = {each.planned.finding for each in awaited}
@@ -442,7 +445,7 @@ class Executor(Struct, frozen=True):
         def is_new(found: ReportedFinding) -> bool:
             if found.finding.nodes and pending.issuperset(found.finding.nodes):
                 return False
-            if is_uncovered(found, self.session.cluster):
+            if reveals_faults and is_uncovered(found, self.session.cluster):
                 return False
             # a finding that an earlier fault explains can appear late; the step did not cause it
             return found.severity >= Severity.ERROR and found.id not in known and found.cause not in known
@@ -484,7 +487,7 @@ class Executor(Struct, frozen=True):
             step = step_of(entry)
             number = f"undo-{entry.step}-{secrets.token_hex(2)}"
             record = journal.step_of_action(number, replace(step, title=f"undo {entry.step}"), entry.finding)
-            action_io = self._action_io(client, record, before.before["nodes"] if step.action == PROCEDURE else ())
+            action_io = self._action_io(client, record, before.before["nodes"] if action.undo_stops_all_nodes else ())
             async with turns:
                 try:
                     if guard is not None:

@@ -195,18 +195,18 @@ def steps_of(
             return Refusal(reason)
         if uncontrolled := [name for name in step.stops if name not in repair_access.shells]:
             return Refusal(_not_controlled(uncontrolled, repair_access))
-    steps = tuple(_with_key(step, repair_access, cluster) for step in steps)
+    steps = tuple(_with_key(step, actions.get(step.action), repair_access, cluster) for step in steps)
     judged = [_with_cost(step, prediction, () if remedy.action else remedy.procedure) for step in steps]
     refused = next((each for each in judged if isinstance(each, Refusal)), None)
     return refused or tuple(each for each in judged if isinstance(each, Step))
 
 
-def _with_key(step: Step, repair_access: RepairAccess, cluster: Cluster) -> Step:
+def _with_key(step: Step, action: Action | None, repair_access: RepairAccess, cluster: Cluster) -> Step:
     """Add notes to a step's changes if it needs a temporary signing key, or pushes a JWT itself."""
     if step.access is not None and not repair_access.has_key(step.access.account, cluster):
         note = f"account {step.access.account} gets a temporary signing key, which is removed afterwards"
         return replace(step, changes=(*step.changes, note, *push_cost([step.access.account], cluster)))
-    pushed = [step["account"]] if step.action in {"account.push", "account.reissue", "account.remove-keys"} else []
+    pushed = [step["account"]] if action is not None and action.pushes_jwt else []
     return replace(step, changes=(*step.changes, *push_cost(pushed, cluster)))
 
 

@@ -21,7 +21,7 @@ from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session import Change
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.model import timing
-from symphony_doctor.model.action import PROCEDURE, RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.report import Report
 from symphony_doctor.repairs.action_requests import ActionRequests
 from symphony_doctor.safety.gate import Gate
@@ -58,6 +58,7 @@ class StepIO(ActionRequests):
         record: StepRecord,
         *,
         together: Sequence[str] = (),
+        stops_are_gated: bool = False,
         join: Join | None = None,
         compose: Compose | None = None,
     ) -> None:
@@ -73,6 +74,7 @@ class StepIO(ActionRequests):
         self._folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
         self._planned = Gate(change.session.cluster, is_preview=True)
         self._together = together
+        self._stops_are_gated = stops_are_gated
         self._stopped = set[str]()
 
     @property
@@ -96,7 +98,7 @@ class StepIO(ActionRequests):
             raise RepairRefused(f"a step can start, stop or restart {name}, but not {action} it")
         if action != "start" and name not in self._stopped:
             names = self._together if name in self._together else [name]
-            is_gated = self._record.template.action == PROCEDURE and not self._together
+            is_gated = self._stops_are_gated and not self._together
             consent = self._planned.consent_to_step(sorted({*self._stopped, *names}), is_gated=is_gated)
             await self._change.stop([self.node(each) for each in names], consent)
             self._stopped.update(names)

@@ -140,6 +140,7 @@ reissue = Action(
     apply=_reissue,
     why_no_undo="the servers refuse the former JWT",
     needs_quorum=False,
+    pushes_jwt=True,
 )
 
 delete = Action(

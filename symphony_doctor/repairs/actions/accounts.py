@@ -319,6 +319,14 @@ push = Action(
     apply=_apply,
     undo=_undo,
     needs_quorum=False,
+    pushes_jwt=True,
 )
 
-copy = replace(push, name="account.copy", title="Copy the newest valid JWT of an account to other nodes", apply=_copy)
+copy = replace(
+    push,
+    name="account.copy",
+    title="Copy the newest valid JWT of an account to other nodes",
+    apply=_copy,
+    pushes_jwt=False,
+    is_batchable=True,
+)

@@ -521,6 +521,7 @@ set_key = Action(
     apply=_apply,
     undo=_undo,
     needs_quorum=False,
+    edits_configuration=True,
 )
 
 copy_identity = replace(

@@ -54,4 +54,5 @@ join = Action(
     why_no_undo="use `join --undo` with the same nodes, the one with the data first",
     needs_quorum=False,
     repairs_identity=True,
+    uses_all_accounts=True,
 )

@@ -74,4 +74,5 @@ remove_keys = Action(
     apply=_apply,
     why_no_undo="the seeds of these keys no longer exist",
     needs_quorum=False,
+    pushes_jwt=True,
 )

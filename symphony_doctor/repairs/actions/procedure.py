@@ -474,4 +474,7 @@ procedure = Action(
     undo=_undo,
     needs_quorum=False,
     repairs_identity=True,
+    reveals_faults=True,
+    stops_are_gated=True,
+    undo_stops_all_nodes=True,
 )

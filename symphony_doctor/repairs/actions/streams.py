@@ -293,6 +293,7 @@ refill = Action(
     plan=_plan_refill,
     apply=_apply_refill,
     scales=True,
+    replaces_replicas=True,
     why_no_undo="the servers have deleted the former copies",
 )
 

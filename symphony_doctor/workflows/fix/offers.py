@@ -68,7 +68,7 @@ def with_fix_commands(
             log_traceback(error)
             continue
         # the edit of another finding can be needed on the same node
-        whole = replace(whole, plan=without_partial_edits(whole.plan, report))
+        whole = replace(whole, plan=without_partial_edits(whole.plan, report, planner.actions))
         repaired = whole.repaired
         if whole.permits <= permits_of(given):
             repaired = repaired.difference(attempted)

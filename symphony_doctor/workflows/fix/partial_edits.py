@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.edits import COPY_IDENTITY, SET
+from symphony_doctor.model.action import Action
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import Report
@@ -16,17 +16,20 @@ from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.history import history
 from symphony_doctor.repairs.plan import first_remedy
 
-_EDITS: Final = frozenset({SET, COPY_IDENTITY})
 _MISSING: Final = frozenset({Verdict.REFUSED, Verdict.FAILED, Verdict.LEFT_OUT})
 
 
-def edited_node(planned: PlannedStep) -> str | None:
+def _edits_configuration(action_name: str, actions: Mapping[str, Action]) -> bool:
+    return action_name in actions and actions[action_name].edits_configuration
+
+
+def edited_node(planned: PlannedStep, actions: Mapping[str, Action]) -> str | None:
     """Return the node whose next start a step prepares; ``None`` for other steps."""
     step = planned.step
-    return step["node"] if step.action in _EDITS and step.waits else None
+    return step["node"] if _edits_configuration(step.action, actions) and step.waits else None
 
 
-def with_one_rebuild_each(plan: Plan) -> tuple[Plan, frozenset[str]]:
+def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Plan, frozenset[str]]:
     """Keep one rebuild of a node, and no edit of its files. Also return the findings that the rebuilds cover.
 
     The next diagnosis shows whether an edit is still needed.
@@ -37,7 +40,7 @@ def with_one_rebuild_each(plan: Plan) -> tuple[Plan, frozenset[str]]:
             rebuilds.setdefault(planned.step.rebuilds, planned)
 
     def is_covered(planned: PlannedStep) -> bool:
-        node = planned.step.rebuilds or edited_node(planned) or ""
+        node = planned.step.rebuilds or edited_node(planned, actions) or ""
         return rebuilds.get(node, planned) is not planned
 
     covered = frozenset(planned.finding for planned in plan.steps if is_covered(planned))
@@ -48,9 +51,9 @@ def with_one_rebuild_each(plan: Plan) -> tuple[Plan, frozenset[str]]:
     return replace(plan, steps=tuple(numbered if rebuilds else steps)), covered
 
 
-def without_partial_edits(plan: Plan, report: Report) -> Plan:
+def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Action]) -> Plan:
     """Decline the edits of a node that has an error for which the doctor cannot make the edit."""
-    refused = {declined.finding for declined in plan.declined if declined.action in _EDITS}
+    refused = {declined.finding for declined in plan.declined if _edits_configuration(declined.action, actions)}
     reasons: dict[str, str] = {}
     for found in report.roots:
         remedy = first_remedy(found)
@@ -59,7 +62,7 @@ def without_partial_edits(plan: Plan, report: Report) -> Plan:
         for step in remedy.procedure:
             if isinstance(step, Edit) and step.node and (found.id in refused or _is_manual(step)):
                 reasons[step.node] = f"it works only together with the repair of {found.code}"
-    return without_edits(plan, reasons)
+    return without_edits(plan, reasons, actions)
 
 
 def _is_manual(edit: Edit) -> bool:
@@ -67,33 +70,34 @@ def _is_manual(edit: Edit) -> bool:
     return edit.change is None or (bool(edit.change.line) and not edit.change.operation)
 
 
-def without_edits(plan: Plan, reasons: Mapping[str, str]) -> Plan:
+def without_edits(plan: Plan, reasons: Mapping[str, str], actions: Mapping[str, Action]) -> Plan:
     """Decline each finding that needs an edit of certain nodes. ``reasons`` has the reason for each of these nodes."""
     declined: dict[str, DeclinedStep] = {}
     for planned in plan.steps:
-        if reason := reasons.get(edited_node(planned) or ""):
+        if reason := reasons.get(edited_node(planned, actions) or ""):
             declined[planned.finding] = DeclinedStep(planned.finding, planned.code, planned.problem, "", reason)
     steps = tuple(planned for planned in plan.steps if declined.keys().isdisjoint((planned.finding, planned.cause)))
     return replace(plan, steps=steps, declined=(*plan.declined, *declined.values()))
 
 
-def partial_edits(outcomes: Sequence[Outcome]) -> list[Outcome]:
+def partial_edits(outcomes: Sequence[Outcome], actions: Mapping[str, Action]) -> list[Outcome]:
     """Return the edits that were made on a node, or for a finding, of which another edit was not made."""
-    edits = [outcome for outcome in outcomes if edited_node(outcome.planned) and outcome.planned.cause is None]
+    edits = [outcome for outcome in outcomes if edited_node(outcome.planned, actions) and outcome.planned.cause is None]
     missing = [outcome.planned for outcome in edits if outcome.verdict in _MISSING]
-    nodes = {edited_node(planned) for planned in missing}
+    nodes = {edited_node(planned, actions) for planned in missing}
     findings = {planned.finding for planned in missing}
     return [
         outcome
         for outcome in edits
-        if outcome.verdict.is_made and (edited_node(outcome.planned) in nodes or outcome.planned.finding in findings)
+        if outcome.verdict.is_made
+        and (edited_node(outcome.planned, actions) in nodes or outcome.planned.finding in findings)
     ]
 
 
 async def roll_back_partial_edits(executor: Executor, outcomes: Iterable[Outcome]) -> tuple[Outcome, ...]:
     """Undo the edits whose companions failed, the last one first. Return all outcomes as they are then."""
     results = {outcome.planned.id: outcome for outcome in outcomes}
-    partial = partial_edits(list(results.values()))
+    partial = partial_edits(list(results.values()), executor.actions)
     if not partial:
         return tuple(results.values())
     wanted = {outcome.planned.id for outcome in partial}

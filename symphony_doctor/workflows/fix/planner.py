@@ -91,7 +91,7 @@ class Planner:
     ) -> None:
         self.cluster = cluster
         self._options = options
-        self._actions = actions
+        self.actions = actions
         self._gate = Gate(cluster, is_preview=True)
         self._system = system_account(cluster) or ""
         self._access = repair_access_of(request, replace(options, restart=True), cluster)
@@ -185,10 +185,10 @@ class Planner:
         )
         skipped = {each.id for each in deferred}
         report = replace(report, findings=tuple(it for it in report.findings if skipped.isdisjoint((it.id, it.cause))))
-        plan = make_plan(name, report, self.cluster, self._actions.values(), access, extra=self._options.parameters)
-        plan = without_partial_edits(plan, report)
+        plan = make_plan(name, report, self.cluster, self.actions.values(), access, extra=self._options.parameters)
+        plan = without_partial_edits(plan, report, self.actions)
         plan = replace(plan, steps=tuple(it for it in plan.steps if (it.finding, it.step.action) not in tried))
-        plan, covered = with_one_rebuild_each(plan)
+        plan, covered = with_one_rebuild_each(plan, self.actions)
         logins = {each.id: each.step.access.account for each in plan.steps if each.step.access is not None}
         keyless = {account for account in set(logins.values()) if not access.has_key(account, self.cluster)}
         waiting = frozenset(step for step, it in logins.items() if gets_key and (it in keyless or it == self._system))
@@ -199,13 +199,12 @@ class Planner:
         )
         if reasons := self._needed_for_quorum(restarts):
             # the new file would hide the fault, although the server keeps the old one
-            plan = without_edits(plan, reasons)
+            plan = without_edits(plan, reasons, self.actions)
             restarts = tuple(self._restarts(plan.steps, waiting, roots, permits, tried))
         used = {permit for each in restarts if each.is_possible for permit in each.permits}
         used |= {Permit.TEMPORARY_KEYS} if keyless or any(it.finding.subject.account for it in deferred) else set()
         used |= {Permit.RESTART} if deferred or any(each.step.stops for each in plan.steps) else set()
-        # a join logs in to all accounts
-        used |= _ACCESS if any(each.step.action == "cluster.join" for each in plan.steps) else set()
+        used |= _ACCESS if any(self.actions[each.step.action].uses_all_accounts for each in plan.steps) else set()
         restarted = {found for each in restarts if each.is_possible for found in each.findings}
         plan = replace(
             plan, declined=tuple(each for each in plan.declined if each.finding not in restarted or self._options.lost)

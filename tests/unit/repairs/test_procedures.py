@@ -72,7 +72,8 @@ class Nodes:
         self.cluster = healthy()
         self.session = FakeSession(root, look=lambda: (NO_FINDINGS, self.cluster))
         record = self.session.journal.step(mark, procedure.name, "")
-        self.step_io = StepIO(None, Change(self.session), RepairAccess({}, {}, shells=shells), record)
+        access = RepairAccess({}, {}, shells=shells)
+        self.step_io = StepIO(None, Change(self.session), access, record, stops_are_gated=procedure.stops_are_gated)
 
     @property
     def before(self) -> Mapping[str, Any]:
