@@ -8,10 +8,10 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterable
-from contextlib import redirect_stderr, redirect_stdout
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from pathlib import PurePath
-from typing import Any, Generic, TextIO, TypeVar, cast
+from typing import IO, Any, Generic, TextIO, TypeVar, cast
 
 from msgspec import Struct
 
@@ -19,6 +19,9 @@ T = TypeVar("T")
 
 PATIENCE = 6
 """How many times its CPU time a function may take by the clock: it may wait for a busy host, but not for ever."""
+
+_LAST_WRITE_SECONDS = 5.0
+"""The wait for a write has a limit, so that a blocked standard error does not hold back the report."""
 
 _LONGEST = 300
 """Characters of an error's own words that are passed on."""
@@ -58,7 +61,7 @@ def attempt_each(functions: Iterable[Callable[[], T]], seconds: float) -> tuple[
                     batch.start()
                     answers += batch.wait(seconds)
                 except BaseException:  # an interrupt
-                    batch.is_given_up = True
+                    batch.give_up()
                     raise
                 finally:
                     is_any_left_behind |= batch.is_given_up
@@ -73,26 +76,45 @@ def _guarded(output: TextIO) -> TextIO:
     return output if isinstance(output, _GuardedOutput) else cast("TextIO", _GuardedOutput(output))
 
 
-class _Nowhere(io.TextIOBase):
-    """A stream that discards what is written."""
-
-    def write(self, text: str) -> int:
-        return len(text)
-
-
 class _GuardedOutput:
     """An output for all threads but those that were given up.
 
     These would print into the report. Python also aborts at its exit if one of them holds the lock of an output.
     """
 
-    def __init__(self, output: TextIO) -> None:
+    def __init__(self, output: IO[Any]) -> None:
         self._output = output
-        self._nowhere = _Nowhere()
+
+    def write(self, data: str | bytes) -> int:
+        with _permission_to_write() as is_permitted:
+            return self._output.write(data) if is_permitted else len(data)
+
+    def writelines(self, lines: Iterable[str | bytes]) -> None:
+        for line in lines:
+            self.write(line)
+
+    def flush(self) -> None:
+        with _permission_to_write() as is_permitted:
+            if is_permitted:
+                self._output.flush()
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - whatever a stream has
-        thread = threading.current_thread()
-        return getattr(self._nowhere if isinstance(thread, _Batch) and thread.is_given_up else self._output, name)
+        with _permission_to_write() as is_permitted:
+            value = getattr(self._output if is_permitted else io.TextIOBase(), name)
+        return _GuardedOutput(value) if name == "buffer" else value
+
+
+@contextmanager
+def _permission_to_write() -> Iterator[bool]:
+    """Yield whether the current thread may write. ``_Batch.give_up`` waits for the end of the block."""
+    thread = threading.current_thread()
+    if not isinstance(thread, _Batch):
+        yield True
+    elif thread.is_given_up:
+        yield False
+    else:
+        with thread.writing:
+            yield not thread.is_given_up
 
 
 class _Batch(threading.Thread, Generic[T]):
@@ -106,6 +128,13 @@ class _Batch(threading.Thread, Generic[T]):
         self._clock: int | None = None
         self._began = 0.0
         self.is_given_up = False
+        self.writing = threading.RLock()
+
+    def give_up(self) -> None:
+        """Discard all further output of the thread, and wait for a write that it has already begun."""
+        self.is_given_up = True
+        if self.writing.acquire(timeout=_LAST_WRITE_SECONDS):
+            self.writing.release()
 
     def wait(self, seconds: float) -> tuple[T | Failure, ...]:
         """Return all answers, or those up to the first that does not come in time: a ``Failure``, and the last."""
@@ -127,7 +156,7 @@ class _Batch(threading.Thread, Generic[T]):
                 limit = f"{PATIENCE * seconds:g} s"
             else:
                 continue
-            self.is_given_up = True
+            self.give_up()
             # what it still answers comes too late
             before = tuple(self._answers[:answered])
             return (*before, Failure(f"timed out after {limit}", seconds=time.monotonic() - since))

@@ -56,6 +56,48 @@ def test_the_status_is_kept(statement: str, number: str, status: int) -> None:
     assert (done.returncode, done.stdout) == (status, ""), done.stderr[-500:]
 
 
+LATE_WRITE = """
+import atexit, io, sys, threading
+
+is_exiting = threading.Event()
+has_tried = threading.Event()
+
+class BlockedTerminal(io.RawIOBase):
+    def writable(self):
+        return True
+
+    def write(self, data):
+        has_tried.set()
+        threading.Event().wait()
+
+def write_at_the_exit(write, data):
+    is_exiting.wait()
+    write(data)
+    has_tried.set()
+
+@atexit.register
+def wait_for_the_write():
+    is_exiting.set()
+    if began.is_set():
+        has_tried.wait()
+
+sys.stderr = io.TextIOWrapper(io.BufferedWriter(BlockedTerminal()), line_buffering=True)
+"""
+
+
+@pytest.mark.parametrize(
+    "call",
+    [r"sys.stderr.write, 'noise\n'", r"sys.stdout.writelines, ['noise\n']", "sys.stderr.buffer.write, bytes(1 << 20)"],
+)
+def test_a_check_that_is_given_up_just_before_a_write_does_not_abort_the_exit(call: str) -> None:
+    """The check has looked up the method, and gets the processor again only while Python exits."""
+    program = LATE_WRITE + PROGRAM.format(statement=f"write_at_the_exit({call})", number=0)
+
+    done = subprocess.run([sys.executable, "-I", "-c", program], capture_output=True, check=False, timeout=120)
+
+    assert (done.returncode, done.stdout) == (4, b""), done.stderr[-500:]
+
+
 TERMINATED_LOOP = """
 import asyncio, os, signal, time
 from symphony_doctor import entry
