@@ -64,7 +64,8 @@ def commands(lab: Lab, folder: Path) -> dict[str, Sequence[str]]:
     }
     found["why"] = [doctor, "why", "--account", "bench00000", "--bucket", "ext_0", *found["run, NATS alone"][2:]]
     nodes = [word for node in lab.nodes for word in ("--node", str(node.directory))]
-    found["run with files"], found["why with files"] = [*found["run, NATS alone"], *nodes], [*found["why"], *nodes]
+    found["run with files"] = [*found["run, NATS alone"], *nodes]
+    found["why with files"] = [*found["why"], *nodes]
     nats = shutil.which("nats")
     if nats is not None:
         access = [nats, "--server", servers, "--creds", credentials]

@@ -36,21 +36,29 @@ REQUIRES = " requires "
 """Marks the one kind of fact that must not be added to a call or a command that exists. It can be taken away."""
 
 
+def _option_facts(option: click.Option, name: str) -> Iterator[str]:
+    for flag in (*option.opts, *option.secondary_opts):
+        yield f"{name}: {flag}{'' if option.is_flag or option.count else ' VALUE'}"
+        if option.multiple:
+            yield f"{name}: {flag} can be repeated"
+        if option.required:
+            yield f"{name}{REQUIRES}{flag}"
+        yield from (f"{name}: {flag} {choice}" for choice in getattr(option.type, "choices", ()))
+    variables = [option.envvar] if isinstance(option.envvar, str) else option.envvar or ()
+    yield from (f"{name}: ${variable}" for variable in variables)
+
+
 def command_facts(command: click.Command, name: str) -> Iterator[str]:
     """Yield the facts of a command and of all commands below it."""
     yield name
     for at, each in enumerate(each for each in command.params if isinstance(each, click.Argument)):
         yield f"{name}: argument {at}"
-        yield from [f"{name}: argument {at} can be repeated"] * (each.nargs < 0)
-        yield from [f"{name}{REQUIRES}argument {at}"] * each.required
+        if each.nargs < 0:
+            yield f"{name}: argument {at} can be repeated"
+        if each.required:
+            yield f"{name}{REQUIRES}argument {at}"
     for option in (each for each in command.params if isinstance(each, click.Option)):
-        for flag in (*option.opts, *option.secondary_opts):
-            yield f"{name}: {flag}{'' if option.is_flag or option.count else ' VALUE'}"
-            yield from [f"{name}: {flag} can be repeated"] * option.multiple
-            yield from [f"{name}{REQUIRES}{flag}"] * option.required
-            yield from (f"{name}: {flag} {choice}" for choice in getattr(option.type, "choices", ()))
-        variables = [option.envvar] if isinstance(option.envvar, str) else option.envvar or ()
-        yield from (f"{name}: ${variable}" for variable in variables)
+        yield from _option_facts(option, name)
     if isinstance(command, click.Group):
         context = click.Context(command)
         for word in command.list_commands(context):

@@ -88,7 +88,8 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
         # without a resolver directory, or without nats.config, the node has no accounts
         is_new = is_absent(node.nats_config)
         if is_absent(node.accounts) and not is_new:
-            held[node.name], where[node.name] = frozenset(), node.accounts.where
+            held[node.name] = frozenset()
+            where[node.name] = node.accounts.where
     yield from _never_pushed(cluster, held, where)
     if all(len(accounts) == len(every) for accounts in held.values()):
         return  # every node has every account

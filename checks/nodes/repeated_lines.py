@@ -44,7 +44,8 @@ _OF_NODE = ("SV004", "SV006", "SV019", "JS016", "JS018", "AC003", "AC010", "CF00
 _SETTLING = 10.0
 """Seconds after a start, an election or a reload in which lines do not count."""
 
-_ROUTINE_SECONDS, _ROUTINE_LINES = 60.0, 10
+_ROUTINE_SECONDS = 60.0
+_ROUTINE_LINES = 10
 """For how long and how often a server must write a line that is normal for a while."""
 
 _BURST = 20

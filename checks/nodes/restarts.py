@@ -91,7 +91,8 @@ def server_crashing(
 _INTERRUPTED = 2
 """Interrupted starts from which on there is a finding. A single one can be a canceled upgrade."""
 
-_SHORTEST_RUN, _SHORTEST_FATAL_RUN = 60.0, 3.0
+_SHORTEST_RUN = 60.0
+_SHORTEST_FATAL_RUN = 3.0
 """Seconds that a run counts at least. A kill can come at any time; a server that fails at its start does so again."""
 
 

@@ -34,7 +34,9 @@ class Answers:
 
     def clear(self) -> None:
         """Discard all answers, before the servers are asked again."""
-        self._kept, self._left, self.dropped = [], self._most, 0
+        self._kept = []
+        self._left = self._most
+        self.dropped = 0
 
     def __call__(self, server_id: str, endpoint: str, answer: bytes) -> None:
         """Keep one answer."""

@@ -309,7 +309,7 @@ def _struct(kind: object) -> Codec:
     return Codec(
         encode,
         lambda value: _build_struct(made, required, _decoded_fields(value, inners, required, made.__name__)),
-        # a short one that older schemas write in another way, which only the whole of it tells
+        # a Missing is small and is not streamed: only all its fields together show whether an older schema wrote it
         None
         if made is Missing
         else lambda stream: _build_struct(made, required, _read_fields(stream, inners, made.__name__)),

@@ -76,7 +76,8 @@ def read_collection(content: bytes | None, manifest: Manifest) -> Collection:
 def trusted_program(program: tuple[str, ...]) -> tuple[str, ...]:
     """Return words that start the doctor and no other program."""
     has_sudo = program[:1] == ("sudo",)
-    *options, path = program[has_sudo:] or ("",)
+    after_sudo = program[1:] if has_sudo else program
+    *options, path = after_sudo or ("",)
     if _PROGRAM_PATH.fullmatch(path) and all(has_sudo and _OF_SUDO.fullmatch(option) for option in options):
         return program
     return ("sudo", PROGRAM) if has_sudo else (PROGRAM,)

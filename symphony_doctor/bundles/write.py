@@ -157,5 +157,7 @@ def pack(file: IO[bytes], files: Iterable[BundleFile], made_at: float) -> None:
     ):
         for each in files:
             member = tarfile.TarInfo(each.name)
-            member.size, member.mode, member.mtime = len(each.content), 0o600, int(made_at)
+            member.size = len(each.content)
+            member.mode = 0o600
+            member.mtime = int(made_at)
             archive.addfile(member, io.BytesIO(each.content))

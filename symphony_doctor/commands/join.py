@@ -124,7 +124,8 @@ def command(
     found = [*fitting, *given] if given or isinstance(start.user, str) else [start.user]
     lacks_key = not found or (found == [start.user] and has_unfinished_key(session))
     if lacks_key and replaced and not target.no_seeds:
-        found, session.request = [], replace(access, tls=start.tls)  # a node that starts anyway brings it
+        found = []  # a node that starts anyway brings the key
+        session.request = replace(access, tls=start.tls)
     elif lacks_key and (mode is Mode.JOIN or (mode is Mode.DRY_RUN and replaced)):
         run_interruptible(read_nodes(start.shells, hosts))  # no restart for nodes that cannot be read
         try:

@@ -14,7 +14,8 @@ def host_port(text: str, default: int | None = None) -> tuple[str, int | None] |
             return None
         port = rest[1:]
     elif text.count(":") > 1:
-        host, port = text, ""  # an IPv6 address without brackets has no port
+        host = text
+        port = ""  # an IPv6 address without brackets has no port
     else:
         host, _, port = text.partition(":")
     host = host.rstrip(".").lower()

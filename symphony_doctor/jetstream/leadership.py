@@ -31,7 +31,8 @@ async def move_leader(
             return True
         if leader != asked or now() > asked_at + _STALE:
             await step_down(client, stream, consumer, to)
-            asked, asked_at = leader, now()
+            asked = leader
+            asked_at = now()
         return False
 
     return bool(await until(has_moved, seconds))

@@ -298,7 +298,8 @@ class JoinContext:
         async for attempt in poll(every=_POLL):
             if isinstance(found := await find_endpoint(self.primary.client, access), tuple):
                 # a single instance can have no name yet
-                self._endpoint, self.server_name = found[0], found[1].server_name
+                self._endpoint = found[0]
+                self.server_name = found[1].server_name
                 break
             if attempt.waited > seconds:
                 raise JoinFailed(f"{self.primary.name} does not respond: {found.why}")
@@ -474,7 +475,8 @@ class JoinContext:
                 self.tell(f"WARNING: {loss.text}.")
                 self.record.confirmed += (loss.key,)
         carried = [each for each in volatile(streams) if not obstacle(each, state, cluster)]
-        self.record.carried, self.record.is_held = tuple(each.key for each in carried), bool(carried)
+        self.record.carried = tuple(each.key for each in carried)
+        self.record.is_held = bool(carried)
         self.save()
 
         async def work(client: JetStream, own: Sequence[StreamRecord]) -> None:

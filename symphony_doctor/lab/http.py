@@ -122,7 +122,9 @@ class Processes:
         """Watch the servers that these nodes have now."""
         for handle in self._handles:
             os.close(handle)
-        self._handles, self._without_handle, self._ended = [], [], select.poll()
+        self._handles = []
+        self._without_handle = []
+        self._ended = select.poll()
         for node in nodes:
             if node.process is not None and node.process.alive:
                 if (opened := node.process.handle()) is not None:

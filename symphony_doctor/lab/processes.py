@@ -21,7 +21,9 @@ NAMESPACES = Path("/run/netns")
 _PR_SET_PDEATHSIG = 1
 _CLONE_NEWNET = 0x40000000
 _POLL = 0.01
-_STATE_FIELD, _START_FIELD = 0, 19  # of /proc/PID/stat, counted after the parenthesised name
+# fields of /proc/PID/stat, counted after the parenthesised name
+_STATE_FIELD = 0
+_START_FIELD = 19
 # Kept so that our own children are reaped, also when another Lab object stops them.
 _CHILDREN: dict[int, subprocess.Popen[bytes]] = {}
 

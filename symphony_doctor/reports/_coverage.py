@@ -8,6 +8,7 @@ from typing import Final
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.report import CheckResult, Report, Status
+from symphony_doctor.model.words import plural
 from symphony_doctor.reports._words import listing
 
 _WORDS: Final = {
@@ -49,8 +50,11 @@ def counts(results: Iterable[CheckResult], unit: str = "") -> str:
         f"passed on {where}": len(partly),
         "skipped": sum(each.status is Status.SKIPPED for each in every) - len(partly),
     }
-    found = [(number, words) for words, number in numbers.items() if number]
-    return ", ".join(
-        f"{number} {unit}{'s' * (number != 1)} {words}" if unit and not at else f"{number} {words}"
-        for at, (number, words) in enumerate(found)
-    )
+    parts: list[str] = []
+    for outcome, number in numbers.items():
+        if not number:
+            continue
+        names_unit = unit and not parts
+        amount = plural(number, unit) if names_unit else number
+        parts.append(f"{amount} {outcome}")
+    return ", ".join(parts)

@@ -51,13 +51,16 @@ def effects_of(episode: Episode) -> list[str]:
     """Return what users noticed of an episode, the worst first; nothing if no node was absent and no write failed."""
     nodes = listing(dict.fromkeys(each.node for each in episode.outages if each.scope is Scope.NODE))
     labels = {Scope.ALL: "no writes", Scope.NODE: f"no writes through {nodes}", Scope.STREAMS: "some streams paused"}
-    parts = [
-        f"{label} for {'at least ' * is_open}{duration(seconds)}"
-        for scope, label in labels.items()
-        if (seconds := episode.seconds_of(scope)) >= 1
-        for is_open in [any(each.is_open for each in episode.outages if each.scope is scope)]
-    ]
-    return parts or (["no outage" + " in the logs" * episode.is_open] if episode.absences else [])
+    effects = []
+    for scope, label in labels.items():
+        seconds = episode.seconds_of(scope)
+        if seconds >= 1:
+            is_ongoing = any(outage.is_open for outage in episode.outages if outage.scope is scope)
+            bound = "at least " if is_ongoing else ""
+            effects.append(f"{label} for {bound}{duration(seconds)}")
+    if episode.absences and not effects:
+        effects.append("no outage in the logs" if episode.is_open else "no outage")
+    return effects
 
 
 def episode_words(episode: Episode) -> str:
@@ -87,7 +90,8 @@ def event_lines(episode: Episode) -> Iterator[tuple[str, str]]:
     for words, alike in groupby(episode.events, key=event_words):
         first, *more = alike
         count = f" ({len(more) + 1} times)" if more else ""
-        yield time_of_day(first.at), f"{words}{count}{' (time estimated)' * first.is_estimated}"
+        caveat = " (time estimated)" if first.is_estimated else ""
+        yield time_of_day(first.at), f"{words}{count}{caveat}"
 
 
 def gap_lines(timeline: Timeline) -> Iterator[str]:

@@ -129,7 +129,8 @@ def _heading(planned: PlannedStep) -> str:
 
 def _is_alike(one: PlannedStep, other: PlannedStep) -> bool:
     """Tell whether the heading says all of a safe step that follows another one, as for hundreds of streams."""
-    (first, second) = (one.step, other.step)
+    first = one.step
+    second = other.step
     alike = ("action", "where", "changes", "risk", "afterwards")
     return (
         second.risk is Risk.SAFE

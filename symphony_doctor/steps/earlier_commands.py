@@ -148,7 +148,8 @@ def _nats(command: Command) -> tuple[AnyStep, ...]:
     server = None
     if "--server" in words[:-1]:
         at = words.index("--server")
-        words, server = words[:at] + words[at + 2 :], words[at + 1]
+        server = words[at + 1]
+        words = words[:at] + words[at + 2 :]
     has_name = words[-2:-1] == ("--",)
     removes = (command.target or command.node) if command.operation is Operation.REMOVE else None
     return (

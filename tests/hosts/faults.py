@@ -56,7 +56,10 @@ SYMPTOMS = {
 """What is true, and reported as a root cause where the evidence of the fault itself is out of reach."""
 
 ACCESS = ("meta log", "Symphony seed", "monitoring port", "system account")
-ANY, FAULTY, SSH, NEVER = "any node", "its node", "`--ssh`", "no"
+ANY = "any node"
+FAULTY = "its node"
+SSH = "`--ssh`"
+NEVER = "no"
 """From where a fault is found, as the table has it."""
 
 
@@ -128,7 +131,10 @@ def diagnose(lab: HostLab, made: MadeFault, access: str, place: str) -> Done:
     other = next((name for name in names if name not in made.nodes), names[0])
     own = next((name for name in made.nodes if name in names), other)
     options = [*FAULTS[made.fault].options] if made.fault in FAULTS else []
-    options += [*(["--ssh"] * (place == SSH)), *(["--no-seeds"] * (access == "meta log"))]
+    if place == SSH:
+        options.append("--ssh")
+    if access == "meta log":
+        options.append("--no-seeds")
     if made.fault == "route-password":
         # the refused servers reconnect without a pause, and a busy machine then needs long for their journal
         options += ["--timeout", "30s"]

@@ -89,7 +89,7 @@ def test_a_key_is_added_with_one_restart_and_removed_again(lab: HostLab) -> None
 @pytest.mark.parametrize("then", ["continue", "undo"])
 @pytest.mark.parametrize("killed", ["before", "after"])
 def test_a_run_that_is_killed_around_the_restart(lab: HostLab, killed: str, then: str) -> None:
-    restart = "systemctl restart symphony; " * (killed == "after")
+    restart = "systemctl restart symphony; " if killed == "after" else ""
     lab["node1"].write("/run/service", f"{restart}kill -KILL $(cat /run/doctor)")
     with writing(lab) as acknowledged:
         assert lab["node1"].sh(f"{KILLABLE} credentials --yes --service 'sh /run/service'", check=False).status != 0
@@ -127,7 +127,7 @@ def test_a_rolling_restart_gets_the_key_from_the_node_that_is_away(lab: HostLab,
     node1 = lab["node1"]
     before = starts(lab)
     assert offered(node1.doctor("restart node1 --yes")) == "run --ssh"
-    unknown = " --allow-unknown" * (fault == "cut-off")
+    unknown = " --allow-unknown" if fault == "cut-off" else ""
     assert offered(node1.doctor("restart node3 --yes")) == f"restart node3 --yes --ssh{unknown}"
     command = offered(node1.doctor("restart --yes"))
     assert (command, starts(lab)) == ("restart --yes --ssh --system-key", before)

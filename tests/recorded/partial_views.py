@@ -171,13 +171,13 @@ def with_files_of(full: Snapshot, places: Collection[str]) -> Snapshot:
 
     def kept(observations: Iterable[Observation]) -> Iterator[Observation]:
         for each in observations:
-            if isinstance(each, RouteProbe):
-                yield from [each] * (each.address in routes)
+            if isinstance(each, RouteProbe) and each.address in routes:
+                yield each
             elif isinstance(each, NodeFiles) and each.directory == min(places):
                 yield replace(each, is_presumed=False)  # the doctor runs here
             elif isinstance(each, ServerAnswers) and each.server_id in own:
                 yield replace(each, directory=own[each.server_id])
-            elif isinstance(each, GivenLog):
+            elif isinstance(each, GivenLog | RouteProbe):
                 continue
             elif not isinstance(each, NodeFiles | ServerAnswers | UiAnswers | PortProbe) or each.directory in {
                 None,

@@ -38,7 +38,7 @@ def healthy(view="symphony-seed-any-node", lacking=None):
 @pytest.mark.parametrize(("fault", "view"), VIEWS)
 def test_the_first_command_leads_to_the_repair(fault, view):
     operator = Operator(fault, view)
-    options = ["--ssh"] * view.endswith("ssh")
+    options = ["--ssh"] if view.endswith("ssh") else []
     lines = lines_of(operator, *options)
     screen = Screen(" ".join(("run", *options)), "\n".join(lines))
     assert screen.flaws == [], screen.text

@@ -33,7 +33,9 @@ class AccountWriter:
         self.account = decode(jwt).subject
         self.revoked = set()
         self.seed = lab.keys.identity.operator_signing_seed
-        self._system, self._reads_resolvers, self._subject = system, reads_resolvers, subject.format(self.account)
+        self._system = system
+        self._reads_resolvers = reads_resolvers
+        self._subject = subject.format(self.account)
         self._claims = claims_of(decode(jwt))
 
     async def revoke(self, **changes):
@@ -55,7 +57,9 @@ async def dropping_keys(lab, seed, longest_delay, times=2):
 
     Afterwards the accounts must have every revocation and no key. They then get their first claims back.
     """
-    draw, writers, tasks = random.Random(seed), {}, []  # noqa: S311
+    draw = random.Random(seed)  # noqa: S311
+    writers = {}
+    tasks = []
     own = {file.stem: file.read_text() for file in common.jwt_file(lab, "node1", "x").parent.glob("*.jwt")}
 
     async def drop(writer):

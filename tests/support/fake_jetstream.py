@@ -67,7 +67,8 @@ class Stream:
         version = version_numbers(self.version)
         wanted = config["num_replicas"]
         order = sorted(NODES, key=lambda each: (each != self.leader, each not in self.members))
-        self.config, self.members = config, {each: self.members.get(each, now() + 0.6) for each in order[:wanted]}
+        self.config = config
+        self.members = {each: self.members.get(each, now() + 0.6) for each in order[:wanted]}
         empty = sum(since > now() for since in self.members.values())
         if empty and config["retention"] == "interest" and version >= (2, 12):
             self.messages.pop()
@@ -247,7 +248,8 @@ class FakeServers:
             raise nats.errors.NoRespondersError
         assert len(chunk) <= self.max_payload
         upload = self.upload
-        upload.data, upload.at = upload.data + chunk, now()
+        upload.data = upload.data + chunk
+        upload.at = now()
         if chunk:
             return b""
         self.stream = Stream(self.version, upload.config, *read_archive(io.BytesIO(upload.data)))

@@ -122,7 +122,7 @@ def hosts(nodes: int, *, bridged: bool = False, jump_host: bool = False) -> Iter
     if not shutil.which(_PROGRAM):
         pytest.skip("there is no ip program (Debian's iproute2)")
     prefix = f"sd{os.getpid()}x{next(_NUMBERS)}-"
-    names = (*(f"node{number}" for number in range(1, nodes + 1)), OPERATOR, *[JUMP_HOST] * jump_host)
+    names = (*(f"node{number}" for number in range(1, nodes + 1)), OPERATOR, *([JUMP_HOST] if jump_host else []))
     hub = f"{prefix}hub"
     with contextlib.ExitStack() as stack:
         for namespace in (hub, *(f"{prefix}{name}" for name in names)):

@@ -26,7 +26,9 @@ from tests.support.pod_nodes import PODS, configure
 from tests.support.program import free_port
 
 FILES = ("nats.config", "symphony.config")
-WIZARD, FAILING, DATA_ONLY = "wizard", "failing", "data only"
+WIZARD = "wizard"
+FAILING = "failing"
+DATA_ONLY = "data only"
 """A node on an empty volume shows the wizard, or fails, or has its configuration elsewhere and starts."""
 
 _NUMBERS = count()

@@ -14,7 +14,8 @@ from tests.support.documented import ROOT
 
 (RULES,) = re.findall(r"(?ms)^```yaml\n(.*?)^```", (ROOT / "docs" / "monitoring.md").read_text())
 RUN = "symphony_doctor_run_timestamp_seconds"
-FRESH, GONE = "0+60x60", "0+60x10 stale"
+FRESH = "0+60x60"
+GONE = "0+60x10 stale"
 """Series with one sample a minute."""
 
 PROMTOOL = shutil.which("promtool")

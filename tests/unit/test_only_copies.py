@@ -113,8 +113,8 @@ def test_a_consumer_needs_a_replica_elsewhere(
     assert (answer(cluster, "node2"), answer(cluster, "node3")) == (ok, True)
     assert ("KV_jobs > billing" in "\n".join(stopping_lines(stopping(cluster, ["node2"]), 3))) is not ok
     assert ("KV_jobs > billing" in obstacle(Gate(cluster), "node2", Operation.RESTART)) is not ok
-    assert lost(cluster, Operation.RESTART, "node2") == ["KV_jobs > billing"] * at_restart
-    assert lost(cluster, Operation.REPLACE, "node2") == ["KV_jobs > billing"] * at_replacement
+    assert lost(cluster, Operation.RESTART, "node2") == (["KV_jobs > billing"] if at_restart else [])
+    assert lost(cluster, Operation.REPLACE, "node2") == (["KV_jobs > billing"] if at_replacement else [])
 
 
 def test_consumers_that_were_not_read_are_unknown() -> None:
@@ -195,9 +195,9 @@ def test_a_remedy_says_what_its_restart_loses(node: str, messages: int, *, loses
     cluster = holding(healthy(), stream("MEM", ("node2",), 1, messages, storage="memory"))
     remedy = with_procedure(Remedy("Restart it", (service(STOP, node), service(START, node)), Risk.DISRUPTIVE))
     shown = Gating(cluster).remedy(remedy)
-    assert shown.title == "Restart it" + ". This loses the messages of memory stream MEM" * loses
+    assert shown.title == "Restart it" + (". This loses the messages of memory stream MEM" if loses else "")
     steps = procedure.plan(parameters_of(remedy), cluster)
     assert isinstance(steps, tuple)
     assert ("loses the messages of memory stream MEM" in steps[0].changes) is loses
     assert (shown.risk, steps[0].risk) == (Risk.DESTRUCTIVE if loses else Risk.DISRUPTIVE,) * 2
-    assert steps[0].confirm == node * loses
+    assert steps[0].confirm == (node if loses else "")

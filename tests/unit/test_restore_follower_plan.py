@@ -52,7 +52,14 @@ def plan_of(*mirrors: StreamRecord, confirmed: str = "", locked: str = "") -> Re
     )
     live = {each.key: each for each in mirrors}
     situation = Situation(
-        manifest, {}, healthy(), live, History(), frozenset(), lambda key, _: "No login" * (key == locked), index=INDEX
+        manifest,
+        {},
+        healthy(),
+        live,
+        History(),
+        frozenset(),
+        lambda key, _: "No login" if key == locked else "",
+        index=INDEX,
     )
     return whole_plan(situation, Selection(confirmed=frozenset({confirmed})))
 

@@ -97,7 +97,9 @@ def test_a_ttl_that_the_server_cannot_parse(ttl, tmp_path):
     warnings = obstacles.examined(
         backup_of(tmp_path, {"allow_msg_ttl": True}, b"Nats-TTL: " + ttl), [], Room.of((), (), ())
     ).warnings
-    assert ["Nats-TTL is not valid" in it for it in warnings] == [True] * (ttl not in {b"", b"60", b"1h30m", b"Never"})
+    assert ["Nats-TTL is not valid" in it for it in warnings] == (
+        [True] if ttl not in {b"", b"60", b"1h30m", b"Never"} else []
+    )
 
 
 def test_without_time_an_archive_is_read_only_on_suspicion(tmp_path, monkeypatch):

@@ -80,7 +80,8 @@ def test_a_log_in_another_zone_or_with_a_wrong_clock_is_aligned(tmp_path: Path, 
     folder = shutil.copytree(RECORDED / "103", tmp_path / "103")
     log = folder / "node3" / "nats.log"
     log.write_text(re.sub(r"\d{4}/\d\d/\d\d \d\d:\d\d:\d\d", shifted, log.read_text()))
-    found, right = timeline_of(folder), timeline_of(RECORDED / "103")
+    found = timeline_of(folder)
+    right = timeline_of(RECORDED / "103")
     assert found["nodes"][2]["corrected_seconds"] == pytest.approx(-seconds, abs=0.2)
     assert [each["summary"] for each in found["episodes"]] == [each["summary"] for each in right["episodes"]]
 

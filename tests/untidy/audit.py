@@ -101,7 +101,8 @@ def _label(name: Name) -> str:
 
 def _some(numbers: Iterable[int]) -> str:
     ordered = sorted(numbers)
-    return f"{len(ordered)} ({', '.join(map(str, ordered[:8]))}{', ...' * (len(ordered) > 8)})"
+    ellipsis = ", ..." if len(ordered) > 8 else ""
+    return f"{len(ordered)} ({', '.join(map(str, ordered[:8]))}{ellipsis})"
 
 
 async def _recovered(site: Site) -> list[str]:

@@ -42,7 +42,9 @@ class BusyBucket:
     kind = "KV"
 
     def __init__(self, client, name, seed, size, value_size, **config):
-        self.client, self.name, self.stream = client, name, f"{self.kind}_{name}"
+        self.client = client
+        self.name = name
+        self.stream = f"{self.kind}_{name}"
         self.random = random.Random(f"{seed} {name}")  # noqa: S311
         self.value_size = value_size
         self.config = config

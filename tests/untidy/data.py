@@ -19,7 +19,8 @@ Name = tuple[str, str]
 Json = dict[str, Any]
 
 SECOND = 1_000_000_000
-EVERYWHERE, FIRST_NODE_ONLY = "eu", "ssd"
+EVERYWHERE = "eu"
+FIRST_NODE_ONLY = "ssd"
 """Server tags."""
 
 _ROOMY = JetStreamLimits(mem_storage=10_000_000, disk_storage=50_000_000, streams=10, consumer=10)

@@ -60,7 +60,9 @@ class Draw:
     """One stream. ``obstacle`` names a change after the backup for which a restore may refuse or fail."""
 
     def __init__(self, lab, seed):
-        self.lab, self.account, self.random = lab, f"draw{seed}", random.Random(seed)  # noqa: S311
+        self.lab = lab
+        self.account = f"draw{seed}"
+        self.random = random.Random(seed)  # noqa: S311
         pick = self.pick
         self.config = {
             "name": STREAM,

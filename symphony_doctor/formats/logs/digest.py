@@ -163,7 +163,8 @@ class LogDigest:
             self._advance(block[:end] if end else block)
             if not end:
                 return
-            self._skipping, block = False, block[end:]
+            self._skipping = False
+            block = block[end:]
         data = self._carry + block
         cut = data.rfind(b"\n") + 1
         self._carry = data[cut:]

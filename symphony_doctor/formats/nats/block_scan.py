@@ -28,7 +28,7 @@ def scan(key: bytes, data: bytes) -> tuple[bytes, bytes, bytes] | None:
     has_headers = u32[at] >= HAS_HEADERS
     subjects = u16[at + 20].astype(np.int64)
     sequences = u64[at + 4]
-    bodies = at + 22 + subjects + 4 * has_headers
+    bodies = at + 22 + subjects + np.where(has_headers, 4, 0)
     stops = ends - CHECKSUM
     is_kept = sequences < TOMBSTONE
     if (bodies > stops).any() or (np.diff(sequences[is_kept].astype(np.int64), prepend=0) <= 0).any():

@@ -88,7 +88,7 @@ def _update_rest(state: _Lanes, ends: bytes, sizes: NDArray[np.int64]) -> None:
     stops = np.arange(0, len(ends), _PACKET) + sizes
     odd = sizes & 3
     is_long = sizes >= _PACKET // 2
-    packet[:, 7] = at_every_byte(ends, "<u4")[stops - 4] * is_long
+    packet[:, 7] = np.where(is_long, at_every_byte(ends, "<u4")[stops - 4], 0)
     short = np.flatnonzero(~is_long & (odd > 0))
     for column, source in enumerate((stops - odd, stops - odd + odd // 2, stops - 1), 16):
         packet.view(np.uint8)[short, column] = np.frombuffer(ends, np.uint8)[source[short]]

@@ -29,5 +29,6 @@ def _matches(pattern: str, subject: str) -> bool:
     wanted = pattern.partition(" ")[0].split(".")
     tokens = subject.split(".")
     if wanted[-1] == ">" and len(tokens) >= len(wanted):
-        wanted, tokens = wanted[:-1], tokens[: len(wanted) - 1]
+        wanted = wanted[:-1]
+        tokens = tokens[: len(wanted)]
     return len(wanted) == len(tokens) and all(one in {"*", other} for one, other in zip(wanted, tokens, strict=True))

@@ -84,5 +84,6 @@ def _next_step(problem: Problem, report: Report, width: int) -> Page:
     if head.rows() + commands.rows() <= _MAX_REMEDY_ROWS and (repair.fix_commands or not repair.is_long):
         head.extend(commands)
     else:
-        head.add((f"  The steps are under {problem.code} above{', with -v' * repair.is_long}.", ""))
+        option = ", with -v" if repair.is_long else ""
+        head.add((f"  The steps are under {problem.code} above{option}.", ""))
     return head

@@ -143,7 +143,8 @@ class Reader:
 
     def skip(self) -> None:
         """Skip a block that is identical on all replicas."""
-        self.block, self.first = None, self.first or 0
+        self.block = None
+        self.first = self.first or 0
 
     def lose(self, failure: Missing | None) -> None:
         """Skip a block that could not be read. After a ``failure``, the rest of the copy is unknown."""

@@ -50,8 +50,9 @@ class Profiles(Struct):
                 return
             connection = (own or connections)[0]
             for name in _OPTIONS if self.is_asked else (GOROUTINES,) if _is_stalled(answers) else ():
-                deadline = Deadline.after(seconds + CPU_SECONDS * ("duration" in _OPTIONS[name]))
                 options = _OPTIONS[name]
+                profiling_seconds = CPU_SECONDS if "duration" in options else 0
+                deadline = Deadline.after(seconds + profiling_seconds)
                 found = await connection.ask(
                     server_id, "PROFILEZ", _Profilez, _content, deadline, is_recorded=False, **options
                 )

@@ -188,7 +188,8 @@ class NodeReader:
         if isinstance(self._accounts, ResolverDirectory) and user:
             resolver = self._accounts.directory
             denied += denied_in_resolver(resolver, self.files.tree(resolver), user, self.files)
-        self._layout, self._denied = layout, tuple(denied)
+        self._layout = layout
+        self._denied = tuple(denied)
 
     def found(self, over: Missing | None = None) -> NodeFiles:
         """Return the evidence read so far. ``over`` is the reason why the rest is missing."""

@@ -128,7 +128,8 @@ class _Archives:
                 self._list(real)
             if verb == "R" and entry is not None and status.kind == "f" and entry.size <= FILE_LIMIT:
                 content = self._contents[real] if real in self._contents else self._end(real, FILE_LIMIT)
-                facts.contents[path], facts.written[path] = content, float(entry.mtime)
+                facts.contents[path] = content
+                facts.written[path] = float(entry.mtime)
         except _CopyError:
             status = Status(status.kind, readable=False)
         # a directory that could not be listed must not look empty after another query

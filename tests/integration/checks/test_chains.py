@@ -83,7 +83,8 @@ def test_sv016_fault_websocket_port(start: Callable[..., Lab]) -> None:
     block = f'  tls {{ cert_file: "web-{certificates.CERTIFICATE}", key_file: "web-{certificates.KEY}" }}\n'
     whole = {}
     for node in lab.nodes:
-        file, intermediate = node.directory / f"web-{certificates.CERTIFICATE}", issue(lab, node.directory, "web-")
+        file = node.directory / f"web-{certificates.CERTIFICATE}"
+        intermediate = issue(lab, node.directory, "web-")
         whole[file] = file.read_bytes() + intermediate
         common.edit_nats_config(lab, node.name, "  no_tls: true\n", block)
 

@@ -139,7 +139,8 @@ def test_lb004_fault_the_proxy_ends_tls(lab: Lab, tmp_path: Path, program: str) 
     (found,) = proxy.findings("LB004")
     assert found["title"].endswith("ends TLS on the NATS port")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # Traefik makes a certificate of its own
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE  # Traefik makes a certificate of its own
     with (
         proxy.running(),
         socket.create_connection(("127.0.0.1", proxy.nats), SECONDS) as plain,

@@ -32,7 +32,8 @@ def documents(folder: Path, *nodes: str | Path) -> dict[str, tuple[int, str]]:
     for format_ in FORMATS:
         found[f"run {format_}"] = call("run", *nodes, "--offline", "--format", format_)
     found["run all"] = call("run", *nodes, "--offline", "-v")
-    found["diff"], found["diff json"] = call("diff", *nodes), call("diff", *nodes, "--json")
+    found["diff"] = call("diff", *nodes)
+    found["diff json"] = call("diff", *nodes, "--json")
     found["streams"] = call("streams", *nodes, "--offline")
     found["streams json"] = call("streams", *nodes, "--offline", "--json")
     found["fix"] = call("fix", *nodes, "--offline", "--dry-run", "--journal", folder / "journal")

@@ -274,7 +274,8 @@ def test_followers_of_a_stream_that_is_put_back_go_on(site: Site) -> None:
 
 
 def test_run_finds_only_the_views_with_other_values_and_fix_rebuilds_them(site: Site) -> None:
-    name, access = "KV_symphony_licenses", save_words(site.lab, Path())[3:]
+    name = "KV_symphony_licenses"
+    access = save_words(site.lab, Path())[3:]
     origin = f"symphony/{name}"
     views = (f"alice/{name}", f"bob/{name}")
 

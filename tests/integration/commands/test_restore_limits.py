@@ -242,7 +242,7 @@ def test_a_stream_that_changed_during_its_backup_is_not_refused(version, start, 
             await make(client, name, **config, storage=storage)
             await client.create_consumer(name, {"durable_name": "worker", "ack_policy": "explicit"})
             async with asyncio.TaskGroup() as group:
-                jobs = (write, write, *[work] * 4 * ("retention" in config))
+                jobs = (write, write, *([work] * 4 if "retention" in config else []))
                 tasks = [group.create_task(each(client, name)) for each in jobs]
                 await asyncio.sleep(0.3)
                 while "retention" in config and (await client.stream(name)).state.first_seq <= 1:

@@ -224,7 +224,9 @@ def verifying(request: pytest.FixtureRequest, start: Callable[..., Lab]) -> Lab:
     lab = start(nodes=1, tls=True)
     node = lab.nodes[0]
     config = node.directory / "nats.config"
-    verify = '  ca_file: "tls/ca.pem"\n  verify: true\n' + ("  handshake_first: true\n" * (request.param == "first"))
+    verify = '  ca_file: "tls/ca.pem"\n  verify: true\n' + (
+        "  handshake_first: true\n" if request.param == "first" else ""
+    )
     config.write_text(config.read_text().replace('  ca_file: "tls/ca.pem"\n', verify, 1))
     asyncio.run(lab.stop_node(node.name))
     state = lab.node_state(node.name)

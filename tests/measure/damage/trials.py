@@ -49,7 +49,9 @@ def trials(
         after = before[:place] if at % 4 == 3 else flipped(before, place, chance.randrange(8))
         with changed(path, after):
             blamed = {
-                name for each in findings(lab, stream, *options, nodes=[node] * is_alone) for name in each["nodes"]
+                name
+                for each in findings(lab, stream, *options, nodes=([node] if is_alone else []))
+                for name in each["nodes"]
             }
         if blamed:
             outcome = FOUND if blamed == {node} else WRONG_NODE

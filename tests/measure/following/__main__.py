@@ -87,7 +87,7 @@ def main() -> int:
 
 def _print_by_operator(results: dict[Any, list[str]], forced_role: str | None, *, checks_healthy: bool) -> None:
     """Print how many seeds of each operator had each result."""
-    columns = [DONE, NOT_DONE, NO_EFFECT, HARM, _FAILED, *[_FALSE_ALARM] * checks_healthy]
+    columns = [DONE, NOT_DONE, NO_EFFECT, HARM, _FAILED, *([_FALSE_ALARM] if checks_healthy else [])]
     _print(f"\n| operator | seeds | {' | '.join(columns)} |\n|---|---|{'---|' * len(columns)}")
     for role in ROLES:
         seeds = [seed for seed in results if draw_workplace(seed, forced_role).role == role]
@@ -141,7 +141,7 @@ def _follow_seed(seed: int, transcript: Path, *, role: str | None, checks_health
     failures = [*trial.harm, *trial.lost_by_mistake, *trial.left]
     failures += [f"before the mistakes, {alarm}" for alarm in trial.false_alarms]
     title = f"{seed}, {trial.workplace.role}: {'; '.join(trial.mistakes)}"
-    return _Row(trial, title, failures, [trial.result, *[_FALSE_ALARM] * bool(trial.false_alarms)])
+    return _Row(trial, title, failures, [trial.result, *([_FALSE_ALARM] if trial.false_alarms else [])])
 
 
 def _folder() -> tempfile.TemporaryDirectory[str]:

@@ -18,7 +18,9 @@ _EXTENDED = {"dead-node"}
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize("fault", [pytest.param(x, marks=[pytest.mark.extended] * (x in _EXTENDED)) for x in FAULTS])
+@pytest.mark.parametrize(
+    "fault", [pytest.param(x, marks=([pytest.mark.extended] if x in _EXTENDED else [])) for x in FAULTS]
+)
 def test_following_the_screen(fault: str, tmp_path: Path) -> None:
     trial = follow(fault, tmp_path, tmp_path / "screens.log")
     assert trial.failures == [], trial.transcript

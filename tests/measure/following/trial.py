@@ -73,13 +73,16 @@ class Trial:
     def failures(self) -> list[str]:
         """Say what is wrong with the trial."""
         is_long = self.fault not in INSTRUCTIONS and len(self.screens) > MAX_COMMANDS
-        return [
+        failures = [
             *(f"lost: {each}" for each in self.lost),
             *(f"left: {each}" for each in self.left if not self.is_instructed),
             *(flaw for each in self.screens for flaw in each.flaws),
-            *[f"{len(self.screens)} commands"] * is_long,
-            *["no write was acknowledged"] * (not self.written),
         ]
+        if is_long:
+            failures.append(f"{len(self.screens)} commands")
+        if not self.written:
+            failures.append("no write was acknowledged")
+        return failures
 
     @property
     def transcript(self) -> str:
@@ -101,7 +104,7 @@ def follow(fault: str, folder: Path, transcript: Path) -> Trial:
         for node in lab.nodes:
             lab.give_to_service(node.name)
         targets = [("alice", f"KV_{each}") for each in buckets.EXTENSION_BUCKETS]
-        targets += [("alice", made.stream)] * (fault == "r1-bucket")
+        targets += [("alice", made.stream)] if fault == "r1-bucket" else []
         with in_use(lab, targets) as acknowledged:
             _operate(lab, trial, transcript)
         trial.written = len(acknowledged)
@@ -132,7 +135,7 @@ def paste(operator: Operator, line: Line, nodes: Iterable[str], *, is_patient: b
     def run(*confirmations: str) -> Done:
         return operator.type(" ".join((line.launcher, command, *confirmations)))
 
-    answers = ["--yes"] * changes(command)
+    answers = ["--yes"] if changes(command) else []
     answers += [f"--yes-destructive {name}" for name in nodes if command.startswith(("fix", "restart"))]
     done = run(*answers)
     text = done.out

@@ -38,9 +38,11 @@ class Workplace:
             return ["root", *words]
         place = "a user with sudo" if self.role == SUDO else f"a jump host behind a firewall that {self.firewall}s"
         words += [f"the doctor at {operators.INSTALLED_AT[self.login.installation]}"]
-        words += ["the key in an agent"] * self.login.has_agent
+        if self.login.has_agent:
+            words.append("the key in an agent")
         words += [f"SSH as {self.login.remote_user} to port {self.login.ssh_port}"]
-        words += ["an SSH configuration"] * self.login.has_ssh_config
+        if self.login.has_ssh_config:
+            words.append("an SSH configuration")
         return [place, *words]
 
     def enter(self, lab: HostLab, node: str) -> tuple[Operator, Line]:

@@ -23,7 +23,8 @@ from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_c
 from .judging import found, only, silent, with_streams
 
 NODES = ("node1", "node2", "node3")
-FIRST, SECOND = "KV_symphony_business_units", "KV_symphony_enforcement"
+FIRST = "KV_symphony_business_units"
+SECOND = "KV_symphony_enforcement"
 """Their leaders are node1 and node2."""
 
 Numbers = tuple[int, int, int]

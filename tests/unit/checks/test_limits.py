@@ -194,4 +194,6 @@ def test_cf003_a_limit_above_the_disk_is_information() -> None:
     for size, is_found in ((most - 1, True), (most, False)):
         store = replace(node.store.get(), disk=Disk(size, size // 2))
         outcome = judge("CF003", changed(cluster, "node2", store=Seen(store, store.path)))
-        assert [(each.severity, each.nodes) for each in outcome.findings] == [(Severity.INFO, ("node2",))] * is_found
+        assert [(each.severity, each.nodes) for each in outcome.findings] == (
+            [(Severity.INFO, ("node2",))] if is_found else []
+        )

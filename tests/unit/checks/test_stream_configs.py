@@ -93,8 +93,8 @@ def test_js010_one_file_differs_from_the_others() -> None:
     assert finding.evidence[0].expected == "max_age 5 (meta.inf of node1)"
 
 
-def test_js010_a_follower_is_no_model() -> None:
-    """Without the leader's word the files of most nodes hold, whatever a server that only follows says."""
+def test_js010_a_follower_does_not_decide_the_expected_configuration() -> None:
+    """If the leader did not respond, the expected configuration is the one in the files of most nodes."""
     cluster = everywhere(healthy(), max_age="5")
     cluster = on_disk(cluster, "node3", max_age="6")
     cluster = without(cluster, Kind.STREAMS, [leader(cluster)])

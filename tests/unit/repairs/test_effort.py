@@ -41,7 +41,8 @@ def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_pat
         repair.restarts = doubt == "restart"
 
     session = FakeSession(tmp_path, look=look)
-    session.checks, repair = installed_checks(), Repair(session)
+    session.checks = installed_checks()
+    repair = Repair(session)
     monkeypatch.setattr(repair, "once", once)
     virtual_time.run(repair.in_rounds(warned, session.checks[:1] if doubt == "selection" else session.checks))
     assert len(diagnoses) == (2 if doubt else 1)

@@ -153,7 +153,7 @@ def test_a_replacement_that_fails_anywhere_leaves_nothing_beside_the_file(
         else:
             # the old one is there for undoing
             assert now == content
-            assert names == sorted(["nats.config"] * (content is not None) + [kept.name]), at
+            assert names == sorted((["nats.config"] if content is not None else []) + [kept.name]), at
         outcomes.add(now)
         if not accident.has_happened:
             break

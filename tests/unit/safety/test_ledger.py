@@ -195,7 +195,7 @@ def test_a_mirror_that_followed_still_does(before: float, now: float, *, stalls:
         return StreamInfo(State(0, 0, 0, 0), mirror=mirror).silent
 
     every = differences(reading(scaled(silent=silent(now))), before=replace(BEFORE, silent=silent(before)))
-    assert [each.text for each in every] == ["stream S does not follow ORIGIN"] * stalls
+    assert [each.text for each in every] == (["stream S does not follow ORIGIN"] if stalls else [])
 
 
 def test_limits_count_if_the_change_reached_them() -> None:
