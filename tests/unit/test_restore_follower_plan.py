@@ -10,8 +10,8 @@ import pytest
 from symphony_doctor.backup.restore.follower_plan import whole_plan
 from symphony_doctor.backup.restore.history import History
 from symphony_doctor.backup.restore.origins import OriginIndex
-from symphony_doctor.backup.restore.plan import Action, RestorePlan, Selection, Situation
-from symphony_doctor.backup.restore.sources import renamed
+from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, Selection, Situation
+from symphony_doctor.backup.restore.sources import with_equivalent_filters
 from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.testing import USER, healthy
@@ -64,7 +64,7 @@ def plan_of(*mirrors: StreamRecord, confirmed: str = "", locked: str = "") -> Re
     return whole_plan(situation, Selection(confirmed=frozenset({confirmed})))
 
 
-def actions(plan: RestorePlan) -> dict[str, Action]:
+def actions(plan: RestorePlan) -> dict[str, RestoreAction]:
     return {each.saved.name: each.action for each in plan.streams if each.saved.account == USER}
 
 
@@ -85,21 +85,21 @@ def test_an_origin_is_found_through_the_imports(api: str, name: str, account: st
 
 def test_one_view_of_a_lost_bucket_is_saved_and_the_mirror_of_a_namesake_stays() -> None:
     plan = plan_of(mirror("A"), mirror("B"), mirror("FOREIGN", api="other.API"))
-    assert actions(plan) == {"A": Action.REPLACE, "B": Action.REPLACE_EMPTY}
+    assert actions(plan) == {"A": RestoreAction.REPLACE, "B": RestoreAction.REPLACE_EMPTY}
     assert plan.is_complete
 
 
 def test_a_mirror_on_disk_needs_its_own_word_and_its_mirror_waits_for_it() -> None:
     both = mirror("DISK", storage="file"), mirror("SECOND", "DISK", "")
-    assert actions(plan := plan_of(*both, confirmed=SHARES)) == {"DISK": Action.UNCONFIRMED}
-    assert actions(plan_of(*both, confirmed=plan.streams[-1].word)) == {
-        "DISK": Action.REPLACE,
-        "SECOND": Action.UNCONFIRMED,
+    assert actions(plan := plan_of(*both, confirmed=SHARES)) == {"DISK": RestoreAction.UNCONFIRMED}
+    assert actions(plan_of(*both, confirmed=plan.streams[-1].confirm_with)) == {
+        "DISK": RestoreAction.REPLACE,
+        "SECOND": RestoreAction.UNCONFIRMED,
     }
 
 
 def test_a_mirror_without_a_login_is_refused_and_that_of_a_refused_origin_stays() -> None:
-    assert actions(plan_of(mirror("A"), locked=USER)) == {"A": Action.REFUSE}
+    assert actions(plan_of(mirror("A"), locked=USER)) == {"A": RestoreAction.REFUSE}
     assert actions(plan_of(mirror("A"), locked=SYMPHONY)) == {}
 
 
@@ -110,7 +110,11 @@ def test_no_consumer_of_a_mirror_stays_beyond_the_restored_origin() -> None:
 
 
 def test_a_source_gets_new_filters_for_the_same_subjects_at_each_restore() -> None:
-    once = renamed({"name": "LOG", "filter_subject": "a.>", "opt_start_seq": 7}, CREATED)
+    once = with_equivalent_filters({"name": "LOG", "filter_subject": "a.>", "opt_start_seq": 7}, CREATED)
     assert once.keys() == {"name", "subject_transforms", "opt_start_time"}
     assert [each["src"] for each in once["subject_transforms"]] == ["a.*", "a.*.>"]
-    assert [each["src"] for each in renamed(once, CREATED)["subject_transforms"]] == ["a.*", "a.*.*", "a.*.*.>"]
+    assert [each["src"] for each in with_equivalent_filters(once, CREATED)["subject_transforms"]] == [
+        "a.*",
+        "a.*.*",
+        "a.*.*.>",
+    ]

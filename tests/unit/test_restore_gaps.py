@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.restore.gaps import lacks_messages, with_other_copies
 from symphony_doctor.backup.restore.history import History
-from symphony_doctor.backup.restore.plan import RECREATED, Action, RestorePlan, Selection, Situation, make_plan
+from symphony_doctor.backup.restore.plan import RECREATED, RestoreAction, RestorePlan, Selection, Situation, make_plan
 from symphony_doctor.backup.restore.text import plan_lines, retyped
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedConsumer, SavedStream
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
@@ -45,7 +45,7 @@ def plan_of(backup: Backup, *streams: StreamRecord, history: History | None = No
     selection = Selection(**options)
     lacks = {it.key: lacks_messages(backup, it, found[it.key]) for it in backup.manifest.streams if it.key in found}
     situation = Situation(
-        backup.manifest, {}, healthy(), found, history or History(), frozenset(), lambda *_: "", lacks=lacks
+        backup.manifest, {}, healthy(), found, history or History(), frozenset(), lambda *_: "", lacks_data=lacks
     )
     return with_other_copies(backup, make_plan(situation, selection), situation, selection)
 
@@ -120,7 +120,7 @@ def test_an_older_backup_is_named_for_what_was_lost_before_the_last_one(tmp_path
     running = plan_of(backup, *(live(each, 0, 11) for each in backup.manifest.streams))
     new = plan_of(backup)
     for plan in (running, new):
-        assert (len(plan.others), command in screen(backup, plan)) == (2, True)
+        assert (len(plan.other_copies), command in screen(backup, plan)) == (2, True)
     assert (running.is_complete, new.is_complete) == (False, True)
     assert not plan_of(backup, streams=("PURGED",)).is_complete
 
@@ -128,9 +128,9 @@ def test_an_older_backup_is_named_for_what_was_lost_before_the_last_one(tmp_path
 def test_a_newer_backup_is_named_if_it_has_more_than_the_cluster_will(tmp_path: Path) -> None:
     backup = save(tmp_path, 26, saved := stream("S"), stream("SAME"))
     newer = save(tmp_path, 2, stream("S", 25), stream("SAME"), missing=(Omission("B", "", "expired"),))
-    assert [(each.folder, each.saved.name) for each in plan_of(backup).others] == [(newer.folder, "S")]
+    assert [(each.folder, each.saved.name) for each in plan_of(backup).other_copies] == [(newer.folder, "S")]
     assert [plan_of(open_backup(each)).is_complete for each in (tmp_path, backup.folder)] == [False, True]
-    assert plan_of(backup, live(saved, 30, 1, 30)).others == ()
+    assert plan_of(backup, live(saved, 30, 1, 30)).other_copies == ()
 
 
 def test_one_word_replaces_only_the_buckets_of_a_new_cluster(tmp_path: Path) -> None:
@@ -140,7 +140,7 @@ def test_one_word_replaces_only_the_buckets_of_a_new_cluster(tmp_path: Path) -> 
     assert not (plan := plan_of(backup, *new)).changes
     assert screen(backup, plan).endswith(f"--yes --yes-destructive {RECREATED} --yes-destructive ORDERS")
     plan = plan_of(backup, *new, confirmed={RECREATED})
-    assert [each.saved.name for each in plan.streams if each.action is not Action.REPLACE] == ["ORDERS"]
+    assert [each.saved.name for each in plan.streams if each.action is not RestoreAction.REPLACE] == ["ORDERS"]
     assert not plan_of(backup, live(saved[0]), *new[1:], confirmed={RECREATED}).changes
 
 
@@ -160,4 +160,6 @@ def test_a_fuller_backup_is_named_also_where_counts_prove_no_loss(tmp_path: Path
     config = BUCKET | {"max_msgs_per_subject": 5}
     older = save(tmp_path, 26, stream("KV_a", 10, 10, **config))
     saved = stream("KV_a", 1, 11, **config)
-    assert [each.folder for each in plan_of(save(tmp_path, 2, saved), live(saved, 1, 11, 11)).others] == [older.folder]
+    assert [each.folder for each in plan_of(save(tmp_path, 2, saved), live(saved, 1, 11, 11)).other_copies] == [
+        older.folder
+    ]

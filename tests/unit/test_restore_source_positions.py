@@ -26,7 +26,7 @@ def test_a_source_gets_a_start_if_a_rejected_stream_can_have_moved_it_back(
     monkeypatch: pytest.MonkeyPatch, version: tuple[int, ...], stored: int, starts: list[int], *, is_put_back: bool
 ) -> None:
     wanted = saved_stream("LOG", 5)
-    former = saved_stream("LOG", 5)
+    replaced = saved_stream("LOG", 5)
     config = {"name": "SUM", "retention": "limits", "sources": [{"name": "LOG"}]}
     follower = MagicMock(account=wanted.account, key=(wanted.account, "SUM"), config=config)
     plan = MagicMock(version=version, streams=[MagicMock(saved=wanted)], followers=[follower], recreated={})
@@ -36,13 +36,13 @@ def test_a_source_gets_a_start_if_a_rejected_stream_can_have_moved_it_back(
     client.stream.return_value = MagicMock(config=config, sources=(), version="")
     clients.connect.return_value.__aenter__.return_value = client
     monkeypatch.setattr(restore_following, "last_copied", AsyncMock(side_effect=[[(3, False)], [(stored, False)]]))
-    monkeypatch.setattr(restore_following, "release", AsyncMock())
+    monkeypatch.setattr(restore_following, "remove_starts", AsyncMock())
 
     async def scenario() -> None:
         following = restore_following.Following(MagicMock(), plan, clients, MagicMock(), MagicMock())
         await following.prepare()
         await following.move_sources(wanted)
-        await following.move_sources(former if is_put_back else wanted, MagicMock(last=5))
+        await following.move_sources(replaced if is_put_back else wanted, MagicMock(last_seq=5))
 
     asyncio.run(scenario())
     sources = [each.args[0]["sources"][0] for each in client.update_stream.call_args_list]

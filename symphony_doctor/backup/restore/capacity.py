@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -14,12 +14,12 @@ from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.jetstream.responses import Config
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.safety.preflight import HEADROOM_PERCENT, Change, Shortage, Verdict, preflight
-from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space, StreamUse
+from symphony_doctor.safety.preflight import HEADROOM_PERCENT, Change, Shortage, preflight
+from symphony_doctor.safety.room import NodeRoom, Room, Space, StreamUse
 from symphony_doctor.safety.scaling import is_single_by_rule
 
-_UNPACKS_FREELY: Final = re.compile(r"2\.10\.(1?\d|2[0-6])|2\.11\.0")
-"""The servers that compare no limit with the size of a tar file."""
+_VERSIONS_WITHOUT_TAR_LIMIT: Final = re.compile(r"2\.10\.(1?\d|2[0-6])|2\.11\.0")
+"""The server versions that do not count the size of a tar file against any limit."""
 
 
 class Fit(Struct, frozen=True):
@@ -36,40 +36,58 @@ def saved_replicas(stream: SavedStream) -> int:
 
 def consumer_replicas(stream: SavedStream) -> int:
     """Return the highest replica count that a consumer of the stream sets for itself; 0 if all inherit theirs."""
-    return max((each.config.get("num_replicas") or 0 for each in stream.consumers), default=0)
+    return max((consumer.config.get("num_replicas") or 0 for consumer in stream.consumers), default=0)
 
 
 def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
-    """Give each stream the replicas of the policy, or else those that it had, or else one.
+    """Give each stream the replicas of the policy, or else those that it had, or else one; 0 if it does not fit.
 
     Existing streams of the same names count as deleted. A further replica never takes the room of another stream.
     """
-    room = _without(room, {each.key for each in streams})
-    choices = {each.key: _with_tiers(room, each.account, _choices(each, len(room.nodes))) for each in streams}
-    former = {each.key: saved_replicas(each) for each in streams}
-    reasons = {each.key: why for each in streams if (why := _bound(each, len(room.nodes)))}
-    left = [each for each in streams if choices[each.key]]
+    room = _after_deleting(room, {stream.key for stream in streams})
+    # the replica counts that remain to be tried for each stream, the highest first
+    choices = {stream.key: _allowed_replica_counts(room, stream) for stream in streams}
+    saved_counts = {stream.key: saved_replicas(stream) for stream in streams}
+    reasons = {}
+    for stream in streams:
+        if constraint := _replica_constraint(stream, len(room.nodes)):
+            reasons[stream.key] = constraint
+    candidates = [stream for stream in streams if choices[stream.key]]
+
+    # each round lowers some counts or drops some streams, until the rest fits
     while True:
-        counts = {each.key: choices[each.key][0] for each in left}
-        refused = {key: each.reason for key, each in _verdicts(room, left, counts).items() if not each.fits}
+        counts = {stream.key: choices[stream.key][0] for stream in candidates}
+        refused = _refusals(room, candidates, counts)
+        if not refused:
+            break
+        full_room = _without_headroom(room)
+        over_limit = _refusals(full_room, candidates, counts)
         # a stream may use the headroom for the replicas that it had
-        crowded = _refusals(_verdicts(_without_headroom(room), left, counts)) if refused else {}
-        lower = [key for key in refused if len(choices[key]) > 1 and (counts[key] > former[key] or key in crowded)]
-        if refused and not lower:
-            lowest = {key: choices[key][-1] for key in counts}
-            final = _refusals(_verdicts(_without_headroom(room), left, lowest))
-            if final:
-                reasons |= final
-                left = [each for each in left if each.key not in final]
+        too_large = [key for key in refused if counts[key] > saved_counts[key] or key in over_limit]
+        to_lower = {key: refused[key] for key in too_large if len(choices[key]) > 1}
+        if not to_lower:
+            lowest_counts = {key: choices[key][-1] for key in counts}
+            if never_fitting := _refusals(full_room, candidates, lowest_counts):
+                reasons |= never_fitting
+                candidates = [stream for stream in candidates if stream.key not in never_fitting]
                 continue
-            raised = [key for key in counts if len(choices[key]) > 1] if crowded else []
-            lower = [key for key in raised if key[0] in {account for account, _ in crowded}] or raised
-            refused = dict.fromkeys(lower, "Other streams need the room")
-        if not lower:
-            return {each.key: Fit(counts.get(each.key, 0), reasons.get(each.key, "")) for each in streams}
-        for key in lower:
+            reducible = [key for key in counts if len(choices[key]) > 1]
+            to_lower = dict.fromkeys(_streams_to_make_room(reducible, over_limit), "Other streams need the room")
+        if not to_lower:
+            break
+        for key, reason in to_lower.items():
             choices[key].pop(0)
-            reasons.setdefault(key, refused[key])
+            reasons.setdefault(key, reason)
+    return {stream.key: Fit(counts.get(stream.key, 0), reasons.get(stream.key, "")) for stream in streams}
+
+
+def _streams_to_make_room(reducible: list[Key], over_limit: Collection[Key]) -> list[Key]:
+    """Choose the streams that give up replicas for those that are ``over_limit``, preferably in the same accounts."""
+    if not over_limit:
+        return []
+    full_accounts = {account for account, _ in over_limit}
+    in_full_accounts = [(account, name) for account, name in reducible if account in full_accounts]
+    return in_full_accounts or reducible
 
 
 def fewer_replicas(stream: SavedStream, refused: int) -> int:
@@ -78,108 +96,141 @@ def fewer_replicas(stream: SavedStream, refused: int) -> int:
     return max((count for count in (saved_replicas(stream), fewest) if count < refused), default=0)
 
 
-def load_obstacle(room: Room, saved: SavedStream, ways: Iterable[Config], unpacked: int, consumers: int) -> str:
-    """Return why an archive fits with none of these configurations, once the stream of its name is deleted.
+def load_obstacle(room: Room, saved: SavedStream, configs: Iterable[Config], unpacked: int, consumers: int) -> str:
+    """Return why an archive fits with none of these stream configurations; empty if it fits with one.
 
-    A server adds the ``unpacked`` bytes of a tar file to the reservations (stream.go, ``RestoreStream``).
+    The existing stream of its name counts as deleted. A server adds the ``unpacked`` bytes of a tar file to the
+    reservations (stream.go, ``RestoreStream``).
     """
-    room = _without(room, {saved.key})
+    room = _after_deleting(room, {saved.key})
+    if all(_VERSIONS_WITHOUT_TAR_LIMIT.fullmatch(node.version) for node in room.nodes):
+        unpacked = 0
     reason = ""
-    unpacked = 0 if all(_UNPACKS_FREELY.fullmatch(each.version) for each in room.nodes) else unpacked
-    for config in ways:
+    for config in configs:
         use = StreamUse.from_api(saved.account, config, size=0, nodes=(), consumers=consumers)
-        larger = replace(use, max_bytes=use.max_bytes + unpacked)
-        plain, more = (preflight(room, [Change(each, use.replicas)])[0].needs for each in (use, larger))
-        if not (needs := [*plain, *(each for each in more if each.shortage is not Shortage.MAX_BYTES)]):
+        use_with_tar = replace(use, max_bytes=use.max_bytes + unpacked)
+        needs = list(preflight(room, [Change(use, use.replicas)])[0].needs)
+        needs_with_tar = preflight(room, [Change(use_with_tar, use.replicas)])[0].needs
+        needs += [need for need in needs_with_tar if need.shortage is not Shortage.MAX_BYTES]
+        if not needs:
             return ""
-        reason = reason if reason and needs[0].shortage in {Shortage.TIER, Shortage.MAX_BYTES} else needs[0].sentence
+        # a fallback configuration that the account forbids explains less than the refusal before it
+        is_forbidden = needs[0].shortage in {Shortage.TIER, Shortage.MAX_BYTES}
+        if not reason or not is_forbidden:
+            reason = needs[0].sentence
     return reason
 
 
 def has_room_beside(room: Room, saved: SavedStream, replicas: int, size: int) -> bool:
-    """Tell whether a trial can store so many bytes, and a temporary file of them, beside all streams."""
+    """Tell whether a trial stream of ``size`` bytes, and a temporary file as large, fit beside the existing streams."""
     use = StreamUse.from_api(saved.account, saved.config, size=2 * size, nodes=())
-    return preflight(room, [Change(replace(use, name="", max_bytes=size + 1), replicas)])[0].fits
+    trial = replace(use, name="", max_bytes=size + 1)
+    return preflight(room, [Change(trial, replicas)])[0].fits
 
 
-def _choices(stream: SavedStream, nodes: int) -> list[int]:
-    """Return the possible replica counts, the best first."""
-    wanted = replicas_wanted(nodes)
-    own = consumer_replicas(stream)
+def _possible_replica_counts(stream: SavedStream, node_count: int) -> list[int]:
+    """Return the replica counts that the settings of a stream and of its consumers permit, the highest first."""
+    preferred = replicas_wanted(node_count)
+    required_by_consumers = consumer_replicas(stream)
     if is_single_by_rule(stream.config):
         return [1]
+    if required_by_consumers > node_count:
+        return []
+    if required_by_consumers and stream.config.get("retention", "limits") != "limits":
+        # a work queue or an interest stream must have as many replicas as its consumers
+        return [required_by_consumers]
     if stream.method == "definition":
         # Symphony chooses the replicas of its mirrors in memory
-        wanted = min(wanted, saved_replicas(stream))
-    if own and stream.config.get("retention", "limits") != "limits":
-        return [own] if own <= nodes else []
-    counts = {wanted, min(wanted, saved_replicas(stream)), 1}
-    return sorted({max(each, own) for each in counts}, reverse=True) if own <= nodes else []
+        preferred = min(preferred, saved_replicas(stream))
+    counts = {preferred, min(preferred, saved_replicas(stream)), 1}
+    return sorted({max(count, required_by_consumers) for count in counts}, reverse=True)
 
 
-def _with_tiers(room: Room, account: str, counts: list[int]) -> list[int]:
-    """Return the best replica count, and the lower ones for which the account has limits."""
-    limits = room.accounts.get(account)
-    return counts[:1] + [each for each in counts[1:] if limits is None or limits.tier(each)]
+def _allowed_replica_counts(room: Room, stream: SavedStream) -> list[int]:
+    """Return the highest possible replica count of a stream, then the lower ones for which its account has a tier."""
+    counts = _possible_replica_counts(stream, len(room.nodes))
+    account = room.accounts.get(stream.account)
+    if not counts or account is None:
+        return counts
+    highest, *lower = counts
+    return [highest] + [count for count in lower if account.tier(count)]
 
 
-def _bound(stream: SavedStream, nodes: int) -> str:
-    """Return why a stream or its consumers rule out the count of the policy; empty if they do not."""
-    if is_single_by_rule(stream.config) and replicas_wanted(nodes) > 1:
+def _replica_constraint(stream: SavedStream, node_count: int) -> str:
+    """Return why a stream or its consumers rule out the replica count of the policy; empty if they do not."""
+    preferred = replicas_wanted(node_count)
+    if is_single_by_rule(stream.config) and preferred > 1:
         return "A stream with persist_mode async can have only one replica"
-    own = consumer_replicas(stream)
-    if own > nodes:
-        return f"A consumer has {own} replicas, and needs as many nodes"
-    is_bound = own and stream.config.get("retention", "limits") != "limits" and own != replicas_wanted(nodes)
-    return f"A consumer sets its replicas to {own}, and the stream must have as many" if is_bound else ""
+    required = consumer_replicas(stream)
+    if required > node_count:
+        return f"A consumer has {required} replicas, and needs as many nodes"
+    must_match_consumers = required and stream.config.get("retention", "limits") != "limits"
+    if must_match_consumers and required != preferred:
+        return f"A consumer sets its replicas to {required}, and the stream must have as many"
+    return ""
 
 
-def _verdicts(room: Room, streams: Sequence[SavedStream], counts: Mapping[Key, int]) -> dict[Key, Verdict]:
-    def change(stream: SavedStream) -> Change:
-        size = stream.bytes
-        consumers = len(stream.consumers)
-        use = StreamUse.from_api(stream.account, stream.config, size=size, nodes=(), consumers=consumers)
-        return Change(use, counts[stream.key])
-
-    verdicts = preflight(room, map(change, streams))
-    return {each.key: verdict for each, verdict in zip(streams, verdicts, strict=True)}
-
-
-def _refusals(verdicts: Mapping[Key, Verdict]) -> dict[Key, str]:
-    return {key: each.reason for key, each in verdicts.items() if not each.fits}
+def _refusals(room: Room, streams: Sequence[SavedStream], replicas: Mapping[Key, int]) -> dict[Key, str]:
+    """Return the reason for each stream that does not fit if all are created together with these replica counts."""
+    changes = []
+    for stream in streams:
+        use = StreamUse.from_api(
+            stream.account, stream.config, size=stream.bytes, nodes=(), consumers=len(stream.consumers)
+        )
+        changes.append(Change(use, replicas[stream.key]))
+    verdicts = {stream.key: verdict for stream, verdict in zip(streams, preflight(room, changes), strict=True)}
+    return {key: verdict.reason for key, verdict in verdicts.items() if not verdict.fits}
 
 
-def _without(room: Room, keys: set[Key]) -> Room:
-    """Return the room after the deletion of some streams, and of the trial streams of an interrupted restore."""
+def _after_deleting(room: Room, keys: set[Key]) -> Room:
+    """Return the room after the deletion of some streams, and of their trial streams from an interrupted restore."""
     keys = keys | {(account, trial_name(name)) for account, name in keys}
-    gone = [room.streams[key] for key in keys if key in room.streams]
+    deleted = [room.streams[key] for key in keys if key in room.streams]
+    remaining = {key: stream for key, stream in room.streams.items() if key not in keys}
+    nodes = tuple(_node_after_deleting(node, deleted) for node in room.nodes)
+    return Room(nodes, room.accounts, remaining)
 
-    def freed(space: Space, own: list[StreamUse]) -> Space:
-        used = sum(each.size or 0 for each in own)
-        reserved = sum(each.max_bytes for each in own)
-        return Space(space.limit, max(0, space.used - used), max(0, space.reserved - reserved))
 
-    def node_of(node: NodeRoom) -> NodeRoom:
-        own = [each for each in gone if node.name in each.nodes]
-        files = [each for each in own if each.is_file]
-        memory = [each for each in own if not each.is_file]
-        disk = None if node.free_disk is None else node.free_disk + sum(each.size or 0 for each in files)
-        return replace(node, file=freed(node.file, files), memory=freed(node.memory, memory), free_disk=disk)
+def _node_after_deleting(node: NodeRoom, deleted: Sequence[StreamUse]) -> NodeRoom:
+    """Return the room of a node without its replicas of the ``deleted`` streams."""
+    on_node = [stream for stream in deleted if node.name in stream.nodes]
+    on_disk = [stream for stream in on_node if stream.is_file]
+    in_memory = [stream for stream in on_node if not stream.is_file]
+    free_disk = node.free_disk
+    if free_disk is not None:
+        free_disk += sum(stream.size or 0 for stream in on_disk)
+    return replace(
+        node,
+        file=_space_after_deleting(node.file, on_disk),
+        memory=_space_after_deleting(node.memory, in_memory),
+        free_disk=free_disk,
+    )
 
-    streams = {key: each for key, each in room.streams.items() if key not in keys}
-    return Room(tuple(map(node_of, room.nodes)), room.accounts, streams)
+
+def _space_after_deleting(space: Space, deleted: Sequence[StreamUse]) -> Space:
+    """Return a server's file or memory storage without the usage and the reservations of the ``deleted`` streams."""
+    used = space.used - sum(stream.size or 0 for stream in deleted)
+    reserved = space.reserved - sum(stream.max_bytes for stream in deleted)
+    return Space(space.limit, max(0, used), max(0, reserved))
 
 
 def _without_headroom(room: Room) -> Room:
-    """Return a room in which an account can be filled up to its limits."""
-
-    def larger(limit: int) -> int:
-        return -(-limit * 100 // (100 - HEADROOM_PERCENT)) if limit > 0 else limit
-
-    def account_of(account: AccountRoom) -> AccountRoom:
-        tiers = account.tiers and tuple(
-            replace(each, max_file=larger(each.max_file), max_memory=larger(each.max_memory)) for each in account.tiers
+    """Return a room in which each account can be filled up to its limits, although the preflight keeps a headroom."""
+    accounts = dict(room.accounts)
+    for key, account in room.accounts.items():
+        if not account.tiers:
+            continue
+        tiers = tuple(
+            replace(tier, max_file=_add_headroom(tier.max_file), max_memory=_add_headroom(tier.max_memory))
+            for tier in account.tiers
         )
-        return replace(account, tiers=tiers)
+        accounts[key] = replace(account, tiers=tiers)
+    return replace(room, accounts=accounts)
 
-    return replace(room, accounts={key: account_of(each) for key, each in room.accounts.items()})
+
+def _add_headroom(limit: int) -> int:
+    """Raise a limit by the share that the preflight keeps free, rounding up. Zero and unlimited stay as they are."""
+    if limit <= 0:
+        return limit
+    usable_percent = 100 - HEADROOM_PERCENT
+    return (limit * 100 + usable_percent - 1) // usable_percent

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
-from symphony_doctor.backup.restore.origins import AnyStream, OriginIndex, upstreams
+from symphony_doctor.backup.restore.origins import AnyStream, Key, OriginIndex, upstreams
 from symphony_doctor.backup.restore.plan import RestorePlan, Situation
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
 from symphony_doctor.jetstream.client import JetStream
@@ -17,42 +18,83 @@ from symphony_doctor.model.policy import SYSTEM_BUCKETS
 
 
 async def read_imports(system: JetStream, situation: Situation) -> OriginIndex:
-    """Read the imports of the accounts that follow streams of others. Raises ``RequestFailed``."""
-    every: list[AnyStream] = [*situation.streams.values(), *situation.manifest.streams]
-    trusted = trusted_signers(situation.cluster)
-    keys = {each.account for each in every if any(origin.get("external") for origin in upstreams(each.config))}
+    """Read the imports of the accounts that mirror or source streams of other accounts. Raises ``RequestFailed``."""
+    streams: list[AnyStream] = [*situation.streams.values(), *situation.manifest.streams]
+    signers = trusted_signers(situation.cluster)
+    server_count = sum(1 for node in situation.cluster.nodes if node.is_up)
+    importers = {stream.account for stream in streams if _has_external_origin(stream)}
+    with_unfinished_mirrors = {account for account, _ in situation.history.mirrors}
 
-    async def read(key: str) -> tuple[str, list[Any]]:
-        held = trusted_jwts(await look_up(system, key, sum(it.is_up for it in situation.cluster.nodes)), key, trusted)
-        jwt = max(filter(None, (*held, situation.jwts.get(key))), key=issued_at, default=None)
-        return key, (jwt and claims_of(jwt)["nats"].get("imports")) or []
+    async def read_account(account: str) -> tuple[str, list[Any]]:
+        """Return an account's key, and the imports of its newest JWT in the resolvers or in the backup."""
+        responses = await look_up(system, account, server_count)
+        jwts = list(trusted_jwts(responses, account, signers))
+        if saved_jwt := situation.jwts.get(account):
+            jwts.append(saved_jwt)
+        if not jwts:
+            return account, []
+        newest = max(jwts, key=issued_at)
+        return account, claims_of(newest)["nats"].get("imports") or []
 
-    return OriginIndex(dict(await for_each(read, keys | {key[0] for key in situation.history.mirrors})))
+    imports = await for_each(read_account, importers | with_unfinished_mirrors)
+    return OriginIndex(dict(imports))
+
+
+def _has_external_origin(stream: AnyStream) -> bool:
+    """Tell whether a stream mirrors or sources a stream of another account or JetStream domain."""
+    return any(origin.get("external") for origin in upstreams(stream.config))
 
 
 async def client_notes(system: JetStream, situation: Situation, plan: RestorePlan, options: list[str]) -> list[str]:
-    """Name the clients that must reconnect: a watcher waits for the sequence after the last one that it has seen."""
-    changed = {each.saved.key for each in plan.streams if each.action.changes} | situation.history.unfinished
-    servers = Servers(system, sum(it.is_up for it in situation.cluster.nodes))
-    subjects = dict[str, set[str | None]]()
-    for key in sorted(changed):
-        # no subject leads to the client of a pull consumer, or to one that has lost its consumer
-        live = None if key in situation.history.unfinished or key in plan.recreated else situation.streams.get(key)
-        for config in [each.config for each in live.consumers] if live else [{}]:
-            subjects.setdefault(key[0], set()).add(config.get("deliver_subject"))
+    """Return lines that name the clients to restart after the restore. ``options`` are for the printed command.
 
-    async def clients(key: str) -> list[str]:
-        found = await servers.ask(f"$SYS.REQ.ACCOUNT.{key}.CONNZ", dict[str, Any], subscriptions=True, limit=2**16)
-        return sorted(
-            f"  {plan.names.get(key, key)}: {each.get('name') or 'no name'} at {each.get('ip')}:{each.get('port')}"
-            for connz in found.values()
-            for each in (connz or {}).get("connections") or ()
-            if subjects[key] & {None, *each.get("subscriptions_list", ())}
+    A watcher waits for the sequence after the last one that it has seen, and a restored stream can end before that.
+    """
+    changed = {step.saved.key for step in plan.streams if step.action.changes} | situation.history.unfinished
+    servers = Servers(system, sum(1 for node in situation.cluster.nodes if node.is_up))
+    subjects = _deliver_subjects(sorted(changed), situation, plan)
+
+    async def list_clients(account: str) -> list[str]:
+        """Return a line for each connection of an account that may read one of the changed streams."""
+        responses = await servers.ask(
+            f"$SYS.REQ.ACCOUNT.{account}.CONNZ", dict[str, Any], subscriptions=True, limit=2**16
         )
+        account_name = plan.names.get(account, account)
+        may_be_any_client = None in subjects[account]
+        lines = []
+        for connz in responses.values():
+            connections = (connz or {}).get("connections") or ()
+            for connection in connections:
+                is_subscribed = not subjects[account].isdisjoint(connection.get("subscriptions_list", ()))
+                if is_subscribed or may_be_any_client:
+                    name = connection.get("name") or "no name"
+                    lines.append(f"  {account_name}: {name} at {connection.get('ip')}:{connection.get('port')}")
+        return sorted(lines)
 
-    if notes := [line for each in await for_each(clients, subjects) for line in each]:
+    notes = []
+    for account_lines in await for_each(list_clients, subjects):
+        notes += account_lines
+    if notes:
         notes.insert(0, "Watchers miss restored keys and skip new ones. After the restore, restart:")
-    if any(key[1] in SYSTEM_BUCKETS for key in changed):
+    if any(name in SYSTEM_BUCKETS for _, name in changed):
         restart = shell_line("symphony-doctor", "restart", *options)
         notes += ["Symphony can have watchers and caches. After the restore, restart it:", f"  {restart}"]
     return notes
+
+
+def _deliver_subjects(streams: Iterable[Key], situation: Situation, plan: RestorePlan) -> dict[str, set[str | None]]:
+    """Return the deliver subjects of the consumers of some streams, by account.
+
+    ``None`` stands for a client that no subject identifies: it has a pull consumer, or has lost its consumer.
+    """
+    subjects = dict[str, set[str | None]]()
+    for key in streams:
+        account, _ = key
+        live = situation.streams.get(key)
+        has_lost_consumers = key in situation.history.unfinished or key in plan.recreated
+        if live is None or has_lost_consumers:
+            subjects.setdefault(account, set()).add(None)
+            continue
+        for consumer in live.consumers:
+            subjects.setdefault(account, set()).add(consumer.config.get("deliver_subject"))
+    return subjects

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
-from symphony_doctor.backup.restore.sources import fill
+from symphony_doctor.backup.restore.sources import wait_until_filled
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.jetstream.client import JetStream, until
 from symphony_doctor.jetstream.errors import RequestFailed
@@ -19,60 +19,82 @@ from symphony_doctor.jetstream.responses import ConsumerInfo, Page
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import ConsumerCopy, Position
 
-_ASSIGNED: Final = 20.0
+_ASSIGNMENT_SECONDS: Final = 20.0
 """Seconds in which a cluster assigns the consumers of an archive. It confirms the restore before that."""
 
-_MAX_SKIPPED: Final = 200_000
+_MAX_SKIPPED_MESSAGES: Final = 200_000
 """Messages that are acknowledged one by one to reach a position."""
 
-_BATCH: Final = 256
-_ANSWER: Final = 30.0
-_POLL: Final = 0.05
+_BATCH_MESSAGES: Final = 256
+_RESPONSE_SECONDS: Final = 30.0
+_POLL_SECONDS: Final = 0.05
 _START: Final = Position(0, 0)
 
 
 async def restore_consumers(
-    client: JetStream, saved: SavedStream, *, in_archive: int, last: int, can_reset: bool
+    client: JetStream, saved: SavedStream, *, in_archive: int, last_seq: int, can_reset: bool
 ) -> tuple[list[ConsumerCopy], list[str]]:
-    """Give a closed stream all saved consumers. Return what the ledger must find, and sentences on any change.
+    """Give a closed stream all saved consumers. Return the state to expect on each replica, and notes on changes.
 
-    ``in_archive`` is the number of consumers that the server has restored. Raises ``RequestFailed``.
+    ``in_archive`` is the number of consumers that the server has restored. A consumer is created again if it is
+    missing, or ahead of the stream's ``last_seq``. Raises ``RequestFailed``.
     """
     if not saved.consumers:
         return [], []
+    is_new_mirror = saved.method == "definition"
     # a consumer cannot start beyond the end of its stream, but an interest stream keeps nothing without it
-    if saved.method == "definition" and saved.config.get("retention") != "interest":
-        await fill(client, saved.name, max(each.acknowledged for each in saved.consumers))
-    names: set[str] = set()
-    async for _ in poll(_ASSIGNED, _POLL):
-        names = set((await client.pages(f"$JS.API.CONSUMER.NAMES.{saved.name}", Page[str]))[0])
-        if len(names) >= in_archive or names >= {each.name for each in saved.consumers}:
-            break
+    if is_new_mirror and saved.config.get("retention") != "interest":
+        await wait_until_filled(client, saved.name, max(consumer.acknowledged for consumer in saved.consumers))
+    assigned_names = await _wait_for_assignments(client, saved, in_archive)
+
     expected = []
     notes = []
     for consumer in saved.consumers:
-        subject = f"{saved.name}.{consumer.name}"
-        floor = min(consumer.acknowledged, last)
-        # its servers learn of a consumer later than the meta leader
-        find = partial(client.find_consumer, saved.name, consumer.name)
-        info = (await until(find, _ASSIGNED, _POLL) or await find()) if consumer.name in names else None
-        if info is not None and (saved.method == "definition" or info.delivered.stream_seq <= last):
-            if can_reset:
-                await _replicate_position(client, saved, info)
-            # the archive of a cluster has only the acknowledgement floor from NATS 2.15 on
-            position = Position(floor, consumer.deliveries) if saved.method == "snapshot" else _START
-            expected.append(ConsumerCopy(consumer.name, consumer.config, "", position, position, "", ()))
-            continue
+        ack_floor = consumer.acknowledged if is_new_mirror else min(consumer.acknowledged, last_seq)
+        info = await _wait_for_consumer(client, saved.name, consumer.name) if consumer.name in assigned_names else None
         if info is not None:
-            floor = min(info.ack_floor.stream_seq, last)
-            await client.change(f"$JS.API.CONSUMER.DELETE.{subject}", object)
-        config = await _create_at(
-            client, saved, consumer, consumer.acknowledged if saved.method == "definition" else floor
-        )
-        expected.append(ConsumerCopy(consumer.name, config, "", _START, _START, "", ()))
+            can_stay = is_new_mirror or info.delivered.stream_seq <= last_seq
+            if can_stay:
+                if can_reset:
+                    await _replicate_position(client, saved, info)
+                # the archive of a cluster has only the acknowledgement floor from NATS 2.15 on
+                position = Position(ack_floor, consumer.deliveries) if saved.method == "snapshot" else _START
+                expected.append(_expected_consumer(consumer.name, consumer.config, position))
+                continue
+            ack_floor = min(info.ack_floor.stream_seq, last_seq)
+            await client.change(f"$JS.API.CONSUMER.DELETE.{saved.name}.{consumer.name}", object)
+        config = await _create_at(client, saved, consumer, ack_floor)
+        expected.append(_expected_consumer(consumer.name, config, _START))
         if config != consumer.config:
             notes.append(f"consumer {consumer.name} keeps its position through opt_start_seq {config['opt_start_seq']}")
     return expected, notes
+
+
+async def _wait_for_assignments(client: JetStream, saved: SavedStream, in_archive: int) -> set[str]:
+    """Return the names of a stream's consumers once those of its archive are assigned, or after a timeout."""
+    saved_names = {consumer.name for consumer in saved.consumers}
+    names: set[str] = set()
+    async for _ in poll(_ASSIGNMENT_SECONDS, _POLL_SECONDS):
+        listed_names, _missing = await client.pages(f"$JS.API.CONSUMER.NAMES.{saved.name}", Page[str])
+        names = set(listed_names)
+        if len(names) >= in_archive or names >= saved_names:
+            break
+    return names
+
+
+async def _wait_for_consumer(client: JetStream, stream: str, name: str) -> ConsumerInfo | None:
+    """Return an assigned consumer; ``None`` if it does not appear. Its servers learn of it after the meta leader."""
+    find = partial(client.find_consumer, stream, name)
+    if info := await until(find, _ASSIGNMENT_SECONDS, _POLL_SECONDS):
+        return info
+    return await find()
+
+
+def _expected_consumer(name: str, config: dict[str, Any], position: Position) -> ConsumerCopy:
+    """Return the state with which the ledger compares each replica of a restored consumer."""
+    return ConsumerCopy(
+        name=name, config=config, created="", delivered=position, acknowledged=position, leader="", members=()
+    )
 
 
 async def _replicate_position(client: JetStream, saved: SavedStream, info: ConsumerInfo) -> None:
@@ -81,51 +103,62 @@ async def _replicate_position(client: JetStream, saved: SavedStream, info: Consu
     A restore gives it to each replica only once, so a replica that restarts would begin at the first message.
     """
     is_in_memory = saved.config.get("storage") == "memory" or info.config.get("mem_storage")
-    floor = info.ack_floor.stream_seq
-    name = info.name
-    if is_in_memory and floor and info.cluster.replicas:
+    has_position = bool(info.ack_floor.stream_seq)
+    if is_in_memory and has_position and info.cluster.replicas:
         # without a sequence, the server resets to the acknowledgement floor
-        await client.change(f"$JS.API.CONSUMER.RESET.{saved.name}.{name}", object)
+        await client.change(f"$JS.API.CONSUMER.RESET.{saved.name}.{info.name}", object)
 
 
-async def _create_at(client: JetStream, saved: SavedStream, consumer: SavedConsumer, floor: int) -> dict[str, Any]:
-    """Create a consumer that continues after ``floor``, and return its configuration.
+async def _create_at(client: JetStream, saved: SavedStream, consumer: SavedConsumer, ack_floor: int) -> dict[str, Any]:
+    """Create a consumer that continues after the stream sequence ``ack_floor``, and return its configuration.
 
-    Clients that declare their consumer are refused if its deliver policy has changed. So that is the last resort.
+    Clients that declare their consumer are refused if its deliver policy has changed. So a start sequence is the last
+    resort: if possible, the consumer keeps its configuration, and the earlier messages are acknowledged instead.
     """
     config = consumer.config
-    stream = saved.name
-    name = consumer.name
-    from_start = config.get("deliver_policy", "all") == "all"
+    delivers_all = config.get("deliver_policy", "all") == "all"
+    has_nothing_to_skip = delivers_all and ack_floor < max(1, saved.first_seq)
     # a work queue has no acknowledged message, and allows no other policy
-    if saved.config.get("retention") == "workqueue" or (from_start and floor < max(1, saved.first_seq)):
-        await client.create_consumer(stream, config)
+    if saved.config.get("retention") == "workqueue" or has_nothing_to_skip:
+        await client.create_consumer(saved.name, config)
         return config
-    later = {key: value for key, value in config.items() if key != "opt_start_time"}
-    later |= {"deliver_policy": "by_start_sequence", "opt_start_seq": floor + 1}
-    ahead = (await client.create_consumer(stream, later)).num_pending
-    can_pull = not any(config.get(key) for key in ("deliver_subject", "priority_groups", "pause_until"))
-    is_plain = from_start and can_pull and config.get("replay_policy") != "original"
-    # without the consumer, an interest stream would drop its messages
-    if not is_plain or saved.config.get("retention") == "interest" or floor - saved.first_seq > _MAX_SKIPPED:
-        return later
-    await client.change(f"$JS.API.CONSUMER.DELETE.{stream}.{name}", object)
-    count = (await client.create_consumer(stream, config)).num_pending - ahead
-    await _acknowledge(client, f"{stream}.{name}", config, count)
+
+    config_with_start = {key: value for key, value in config.items() if key != "opt_start_time"}
+    config_with_start |= {"deliver_policy": "by_start_sequence", "opt_start_seq": ack_floor + 1}
+    from_ack_floor = await client.create_consumer(saved.name, config_with_start)
+    if not delivers_all or not _can_fast_forward(saved, config, ack_floor):
+        return config_with_start
+
+    # the first consumer has served only to count the messages that must stay pending
+    await client.change(f"$JS.API.CONSUMER.DELETE.{saved.name}.{consumer.name}", object)
+    from_beginning = await client.create_consumer(saved.name, config)
+    to_skip = from_beginning.num_pending - from_ack_floor.num_pending
+    await _acknowledge(client, f"{saved.name}.{consumer.name}", config, to_skip)
     return config
 
 
+def _can_fast_forward(saved: SavedStream, consumer_config: Mapping[str, Any], ack_floor: int) -> bool:
+    """Tell whether a consumer can be created again, and moved to ``ack_floor`` by acknowledging messages."""
+    can_pull = not any(consumer_config.get(key) for key in ("deliver_subject", "priority_groups", "pause_until"))
+    if not can_pull or consumer_config.get("replay_policy") == "original":
+        return False
+    if saved.config.get("retention") == "interest":
+        return False  # without the consumer, an interest stream would drop its messages
+    return ack_floor - saved.first_seq <= _MAX_SKIPPED_MESSAGES
+
+
 async def _acknowledge(client: JetStream, subject: str, config: Mapping[str, Any], count: int) -> None:
-    """Fetch and acknowledge the next messages of a pull consumer."""
-    most = min(each for each in (_BATCH, config.get("max_batch", 0), config.get("max_ack_pending", 0)) if each > 0)
+    """Fetch and acknowledge the next ``count`` messages of a pull consumer. ``subject`` is ``STREAM.CONSUMER``."""
+    limits = (_BATCH_MESSAGES, config.get("max_batch", 0), config.get("max_ack_pending", 0))
+    max_batch = min(limit for limit in limits if limit > 0)
     context = f"cannot move consumer {subject} to its position"
     async with client.inbox(context) as messages:
         while count > 0:
-            batch = min(count, most)
+            batch = min(count, max_batch)
             body = json.dumps({"batch": batch, "no_wait": True}).encode()
             await client.publish(f"$JS.API.CONSUMER.MSG.NEXT.{subject}", body, reply=messages.subject)
             for number in range(batch):
-                message = await messages.next_msg(timeout=_ANSWER)
+                message = await messages.next_msg(timeout=_RESPONSE_SECONDS)
                 if not message.reply:
                     raise RequestFailed(context)
                 if config.get("ack_policy") == "none":
@@ -133,5 +166,6 @@ async def _acknowledge(client: JetStream, subject: str, config: Mapping[str, Any
                 if number < batch - 1:
                     await client.publish(message.reply)
                 else:
-                    await client.request(message.reply, b"", seconds=_ANSWER)
+                    # wait for the last acknowledgement, so that the next batch stays within max_ack_pending
+                    await client.request(message.reply, b"", seconds=_RESPONSE_SECONDS)
             count -= batch

@@ -3,128 +3,281 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore import plan as plans
 from symphony_doctor.backup.restore.origins import AnyStream, Key, in_waves
-from symphony_doctor.backup.restore.plan import AccountStep, Action, RestorePlan, Selection, Situation, StreamStep
+from symphony_doctor.backup.restore.plan import (
+    AccountStep,
+    RestoreAction,
+    RestorePlan,
+    Selection,
+    Situation,
+    StreamStep,
+)
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 
-_REFILLS = (2, 12)
+_RELIABLE_REFILL_VERSION = (2, 12)
 """In older versions, a new mirror can refuse a key that was written with an expected revision."""
 
 
 def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
-    """Return the plan for a selection and for all that follows it. Raises ``UsageError``."""
+    """Return the plan for a selection, and for the streams that mirror or source it. Raises ``UsageError``."""
     plan = plans.make_plan(situation, selection)
-    index = situation.index
-    live = situation.streams
-    unique = {it.name: it.key for it in situation.cluster.accounts if it.name and it.name not in plan.names.values()}
-    names = {key[0]: key[0] for key in live} | {key: name for name, key in unique.items()} | dict(plan.names)
-    recreated = {each.key: live[each.key].last for each in situation.manifest.streams if _is_other(situation, each)}
-    plan = _with_mirrors(situation, selection, replace(plan, names=names, recreated=recreated, index=index))
-    changed = {each.saved.key for each in plan.streams if each.action.changes}
-    staying = (each for each in live.values() if each.last and not each.is_mirror and each.key not in changed)
-    plan = replace(plan, followers=tuple(each for each in staying if changed.intersection(index.origins(each))))
-    return replace(plan, notes=(*plan.notes, *_notes(plan)))
+    recreated = {}
+    for saved in situation.manifest.streams:
+        if _was_recreated(situation, saved):
+            recreated[saved.key] = situation.streams[saved.key].last
+    plan = replace(plan, names=_all_account_names(situation, plan), recreated=recreated, index=situation.index)
+    plan = _MirrorPlanner(situation, selection, plan).add_mirrors()
+    plan = replace(plan, followers=tuple(_sourcing_streams(situation, plan)))
+    return replace(plan, notes=(*plan.notes, *_side_effect_notes(plan)))
 
 
-def _is_other(situation: Situation, saved: SavedStream) -> bool:
+def _all_account_names(situation: Situation, plan: RestorePlan) -> dict[str, str]:
+    """Return a unique name for each account of the backup and of the cluster. The public key is the fallback."""
+    keys_by_name = {}
+    for account in situation.cluster.accounts:
+        if account.name and account.name not in plan.names.values():
+            keys_by_name[account.name] = account.key
+    names = {account_key: account_key for account_key, _ in situation.streams}
+    names.update({account_key: name for name, account_key in keys_by_name.items()})
+    names.update(plan.names)
+    return names
+
+
+def _sourcing_streams(situation: Situation, plan: RestorePlan) -> Iterator[StreamRecord]:
+    """Yield the existing streams that stay, have received messages, and have a source that the plan restores."""
+    restored = {step.saved.key for step in plan.streams if step.action.changes}
+    for stream in situation.streams.values():
+        if stream.is_mirror or stream.key in restored:
+            continue
+        if stream.last and restored.intersection(situation.index.origins(stream)):
+            yield stream
+
+
+def _was_recreated(situation: Situation, saved: SavedStream) -> bool:
     """Tell whether a stream was created again, so that its sequences are unrelated to the saved ones."""
     live = situation.streams.get(saved.key)
-    seen = situation.cluster.stream(*saved.key)
-    if live is None or plans.is_original(saved, live) or plans.is_restored(situation.history, live):
+    if live is None or plans.is_original(saved, live):
         return False
-    return not (
-        restoring(live.config) or (seen and seen.state and 0 < seen.state.first_at < saved.saved_at.timestamp())
-    )
+    if plans.is_restored(situation.history, live) or restoring(live.config):
+        return False
+    observed = situation.cluster.stream(*saved.key)
+    if observed is None or observed.state is None:
+        return True
+    has_message_from_before_backup = 0 < observed.state.first_at < saved.saved_at.timestamp()
+    return not has_message_from_before_backup
 
 
-def _with_mirrors(situation: Situation, selection: Selection, plan: RestorePlan) -> RestorePlan:
-    """Add a step for each mirror of a stream that this call restores, or that an unfinished one has restored."""
-    steps = {each.saved.key: each for each in plan.streams}
-    history = situation.history
-    cluster = situation.cluster
-    recorded = {key: msgspec.json.decode(each, type=tuple[SavedStream, bool]) for key, each in history.mirrors.items()}
-    oldest = sorted(situation.streams.values(), key=lambda each: (not each.last, each.created))
-    every: list[AnyStream] = [*oldest, *(each for each, _ in recorded.values())]
-    origins = {each.key: plan.index.origins(each)[0] for each in every if each.config.get("mirror")}
-    future = plans.with_pushed(cluster, plan.accounts)
-    refills = Origins(cluster)
-    mirrors = set[Key]()
-    # of an origin that was lost, one view is saved: it has the only copy of the changes since the backup
-    copied = {key for key, each in steps.items() if each.action is Action.REPLACE and key not in plan.recreated}
-    for wave in in_waves(origins, lambda key: [origins[key]]):
-        found = {}
-        in_step = {}
-        for key in wave:
-            origin = steps.get(origins[key])
-            own = steps.get(key)
-            live = situation.streams.get(key)
-            (saved, is_allowed) = recorded.get(key, (None, False))
-            is_open = live and not restoring(live.config)
-            is_done = live and is_open and key in history.unfinished and plans.is_restored(history, live)
-            if (own and own.action.changes and own.saved.archive) or (live and not live.is_mirror):
-                continue
-            if live and is_open and origin and origin.action.changes:
-                saved = _definition(live, origin.saved)
-                seen = cluster.stream(*key)
-                state = seen.state if seen else None
-                former = origin.existing
-                is_within = state and former and state.last_sequence <= former.last
-                is_copy = is_within and seen and refills.refill(seen) is Refill.WHOLE
-                is_allowed &= origins[key] in history.replaced_streams
-                is_allowed |= bool(is_copy or _is_view(saved) or not any(live.copies.values()))
-                in_step[key] = state and state.last_at < saved.saved_at.timestamp() and live.last <= saved.last_seq
-            elif not saved or origins[key] not in history.unfinished or is_done:
-                continue
-            elif not is_allowed and not (live and plans.is_original(saved, live)):
-                continue  # its owner has deleted it
-            if not is_allowed and selection.confirmed.isdisjoint({plan.label(key), "/".join(key), own and own.word}):
-                reason = "This mirror can have the only copy of messages. If it stays, it skips new ones"
-                found[key] = StreamStep(saved, Action.UNCONFIRMED, live, reason, word=plan.label(key))
-                continue
-            action = Action.REPLACE_EMPTY if _is_view(saved) and origins[key] in copied else Action.REPLACE
-            found[key] = StreamStep(saved, action if is_open else Action.RESTORE, live)
-            copied |= {origins[key]} if _is_view(saved) else set()
-        accounts = [AccountStep(each, Action.KEEP) for each in {key[0] for key in found}]
-        for key, step in plans.possible(situation, accounts, future, found, plan.version).items():
-            # a mirror that has nothing from after the backup continues by itself, only later
-            if not in_step.get(key) or (step.action.changes and plan.version >= _REFILLS):
-                steps[key] = step
-                mirrors.add(key)
-    return replace(plan, streams=tuple(steps.values()), mirrors=frozenset(mirrors))
+class _Rebuild(NamedTuple):
+    """A mirror that has to be created again, because its origin is restored."""
+
+    definition: SavedStream
+    is_allowed: bool
+    """it needs no further confirmation by the operator"""
+    is_optional: bool = False
+    """it has nothing from after the backup, so it also continues without a rebuild, only later"""
+
+
+class _MirrorPlanner:
+    """Plans to rebuild each mirror of a stream that this run restores, or that an unfinished run has restored."""
+
+    def __init__(self, situation: Situation, selection: Selection, plan: RestorePlan) -> None:
+        self._situation = situation
+        self._selection = selection
+        self._plan = plan
+        self._steps = {step.saved.key: step for step in plan.streams}
+        self._origins = Origins(situation.cluster)
+
+        self._recorded = dict[Key, _Rebuild]()
+        """the rebuilds that unfinished runs have recorded in the journal"""
+        for key, encoded in situation.history.mirrors.items():
+            definition, is_allowed = msgspec.json.decode(encoded, type=tuple[SavedStream, bool])
+            self._recorded[key] = _Rebuild(definition, is_allowed)
+
+        replaced = {key for key, step in self._steps.items() if step.action is RestoreAction.REPLACE}
+        self._preserved_origins = replaced - plan.recreated.keys()
+        """the origins whose changes since the backup are saved before the restore, directly or through a mirror"""
+
+    def add_mirrors(self) -> RestorePlan:
+        """Return the plan with a step for each affected mirror. A mirror of a mirror is decided after its origin."""
+        plan = self._plan
+        origin_keys = self._origins_of_mirrors()
+        future_cluster = plans.with_pushed(self._situation.cluster, plan.accounts)
+        mirrors = set[Key]()
+        for wave in in_waves(origin_keys, lambda key: [origin_keys[key]]):
+            rebuilds = {}
+            steps = {}
+            for key in wave:
+                if rebuild := self._find_rebuild(key, origin_keys[key]):
+                    rebuilds[key] = rebuild
+                    steps[key] = self._plan_rebuild(key, origin_keys[key], rebuild)
+
+            accounts = {account for account, _ in steps}
+            account_steps = [AccountStep(account, RestoreAction.KEEP) for account in accounts]
+            steps = plans.check_feasibility(self._situation, account_steps, future_cluster, steps, plan.version)
+            for key, step in steps.items():
+                can_rebuild_reliably = step.action.changes and plan.version >= _RELIABLE_REFILL_VERSION
+                if can_rebuild_reliably or not rebuilds[key].is_optional:
+                    self._steps[key] = step
+                    mirrors.add(key)
+        return replace(plan, streams=tuple(self._steps.values()), mirrors=frozenset(mirrors))
+
+    def _origins_of_mirrors(self) -> dict[Key, Key]:
+        """Return the origin of each existing or recorded mirror. The oldest mirrors that got messages come first."""
+        existing = sorted(self._situation.streams.values(), key=lambda stream: (not stream.last, stream.created))
+        recorded = [rebuild.definition for rebuild in self._recorded.values()]
+        streams: list[AnyStream] = [*existing, *recorded]
+        return {stream.key: self._plan.index.origins(stream)[0] for stream in streams if stream.config.get("mirror")}
+
+    def _find_rebuild(self, key: Key, origin_key: Key) -> _Rebuild | None:
+        """Return the rebuild that a mirror needs because of this run or an unfinished one, if any."""
+        mirror_step = self._steps.get(key)
+        is_restored_from_archive = mirror_step and mirror_step.action.changes and mirror_step.saved.archive
+        if is_restored_from_archive:
+            return None
+        live = self._situation.streams.get(key)
+        if live and not live.is_mirror:
+            return None  # another kind of stream has taken the name of a recorded mirror
+        open_mirror = self._open_stream(key)
+        origin_step = self._steps.get(origin_key)
+        if open_mirror and origin_step and origin_step.action.changes:
+            return self._new_rebuild(open_mirror, origin_step)
+        return self._unfinished_rebuild(key, origin_key)
+
+    def _open_stream(self, key: Key) -> StreamRecord | None:
+        """Return an existing stream, unless it is the closed remainder of an interrupted restore."""
+        live = self._situation.streams.get(key)
+        if live is None or restoring(live.config):
+            return None
+        return live
+
+    def _new_rebuild(self, mirror: StreamRecord, origin: StreamStep) -> _Rebuild:
+        """Return the rebuild of an existing mirror whose origin this run restores."""
+        definition = _rebuilt_definition(mirror, origin.saved)
+        recorded = self._recorded.get(mirror.key)
+        is_resumed = origin.saved.key in self._situation.history.replaced_streams
+        was_allowed_earlier = recorded is not None and recorded.is_allowed and is_resumed
+        was_never_filled = not any(mirror.copies.values())
+        is_dispensable = self._origin_has_all_messages(mirror, origin) or _is_view(definition) or was_never_filled
+        return _Rebuild(
+            definition,
+            is_allowed=was_allowed_earlier or is_dispensable,
+            is_optional=self._ends_within_backup(mirror, origin.saved),
+        )
+
+    def _origin_has_all_messages(self, mirror: StreamRecord, origin: StreamStep) -> bool:
+        """Tell whether the existing origin is known to have every message of its mirror."""
+        observed = self._situation.cluster.stream(*mirror.key)
+        if observed is None or observed.state is None or origin.existing is None:
+            return False
+        is_ahead = observed.state.last_sequence > origin.existing.last
+        return not is_ahead and self._origins.refill(observed) is Refill.WHOLE
+
+    def _ends_within_backup(self, mirror: StreamRecord, origin: SavedStream) -> bool:
+        """Tell whether a mirror is known to have no message from after the backup of its origin."""
+        observed = self._situation.cluster.stream(*mirror.key)
+        if observed is None or observed.state is None:
+            return False
+        return observed.state.last_at < origin.saved_at.timestamp() and mirror.last <= origin.last_seq
+
+    def _unfinished_rebuild(self, key: Key, origin_key: Key) -> _Rebuild | None:
+        """Return the recorded rebuild of a mirror, if an unfinished run has restored its origin but not the mirror."""
+        history = self._situation.history
+        recorded = self._recorded.get(key)
+        if recorded is None or origin_key not in history.unfinished:
+            return None
+        open_mirror = self._open_stream(key)
+        is_rebuilt = open_mirror and key in history.unfinished and plans.is_restored(history, open_mirror)
+        if is_rebuilt:
+            return None
+        live = self._situation.streams.get(key)
+        still_exists = live is not None and plans.is_original(recorded.definition, live)
+        if not recorded.is_allowed and not still_exists:
+            return None  # the doctor was not allowed to delete it, so its owner did
+        return recorded
+
+    def _plan_rebuild(self, key: Key, origin_key: Key, rebuild: _Rebuild) -> StreamStep:
+        """Return the step that rebuilds a mirror, or that requests the missing confirmation."""
+        live = self._situation.streams.get(key)
+        if not rebuild.is_allowed and not self._is_confirmed(key):
+            reason = "This mirror can have the only copy of messages. If it stays, it skips new ones"
+            return StreamStep(
+                rebuild.definition, RestoreAction.UNCONFIRMED, live, reason, confirm_with=self._plan.label(key)
+            )
+
+        # of the users' views of a lost system bucket, only the first is saved: it has the changes since the backup
+        is_view = _is_view(rebuild.definition)
+        if self._open_stream(key) is None:
+            action = RestoreAction.RESTORE
+        elif is_view and origin_key in self._preserved_origins:
+            action = RestoreAction.REPLACE_EMPTY  # replaced without saving a copy
+        else:
+            action = RestoreAction.REPLACE
+        if is_view:
+            self._preserved_origins.add(origin_key)
+        return StreamStep(rebuild.definition, action, live)
+
+    def _is_confirmed(self, key: Key) -> bool:
+        """Tell whether the operator has confirmed the replacement of a mirror, under any of its names."""
+        names = {self._plan.label(key), "/".join(key)}
+        if key in self._steps:
+            names.add(self._steps[key].confirm_with)
+        return not self._selection.confirmed.isdisjoint(names)
 
 
 def _is_view(mirror: SavedStream) -> bool:
+    """Tell whether a mirror is a user's view of a system bucket, which Symphony creates again."""
     return is_system_view(mirror.config["mirror"]["name"], mirror.config["storage"])
 
 
-def _definition(live: StreamRecord, origin: SavedStream) -> SavedStream:
+def _rebuilt_definition(mirror: StreamRecord, origin: SavedStream) -> SavedStream:
     """Return a mirror as it will be when it has copied its restored origin."""
-    last = origin.last_seq
-    durable = (each for each in live.consumers if each.is_durable)
-    consumers = tuple(SavedConsumer(each.name, each.config, min(each.acknowledged, last), 0) for each in durable)
-    counts = origin.messages, min(live.size, origin.bytes), origin.first_seq, last
-    return SavedStream(*live.key, live.config, *counts, origin.saved_at, "definition", live.created, consumers)
+    consumers = []
+    for consumer in mirror.consumers:
+        if consumer.is_durable:
+            acknowledged = min(consumer.acknowledged, origin.last_seq)
+            consumers.append(SavedConsumer(consumer.name, consumer.config, acknowledged, delivered=0))
+    return SavedStream(
+        account=mirror.account,
+        name=mirror.name,
+        config=mirror.config,
+        messages=origin.messages,
+        bytes=min(mirror.size, origin.bytes),
+        first_seq=origin.first_seq,
+        last_seq=origin.last_seq,
+        saved_at=origin.saved_at,
+        method="definition",
+        created=mirror.created,
+        consumers=tuple(consumers),
+    )
 
 
-def _notes(plan: RestorePlan) -> Iterator[str]:
-    steps = {each.saved.key: each for each in plan.streams if each.action.changes}
-    if plan.version < _REFILLS and any(key[1].startswith("KV_") for key in plan.mirrors):
+def _side_effect_notes(plan: RestorePlan) -> Iterator[str]:
+    """Yield warnings about the effects of a plan on mirrors, sources and consumers."""
+    if plan.version < _RELIABLE_REFILL_VERSION and any(name.startswith("KV_") for _, name in plan.mirrors):
         yield "Before NATS 2.12, a rebuilt mirror can stall at an updated key. --keys PATTERN rebuilds none."
-    for each in plan.followers:
-        yield f"Stream {plan.label(each.key)} keeps its position: its source can get a start and equivalent filters."
+    for follower in plan.followers:
+        label = plan.label(follower.key)
+        yield f"Stream {label} keeps its position: its source can get a start and equivalent filters."
+
+    steps = {step.saved.key: step for step in plan.streams if step.action.changes}
     for key, step in steps.items():
-        origin = steps.get(plan.index.find(key[0], step.saved.config.get("mirror") or {}))
-        if step.saved.archive and origin and origin.saved.last_seq < step.saved.last_seq:
+        saved = step.saved
+        origin_key = plan.index.find(saved.account, saved.config.get("mirror") or {})
+        is_ahead_of_origin = origin_key in steps and steps[origin_key].saved.last_seq < saved.last_seq
+        if saved.archive and is_ahead_of_origin:
             yield f"Mirror {plan.label(key)} was saved ahead of its origin, and can skip new messages."
-        own = {each.name for each in step.saved.consumers}
-        existing = step.existing.consumers if step.existing else ()
-        if lost := [each.name for each in existing if each.is_durable and each.name not in own]:
-            yield f"Stream {plan.label(key)} loses consumers that are not in the backup: {', '.join(lost)}."
+        if step.existing is None:
+            continue
+        saved_names = {consumer.name for consumer in saved.consumers}
+        durable_names = [consumer.name for consumer in step.existing.consumers if consumer.is_durable]
+        if lost_names := [name for name in durable_names if name not in saved_names]:
+            yield f"Stream {plan.label(key)} loses consumers that are not in the backup: {', '.join(lost_names)}."

@@ -14,20 +14,28 @@ from symphony_doctor.backup.restore.history import MIRROR, Recorder
 from symphony_doctor.backup.restore.origins import AnyStream, Key, in_waves
 from symphony_doctor.backup.restore.plan import RestorePlan, StreamStep
 from symphony_doctor.backup.restore.result import Result
-from symphony_doctor.backup.restore.sources import fill, last_copied, may_lag, positions, release, renamed, with_starts
+from symphony_doctor.backup.restore.sources import (
+    last_copied,
+    may_lag,
+    positions,
+    remove_starts,
+    wait_until_filled,
+    with_equivalent_filters,
+    with_starts,
+)
 from symphony_doctor.backup.restore.stream import SUBJECTS, Loaded
 from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.stream_archive import NEW_ARCHIVES
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
-from symphony_doctor.jetstream.responses import Config
+from symphony_doctor.jetstream.responses import Config, StreamInfo
 from symphony_doctor.model.action import Access
 from symphony_doctor.safety.ledger import settings_changed
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.backups import Backup
 
-_LOST = "Cannot keep the position of {} in its source: {}"
+_POSITION_ERROR = "Cannot keep the position of {} in its source: {}"
 
 
 class Following:
@@ -41,136 +49,245 @@ class Following:
         self._clients = clients
         self._recorder = recorder
         self._result = result
-        self._turn = asyncio.Lock()
+        self._update_lock = asyncio.Lock()
         self._logins = dict[str, Login]()
-        self._last = dict[Key, int]()
-        self._reached = dict[tuple[Key, int], int]()
-        self._wanted = {each.saved.key: each.saved for each in plan.streams if each.action.changes}
-        self._given: dict[Key, tuple[Config, dict[int, int]]] = {}
-        every: list[AnyStream] = [*backup.manifest.streams, *plan.followers]
-        self.sourced = frozenset(key for it in every if it.config.get("sources") for key in plan.index.origins(it))
+        self._planned = {step.saved.key: step.saved for step in plan.streams if step.action.changes}
+        self._loaded_last_seq = dict[Key, int]()
+        """the last sequence of each stream that this run has loaded"""
+        self._first_positions = dict[tuple[Key, int], int]()
+        """the origin's sequence that a source had reached before the restore, by stream and index of the source"""
+        self._opened_with: dict[Key, tuple[Config, dict[int, int]]] = {}
+        """the configuration of each opened stream, and the start sequences that were added to its sources"""
+
+        streams: list[AnyStream] = [*backup.manifest.streams, *plan.followers]
+        sourced = set[Key]()
+        for stream in streams:
+            if stream.config.get("sources"):
+                sourced.update(plan.index.origins(stream))
+        self.sourced = frozenset(sourced)
+        """the streams that are a source of another one"""
 
     def log_in(self, account: str) -> AbstractAsyncContextManager[Login]:
-        """Log in to an account, unless ``prepare`` has: it can have only one temporary key at a time."""
-        held = self._logins.get(account)
-        return nullcontext(held) if held else self._clients.log_in(Access(account, SUBJECTS))
+        """Log in to an account, or reuse the login of ``prepare``: an account can have only one temporary key."""
+        login = self._logins.get(account)
+        return nullcontext(login) if login else self._clients.log_in(Access(account, SUBJECTS))
 
     async def prepare(self) -> None:
-        """Record the mirrors, which the backup may lack, and log in to the accounts of the streams that stay."""
-        entries = []
-        recorder = self._recorder
-        for step in (each for each in self._plan.streams if each.saved.key in self._plan.mirrors):
-            saved = step.saved
-            title = f"Record the definition of mirror {self._plan.label(step.saved.key)}"
-            text = msgspec.json.encode((saved, not step.word)).decode()
-            entries.append(recorder.entry(MIRROR, title, account=saved.account, stream=saved.name, definition=text))
-        recorder.journal.append(*entries)
-        for each in self._plan.followers:
+        """Record the mirrors, and log in to the accounts of the streams that stay and source a restored stream.
+
+        If such a login fails, the origins of that stream are marked as failed, and are not restored.
+        """
+        plan = self._plan
+        self._record_mirrors()
+        for follower in plan.followers:
             try:
-                self._logins[each.account] = await self._clients.enter_async_context(self.log_in(each.account))
+                self._logins[follower.account] = await self._clients.enter_async_context(self.log_in(follower.account))
             except FAILURES as error:
-                for key in self._wanted.keys() & self._plan.index.origins(each):
-                    self._result.failed[self._plan.label(key)] = _LOST.format(self._plan.label(each.key), error)
+                reason = _POSITION_ERROR.format(plan.label(follower.key), error)
+                for origin_key in self._planned.keys() & plan.index.origins(follower):
+                    self._result.failed[plan.label(origin_key)] = reason
+
+    def _record_mirrors(self) -> None:
+        """Write the definitions of the mirrors to the journal for a later run, because the backup may lack them."""
+        entries = []
+        for step in self._plan.streams:
+            mirror = step.saved
+            if mirror.key not in self._plan.mirrors:
+                continue
+            title = f"Record the definition of mirror {self._plan.label(mirror.key)}"
+            is_allowed = not step.confirm_with
+            definition = msgspec.json.encode((mirror, is_allowed)).decode()
+            entries.append(
+                self._recorder.entry(MIRROR, title, account=mirror.account, stream=mirror.name, definition=definition)
+            )
+        self._recorder.journal.append(*entries)
 
     def rounds(self) -> Iterator[list[StreamStep]]:
-        """Yield the steps, a mirror only after its origin is restored. Each round costs a login to its accounts."""
+        """Yield the steps in rounds, a mirror only after its origin is restored.
+
+        The caller must finish a round before it takes the next. Each round costs a login to its accounts.
+        """
         plan = self._plan
-        result = self._result
-        depth = dict[Key, int]()
-        needs = {key: plan.index.origins(each) for key, each in self._wanted.items()}
-        for key in (each for wave in in_waves(needs, needs.__getitem__) for each in wave):
-            depth[key] = max((depth.get(each, 0) for each in needs[key]), default=0) + (key in plan.mirrors)
-        for level in sorted({0, *depth.values()}):
-            failed = needs.keys() - result.restored.keys()
-            held_back = {key for key in plan.mirrors if failed.intersection(needs.get(key, ()))}
-            held_back |= {key for key in needs if plan.label(key) in result.failed}
-            yield [it for it in plan.streams if depth.get(it.saved.key, 0) == level and it.saved.key not in held_back]
+        origins = {key: plan.index.origins(saved) for key, saved in self._planned.items()}
+        round_of = dict[Key, int]()
+        for wave in in_waves(origins, lambda key: origins[key]):
+            for key in wave:
+                round_of[key] = max((round_of.get(origin, 0) for origin in origins[key]), default=0)
+                if key in plan.mirrors:
+                    round_of[key] += 1
+
+        for number in sorted({0, *round_of.values()}):
+            not_restored = origins.keys() - self._result.restored.keys()
+            without_origin = {key for key in plan.mirrors if not_restored.intersection(origins.get(key, ()))}
+            failed = {key for key in origins if plan.label(key) in self._result.failed}
+            skipped = without_origin | failed
+            steps = [step for step in plan.streams if round_of.get(step.saved.key, 0) == number]
+            yield [step for step in steps if step.saved.key not in skipped]
 
     async def move_sources(self, origin: SavedStream, loaded: Loaded | None = None) -> None:
-        """Set the positions of the streams that stay: before their origin is loaded, and when it is ``loaded``."""
-        for each in (each for each in self._plan.followers if origin.key in self._plan.index.origins(each)):
+        """Keep the positions of the existing streams that source ``origin``.
+
+        Call it twice: before the origin is loaded, and afterwards with ``loaded``.
+        """
+        for follower in self._plan.followers:
+            if origin.key not in self._plan.index.origins(follower):
+                continue
             try:
-                async with self._turn, self._clients.connect(self._logins[each.account]) as client:
-                    await self._move(client, each.key, origin, loaded)
+                async with self._update_lock, self._clients.connect(self._logins[follower.account]) as client:
+                    await self._move_follower(client, follower.key, origin, loaded)
             except FAILURES as error:
-                if self._is_wanted(origin):
-                    raise RequestFailed(_LOST.format(self._plan.label(each.key), error)) from None
-                self._result.notes.append(_LOST.format(self._plan.label(each.key), error))
+                reason = _POSITION_ERROR.format(self._plan.label(follower.key), error)
+                if not self._is_rollback(origin):
+                    raise RequestFailed(reason) from None
+                # nothing may prevent a rollback
+                self._result.notes.append(reason)
 
-    def _is_wanted(self, saved: SavedStream) -> bool:
-        """Tell whether a stream is that of the plan. Nothing may keep a former one from being put back."""
-        return saved is self._wanted.get(saved.key)
+    def _is_rollback(self, saved: SavedStream) -> bool:
+        """Tell whether a stream is not that of the plan, but the copy of a replaced one, loaded after a failure."""
+        return saved is not self._planned.get(saved.key)
 
-    async def _move(self, client: JetStream, key: Key, origin: SavedStream, loaded: Loaded | None) -> None:
-        info = await client.stream(key[1])
-        last = loaded.last if loaded else origin.last_seq
+    async def _move_follower(self, client: JetStream, key: Key, origin: SavedStream, loaded: Loaded | None) -> None:
+        """Make the stream ``key`` continue at its position in a restored ``origin``, or else after the origin's end.
+
+        A source that detects a new origin (NATS 2.15) gets a start sequence before the origin is loaded. Any other
+        resumes after its last stored message. If that is wrong, it gets new filters and a start after the loading.
+        """
+        account, name = key
+        info = await client.stream(name)
+        origin_last_seq = loaded.last_seq if loaded else origin.last_seq
+        sources = info.config.get("sources") or []  # changes to this list also change ``info.config``
+        is_new_server = version_numbers(info.version) >= NEW_ARCHIVES
+        is_rollback = self._is_rollback(origin)
+        has_unrelated_sequences = not is_rollback and self._plan.recreated.get(origin.key)
+        # before NATS 2.12, a source that has met the rejected stream goes back to its end (trySetupSourceConsumer)
+        may_have_moved_back = is_rollback and self._plan.version < (2, 12)
+        reported_positions = await positions(client, info)
+        last_messages = await last_copied(client, info.name, sources)
+
         starts = {}
-        sources = info.config.get("sources") or []
-        is_new = version_numbers(info.version) >= NEW_ARCHIVES
-        known = await positions(client, info)
-        for at, (stored, is_dated) in enumerate(await last_copied(client, info.name, sources)):
-            if self._plan.index.find(key[0], sources[at]) != origin.key or sources[at].get("consumer"):
+        for index, (stored_seq, has_creation_time) in enumerate(last_messages):
+            source = sources[index]
+            if self._plan.index.find(account, source) != origin.key or source.get("consumer"):
                 continue
-            # a queue can have finished later jobs than those that it stores
-            is_last = info.config["retention"] == "limits" or may_lag(info, at)
-            reached = self._reached.setdefault((key, at), known[at] or stored * is_last)
-            is_within = 0 < reached <= last and not (self._is_wanted(origin) and self._plan.recreated.get(origin.key))
-            notices = is_new and (is_dated or not stored)
-            # before NATS 2.12, a source that has met the rejected stream goes back to its end (trySetupSourceConsumer)
-            may_repeat = self._plan.version < (2, 12) and not self._is_wanted(origin) and stored <= reached
-            if loaded and not notices and (may_repeat or not (is_within and stored <= last)):
-                sources[at] = renamed(sources[at], loaded.at)
-            elif loaded or not notices:
+            current_position = _estimate_position(info, index, reported_positions[index], stored_seq)
+            position = self._first_positions.setdefault((key, index), current_position)
+            is_position_valid = 0 < position <= origin_last_seq and not has_unrelated_sequences
+            start = position + 1 if is_position_valid else origin_last_seq + 1
+
+            detects_new_origin = is_new_server and (has_creation_time or not stored_seq)
+            if detects_new_origin:
+                if not loaded:
+                    starts[index] = start
                 continue
-            starts[at] = 1 + (reached if is_within else last)
+            may_repeat = may_have_moved_back and stored_seq <= position
+            resumes_correctly = is_position_valid and stored_seq <= origin_last_seq and not may_repeat
+            if loaded and not resumes_correctly:
+                sources[index] = with_equivalent_filters(source, loaded.loaded_at)
+                starts[index] = start
+
         if starts:
             await client.update_stream(with_starts(info.config, starts))
             if loaded:
-                await release(client, info.config, starts, is_new=is_new)
+                await remove_starts(client, info.config, starts, is_new_server=is_new_server)
 
-    async def opening(self, client: JetStream, loaded: Loaded) -> Config:
-        """Return the configuration that opens a loaded stream; for a new mirror, when it has its origin's messages."""
+    async def before_opening(self, client: JetStream, loaded: Loaded) -> Config:
+        """Prepare a loaded stream and its followers, and return the configuration that opens it to clients."""
         saved = loaded.saved
-        origins = self._plan.index.origins(loaded.saved)
-        starts = {}
-        self._last[saved.key], sources = loaded.last, [*(loaded.config.get("sources") or ())]
-        is_new = saved.method == "definition" and self._is_wanted(saved)
-        if is_new and (saved.key in self._plan.mirrors or origins[0] in self._last):
-            self._last[saved.key] = self._last.get(origins[0], saved.last_seq)
-            is_whole = origins[0][1].startswith("KV_") and saved.config["mirror"].keys() <= {"name", "external"}
-            await fill(client, saved.name, self._last[saved.key], saved.messages * is_whole)
-        await self.move_sources(saved, replace(loaded, last=self._last[saved.key]))
-        for at, (stored, is_dated) in enumerate(await last_copied(client, saved.name, sources) if sources else ()):
-            origin = origins[at]
-            reached = max((stored, *saved.positions[at : at + 1]))
-            if sources[at].get("consumer") or (origin in self._plan.recreated and origin not in self._last):
-                continue
-            if not reached:
-                sources[at] = self._by_time(saved, sources[at])
-                continue
-            reached = min(reached, self._last.get(origin, reached))
-            is_wrong = stored > reached or (0 < stored < reached and saved.config["retention"] != "limits")
-            if is_wrong and not (is_dated and origin in self._last):
-                sources[at] = renamed(sources[at], loaded.at)
-            if is_wrong or is_dated or not stored:
-                starts[at] = reached + 1
-        self._given[saved.key] = loaded.config | ({"sources": sources} if sources else {}), starts
-        return with_starts(*self._given[saved.key])
+        self._loaded_last_seq[saved.key] = loaded.last_seq
+        if saved.method == "definition" and not self._is_rollback(saved):
+            await self._wait_for_mirror(client, saved)
+        await self.move_sources(saved, replace(loaded, last_seq=self._loaded_last_seq[saved.key]))
 
-    def _by_time(self, saved: SavedStream, source: Config) -> Config:
+        config = dict(loaded.config)
+        starts: dict[int, int] = {}
+        if config.get("sources"):
+            config["sources"], starts = await self._resume_sources(client, loaded)
+        self._opened_with[saved.key] = (config, starts)
+        return with_starts(config, starts)
+
+    async def _wait_for_mirror(self, client: JetStream, mirror: SavedStream) -> None:
+        """Wait until a newly created mirror has copied its origin, if that origin was restored."""
+        origin_key = self._plan.index.origins(mirror)[0]
+        is_origin_restored = mirror.key in self._plan.mirrors or origin_key in self._loaded_last_seq
+        if not is_origin_restored:
+            return
+        last_seq = self._loaded_last_seq.get(origin_key, mirror.last_seq)
+        self._loaded_last_seq[mirror.key] = last_seq
+        _, origin_name = origin_key
+        copies_whole_bucket = origin_name.startswith("KV_") and mirror.config["mirror"].keys() <= {"name", "external"}
+        min_messages = mirror.messages if copies_whole_bucket else 0
+        await wait_until_filled(client, mirror.name, last_seq, min_messages)
+
+    async def _resume_sources(self, client: JetStream, loaded: Loaded) -> tuple[list[Config], dict[int, int]]:
+        """Return the sources with which a restored stream continues at its saved positions.
+
+        Also returns a start sequence, by index, for each source that cannot resume after its last stored message.
+        """
+        saved = loaded.saved
+        origin_keys = self._plan.index.origins(saved)
+        sources = list(loaded.config["sources"])
+        last_messages = await last_copied(client, saved.name, sources)
+        starts = {}
+        for index, (stored_seq, has_creation_time) in enumerate(last_messages):
+            origin_key = origin_keys[index]
+            is_origin_restored = origin_key in self._loaded_last_seq
+            has_unrelated_sequences = origin_key in self._plan.recreated and not is_origin_restored
+            if sources[index].get("consumer") or has_unrelated_sequences:
+                continue
+            saved_position = saved.positions[index] if index < len(saved.positions) else 0
+            position = max(stored_seq, saved_position)
+            if not position:
+                sources[index] = self._start_by_time(saved, sources[index])
+                continue
+            if is_origin_restored:
+                position = min(position, self._loaded_last_seq[origin_key])
+
+            would_skip = stored_seq > position
+            would_repeat_jobs = 0 < stored_seq < position and saved.config["retention"] != "limits"
+            resumes_wrongly = would_skip or would_repeat_jobs
+            detects_new_origin = has_creation_time and is_origin_restored
+            if resumes_wrongly and not detects_new_origin:
+                sources[index] = with_equivalent_filters(sources[index], loaded.loaded_at)
+            can_use_stored_message = stored_seq and not has_creation_time and not resumes_wrongly
+            if not can_use_stored_message:
+                starts[index] = position + 1
+        return sources, starts
+
+    def _start_by_time(self, saved: SavedStream, source: Config) -> Config:
         """Let a source without a known position start after the stream's last message, as servers before 2.15 do."""
-        backup = self._backup
-        if saved.first_seq <= 1 or "opt_start_seq" in source or not saved.meta or not self._is_wanted(saved):
+        has_dropped_messages = saved.first_seq > 1
+        if not has_dropped_messages or "opt_start_seq" in source:
+            return source
+        if not saved.meta or self._is_rollback(saved):
             return source
         note = f"the backup has no position for source {source['name']}. It continues by time, and can skip a backlog"
         self._result.notes.append(f"Stream {self._plan.label(saved.key)}: {note}.")
-        return {**source, "opt_start_time": json.loads(backup.read(saved.meta))["state"].get("last_ts")}
+        state = json.loads(self._backup.read(saved.meta))["state"]
+        return {**source, "opt_start_time": state.get("last_ts")}
 
-    async def opened(self, client: JetStream, loaded: Loaded) -> list[str]:
-        """Finish a stream that was opened, and return notes on it."""
-        config, starts = self._given[loaded.saved.key]
-        now = with_starts(config, starts)
+    async def after_opening(self, client: JetStream, loaded: Loaded) -> list[str]:
+        """Try to remove the start sequences from an opened stream. Return a note for each source that stays changed."""
+        config, starts = self._opened_with[loaded.saved.key]
+        if not starts:
+            return []
+        final_config = with_starts(config, starts)
         with suppress(RequestFailed):
-            now = await release(client, config, starts, is_new=self._plan.version >= NEW_ARCHIVES) if starts else now
-        changes = (settings_changed(loaded.config["sources"][at], now["sources"][at]) for at in starts)
-        return [f"a source keeps its position through {', '.join(each)}" for each in changes if each]
+            final_config = await remove_starts(client, config, starts, is_new_server=self._plan.version >= NEW_ARCHIVES)
+        notes = []
+        for index in starts:
+            settings = settings_changed(loaded.config["sources"][index], final_config["sources"][index])
+            if settings:
+                notes.append(f"a source keeps its position through {', '.join(settings)}")
+        return notes
+
+
+def _estimate_position(info: StreamInfo, index: int, reported_seq: int, stored_seq: int) -> int:
+    """Return the origin's sequence that the source with this index has reached; 0 if unknown.
+
+    Without a ``reported_seq``, it is ``stored_seq``: that of the last message from this source that the stream stores.
+    """
+    if reported_seq:
+        return reported_seq
+    # a queue can have finished later jobs than those that it stores
+    is_stored_seq_usable = info.config["retention"] == "limits" or may_lag(info, index)
+    return stored_seq if is_stored_seq_usable else 0

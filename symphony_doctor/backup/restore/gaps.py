@@ -1,4 +1,4 @@
-"""The data that a restore would leave missing: what existing streams have lost, and what only other backups have."""
+"""The data that a restore would leave missing: messages lost from existing streams, and copies in other backups."""
 
 from __future__ import annotations
 
@@ -6,71 +6,146 @@ import json
 import time
 from contextlib import suppress
 from datetime import datetime
+from typing import Literal
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.plan import Action, OtherCopy, RestorePlan, Selection, Situation, is_saved_cluster
+from symphony_doctor.backup.restore.origins import Key
+from symphony_doctor.backup.restore.plan import (
+    OtherCopy,
+    RestoreAction,
+    RestorePlan,
+    Selection,
+    Situation,
+    is_saved_cluster,
+)
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
 
 
 def lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bool | None:
-    """Tell whether a stream has lost saved messages, other than by its retention; ``None`` if counts cannot tell."""
-    config = live.config
-    added = max(0, live.last - saved.last_seq)
-    history = live.config.get("max_msgs_per_subject", 0)
-    left = max(0, min(live.messages, saved.last_seq + 1 - live.first))
-    gone = max(saved.messages - left, live.first > saved.first_seq)
+    """Tell whether a stream has lost saved messages, other than by its retention.
+
+    Compares only counts and sequences. Returns ``None`` if they neither prove nor rule out a loss.
+    """
     if not saved.messages or not saved.meta or _has_expired(backup, saved, "last_ts"):
         return False
-    if config.get("retention", "limits") != "limits":
-        done = {(each.name, each.created[:19]): each.deliveries - each.pending for each in saved.consumers}
-        taken = sum(each.counts[1] - done.get((each.name, each.created[:19]), 0) for each in live.consumers)
-        is_certain = bool(live.consumers and saved.fingerprint)
-        if gone <= max(0, taken):
+    added = max(0, live.last - saved.last_seq)
+    # of the saved messages, at most ``remaining`` still exist, and at least ``removed`` do not
+    remaining = max(0, min(live.messages, saved.last_seq + 1 - live.first))
+    removed = max(0, saved.messages - remaining)
+    if live.first > saved.first_seq:
+        removed = max(1, removed)
+
+    if live.config.get("retention", "limits") != "limits":
+        if removed <= _consumed_since_backup(saved, live):
             return False
+        is_loss = bool(live.consumers and saved.fingerprint)
     elif live.messages >= saved.messages + added:
-        # a bucket deletes a key by adding a message, which with a history of 1 displaces another
-        return None if added and saved.is_bucket and history != 1 else False
+        # a bucket deletes a key by adding a message, which only with a history of 1 displaces another
+        can_hide_deletions = saved.is_bucket and live.config.get("max_msgs_per_subject", 0) != 1
+        return None if added and can_hide_deletions else False
     else:
-        can_roll_up = config.get("allow_rollup_hdrs") and history != 1
-        displaced = added if history > 0 and live.messages >= saved.messages else 0
-        is_certain = gone > displaced and not (can_roll_up and added and live.messages)
-    if 0 < config.get("max_msgs", 0) <= live.messages or 0 < config.get("max_bytes", 0) <= 2 * live.size:
-        is_certain = is_certain and not added
-    can_expire = config.get("allow_msg_ttl") or (left and _has_expired(backup, saved, "first_ts"))
-    return (is_certain and not can_expire) or None
+        is_loss = not _may_be_overwritten(saved, live, added=added, removed=removed)
+
+    may_be_discarded = _is_near_limit(live) and added
+    may_have_expired = live.config.get("allow_msg_ttl") or (remaining and _has_expired(backup, saved, "first_ts"))
+    if may_be_discarded or may_have_expired:
+        return None
+    return True if is_loss else None
 
 
-def _has_expired(backup: Backup, saved: SavedStream, which: str) -> bool:
-    """Tell whether the first or the last saved message is beyond ``max_age``."""
+def _consumed_since_backup(saved: SavedStream, live: StreamRecord) -> int:
+    """Return how many messages the consumers of a stream can have acknowledged since it was saved."""
+    # the time of creation, cut to whole seconds, distinguishes a consumer from a later one of its name
+    acknowledged_before = {}
+    for saved_consumer in saved.consumers:
+        identity = (saved_consumer.name, saved_consumer.created[:19])
+        acknowledged_before[identity] = saved_consumer.deliveries - saved_consumer.pending
+    consumed = 0
+    for consumer in live.consumers:
+        _, deliveries = consumer.counts
+        consumed += deliveries - acknowledged_before.get((consumer.name, consumer.created[:19]), 0)
+    return max(0, consumed)
+
+
+def _may_be_overwritten(saved: SavedStream, live: StreamRecord, *, added: int, removed: int) -> bool:
+    """Tell whether the ``added`` messages can explain the ``removed`` ones, by a limit per subject or by a rollup."""
+    max_per_subject = live.config.get("max_msgs_per_subject", 0)
+    can_displace = max_per_subject > 0 and live.messages >= saved.messages
+    displaced = added if can_displace else 0
+    if removed <= displaced:
+        return True
+    can_roll_up = live.config.get("allow_rollup_hdrs") and max_per_subject != 1
+    return bool(can_roll_up and added and live.messages)
+
+
+def _is_near_limit(stream: StreamRecord) -> bool:
+    """Tell whether a stream has reached its ``max_msgs``, or half of its ``max_bytes``."""
+    max_messages: int = stream.config.get("max_msgs", 0)
+    max_bytes: int = stream.config.get("max_bytes", 0)
+    return 0 < max_messages <= stream.messages or 0 < max_bytes <= 2 * stream.size
+
+
+def _has_expired(backup: Backup, saved: SavedStream, time_field: Literal["first_ts", "last_ts"]) -> bool:
+    """Tell whether the first or the last saved message is older than ``max_age``; false if its time is unreadable."""
+    if not saved.meta:
+        return False
     with suppress(BadBackupError, ValueError, LookupError, TypeError):
-        if saved.meta and (age := float(saved.config.get("max_age", 0)) / 1e9):
-            stored = datetime.fromisoformat(json.loads(backup.read(saved.meta))["state"][which])
-            return stored.timestamp() + age <= time.time()
+        max_age_seconds = float(saved.config.get("max_age", 0)) / 1e9
+        if max_age_seconds:
+            state = json.loads(backup.read(saved.meta))["state"]
+            stored_at = datetime.fromisoformat(state[time_field])
+            return stored_at.timestamp() + max_age_seconds <= time.time()
     return False
 
 
 def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, selection: Selection) -> RestorePlan:
-    """Add a newer and a fuller copy of each selected stream, if other backups have one that the cluster lacks."""
-    steps = {each.saved.key: each for each in plan.streams}
-    is_in_use = selection.streams or is_saved_cluster(situation)
-    accounts = {each.key for each in plan.accounts}
-    found = dict[object, OtherCopy]()
+    """Return the plan with the copies of selected streams in other backups that have data which would stay missing.
+
+    Each stream gets at most two: one from a newer backup, and a fuller one from an older backup.
+    """
+    steps = {step.saved.key: step for step in plan.streams}
+    accounts = {step.key for step in plan.accounts}
+    # new nodes are to be as the backup found the old ones, without the streams that were deleted before
+    needs_older_data = bool(selection.streams) or is_saved_cluster(situation)
+
+    def is_better(copy: SavedStream, *, is_newer: bool) -> bool:
+        """Tell whether a stream of another backup is selected, and has data that the chosen backup lacks."""
+        step = steps.get(copy.key)
+        if step is None:
+            is_account_selected = not selection.accounts or copy.account in accounts
+            return is_account_selected and not selection.streams
+        if copy.key in plan.mirrors:
+            return False
+        if is_newer:
+            return copy.last_seq > 0 and copy.last_seq != step.saved.last_seq
+        return is_fuller(copy, step.saved)
+
+    copies = dict[tuple[Key, bool], OtherCopy]()
     for other in other_backups(backup):
         is_newer = other.manifest.started_at > backup.manifest.started_at
-        for copy in (each for each in other.manifest.streams if each.files and (each.key, is_newer) not in found):
+        for copy in other.manifest.streams:
+            is_candidate = copy.files and (copy.key, is_newer) not in copies
+            if not is_candidate or not is_better(copy, is_newer=is_newer):
+                continue
             step = steps.get(copy.key)
-            live = situation.streams.get(copy.key)
-            if step is None or copy.key in plan.mirrors:
-                is_better = not (step or selection.streams) and (not selection.accounts or copy.account in accounts)
-            else:
-                is_better = 0 < copy.last_seq != step.saved.last_seq if is_newer else is_fuller(copy, step.saved)
-            is_lost = is_better and (not live or live.last < copy.last_seq or lacks_messages(other, copy, live))
-            if is_lost is not False or (is_better and step and step.action is not Action.KEEP):
-                # new nodes are to be as the backup found the old ones, without the streams that were deleted before
-                is_due = is_in_use and not (step and step.action.changes and step.saved.messages)
-                is_due = backup.is_default if is_newer else is_due
-                found[copy.key, is_newer] = OtherCopy(other.folder, copy, is_newer, bool(is_lost and is_due))
-    return replace(plan, others=tuple(found.values()))
+            is_lost = _cluster_lacks(other, copy, situation)
+            is_kept = step is None or step.action is RestoreAction.KEEP
+            if is_lost is False and is_kept:
+                continue
+            gets_messages = step is not None and step.action.changes and step.saved.messages
+            needs_older_copy = needs_older_data and not gets_messages
+            # a newer copy is needed only if the operator has not chosen the backup
+            is_needed = backup.is_default if is_newer else needs_older_copy
+            copies[copy.key, is_newer] = OtherCopy(other.folder, copy, is_newer, is_missing=bool(is_lost and is_needed))
+    return replace(plan, other_copies=tuple(copies.values()))
+
+
+def _cluster_lacks(backup: Backup, saved: SavedStream, situation: Situation) -> bool | None:
+    """Tell whether the cluster lacks a saved stream or some of its messages; ``None`` if that is unknown."""
+    live = situation.streams.get(saved.key)
+    if live is None or live.last < saved.last_seq:
+        return True
+    return lacks_messages(backup, saved, live)

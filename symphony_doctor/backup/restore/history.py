@@ -1,4 +1,4 @@
-"""The entries of restores in the journal, by which a second call knows what the first one has done."""
+"""The entries of restores in the journal, from which a later run continues an interrupted one."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NODE: Final = "backup.restore-node"
 class History(Struct, frozen=True):
     """Earlier restores of one backup.
 
-    ``streams`` has the server's time at which each stream was complete. ``unfinished`` are those of calls that were
+    ``streams`` has the server's time at which each stream was complete. ``unfinished`` are those of runs that were
     interrupted or failed. ``begun`` are those whose names were free when their upload began, which has not ended.
     ``replaced_streams`` has the folder with the copy of each stream whose replacement, by any backup, has not ended.
     """
@@ -34,59 +34,95 @@ class History(Struct, frozen=True):
     begun: frozenset[Key] = frozenset()
     replaced_streams: Mapping[Key, str] = {}
     mirrors: Mapping[Key, str] = {}
-    """the definitions of the mirrors that unfinished calls had to rebuild, and whether they were allowed to"""
+    """the definitions of the mirrors that unfinished runs had to rebuild, and whether they were allowed to"""
 
     @classmethod
-    def read(cls, entries: Iterable[Entry], backup: str) -> History:  # noqa: C901 - one branch for each action
-        """Collect what the entries of a journal report as done."""
-        streams: dict[Key, str] = {}
-        unfinished: set[Key] = set()
-        accounts: set[str] = set()
-        begun: set[Key] = set()
-        replaced_streams: dict[Key, str] = {}
-        mirrors: dict[Key, str] = {}
+    def read(cls, entries: Iterable[Entry], backup: str) -> History:
+        """Return the progress that the entries of a journal record for the backup with this id."""
+        reader = _HistoryReader()
         for entry in entries:
-            values = entry.parameters
-            if entry.action == REPLACED and "folder" in values:
-                key = values["account"], values["stream"]
-                if entry.phase == journals.PLANNED:
-                    replaced_streams[key] = values["folder"]
-                elif replaced_streams.get(key) == values["folder"]:
-                    del replaced_streams[key]
-            if entry.action == STREAM:
-                (begun.add if entry.phase == journals.PLANNED else begun.discard)((values["account"], values["stream"]))
-                # the stream of that name is no longer the one that was restored
-                streams.pop((values["account"], values["stream"]), None)
-            if values.get("backup") != backup or entry.phase != journals.DONE:
-                continue
-            if entry.action == STREAM:
-                key = values["account"], values["stream"]
-                streams[key] = values["complete"]
-                unfinished.add(key)
-            elif entry.action == MIRROR:
-                mirrors[key := (values["account"], values["stream"])] = values["definition"]
-                unfinished.discard(key)
-            elif entry.action == ACCOUNT:
-                accounts.add(values["account"])
-            elif entry.action == RESTORE:
-                unfinished = set()
-                mirrors = {}
-        return cls(streams, frozenset(unfinished), frozenset(accounts), frozenset(begun), replaced_streams, mirrors)
+            reader.track_replacement(entry)
+            reader.track_upload(entry)
+            if entry.parameters.get("backup") == backup and entry.phase == journals.DONE:
+                reader.add_completed_step(entry)
+        return cls(
+            streams=reader.streams,
+            unfinished=frozenset(reader.unfinished),
+            accounts=frozenset(reader.accounts),
+            begun=frozenset(reader.begun),
+            replaced_streams=reader.replaced_streams,
+            mirrors=reader.mirrors,
+        )
+
+
+class _HistoryReader(Struct):
+    """The fields of a ``History`` while the journal is read, from its oldest entry to its newest."""
+
+    streams: dict[Key, str] = {}
+    unfinished: set[Key] = set()
+    accounts: set[str] = set()
+    begun: set[Key] = set()
+    replaced_streams: dict[Key, str] = {}
+    mirrors: dict[Key, str] = {}
+
+    def track_replacement(self, entry: Entry) -> None:
+        """Remember the folder with the copy of a replaced stream, until an entry ends that replacement."""
+        if entry.action != REPLACED or "folder" not in entry.parameters:
+            return
+        key = _stream_key(entry)
+        folder = entry.parameters["folder"]
+        if entry.phase == journals.PLANNED:
+            self.replaced_streams[key] = folder
+        elif self.replaced_streams.get(key) == folder:
+            del self.replaced_streams[key]
+
+    def track_upload(self, entry: Entry) -> None:
+        """Note the start or the end of a stream's upload, from any backup."""
+        if entry.action != STREAM:
+            return
+        key = _stream_key(entry)
+        if entry.phase == journals.PLANNED:
+            self.begun.add(key)
+        else:
+            self.begun.discard(key)
+        # the stream of that name is no longer the one that was restored before
+        self.streams.pop(key, None)
+
+    def add_completed_step(self, entry: Entry) -> None:
+        """Note a completed step of this backup's restore. A stream counts as unfinished until a whole run succeeds."""
+        if entry.action == STREAM:
+            key = _stream_key(entry)
+            self.streams[key] = entry.parameters["complete"]
+            self.unfinished.add(key)
+        elif entry.action == MIRROR:
+            key = _stream_key(entry)
+            self.mirrors[key] = entry.parameters["definition"]
+            self.unfinished.discard(key)
+        elif entry.action == ACCOUNT:
+            self.accounts.add(entry.parameters["account"])
+        elif entry.action == RESTORE:
+            self.unfinished.clear()
+            self.mirrors.clear()
+
+
+def _stream_key(entry: Entry) -> Key:
+    return entry.parameters["account"], entry.parameters["stream"]
 
 
 class Recorder:
-    """Writer of the entries of one call."""
+    """Writer of the journal entries of one run of a restore."""
 
     def __init__(self, journal: Journal, backup: str) -> None:
         self.journal = journal
-        self.plan = secrets.token_hex(3)
+        self.plan_id = secrets.token_hex(3)
         self._backup = backup
-        self._numbers: dict[tuple[str, str], int] = {}
+        self._step_numbers: dict[tuple[str, str], int] = {}
 
     def entry(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> Entry:
-        """Return an entry. Those with the same action and title belong to one step."""
-        step = f"{self.plan}-{self._numbers.setdefault((action, title), len(self._numbers) + 1)}"
-        return self.journal.step(step, action, title, backup=self._backup, **values).entry(phase, words)
+        """Return an entry without writing it. Entries with the same action and title belong to one step."""
+        number = self._step_numbers.setdefault((action, title), len(self._step_numbers) + 1)
+        step = self.journal.step(f"{self.plan_id}-{number}", action, title, backup=self._backup, **values)
+        return step.entry(phase, words)
 
     def write(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> None:
         """Append one entry. Raises ``JournalError``."""

@@ -30,7 +30,7 @@ _MAKE_DIRECTORIES: Final = (
 
 
 class State(StrEnum):
-    """What the target has at the path of a file."""
+    """The state of a file in the target directory, compared with the saved file."""
 
     ABSENT = "absent"
     SAME = "same"
@@ -64,20 +64,19 @@ class FileStep(Struct, frozen=True):
 def saved_node(backup: Backup, name: str) -> SavedNode:
     """Return a node whose files are in the backup. Raises ``UsageError`` or ``InputError``."""
     nodes = backup.manifest.nodes
-    node = next((each for each in nodes if each.name == name), None)
-    if node is None:
-        raise UsageError(
-            f"the backup has no node {name}. Its nodes: {', '.join(each.name for each in nodes) or 'none'}"
-        )
-    if not node.files:
-        others = ", ".join(each.name for each in nodes if each.files)
+    matches = [node for node in nodes if node.name == name]
+    if not matches:
+        names = ", ".join(node.name for node in nodes) or "none"
+        raise UsageError(f"the backup has no node {name}. Its nodes: {names}")
+    if not matches[0].files:
+        others = ", ".join(node.name for node in nodes if node.files)
         advice = f". Restore {others}, then add {name} with {doctor_command('join')}" if others else ""
         raise InputError(f"the backup has no files of {name}{advice}")
-    return node
+    return matches[0]
 
 
 def target_path(node: SavedNode, origin: str) -> str:
-    """Return the path of a file relative to the target directory. It has no ``..``, whatever the manifest says."""
+    """Return the path of a file relative to the target directory. It has no ``..``, whatever the manifest has."""
     if "\0" in origin + node.directory:
         raise BadBackupError(f"the backup has an invalid path for {node.name}")
     directory = PurePosixPath(posixpath.normpath(posixpath.join("/", node.directory)))
@@ -88,42 +87,62 @@ def target_path(node: SavedNode, origin: str) -> str:
 
 
 async def plan_files(backup: Backup, node: SavedNode, secrets: Mapping[str, bytes], shell: NodeShell) -> list[FileStep]:
-    """Compare the saved files of a node with the target. Raises ``NodeFailed``."""
+    """Compare the saved files of a node with the target. ``secrets`` has their content. Raises ``NodeFailed``."""
     steps = {}
     for file in node.files:
         path = target_path(node, file.origin)
         content = secrets[file.member]
         if file.role in {"nats.config", "symphony.config"} and path.startswith(f"{OUTSIDE}/"):
             path = file.role  # a container has them from a mount
-        steps[path] = FileStep(path, file.origin, _state(await shell.read(shell.path(path)), content), content)
-    # nats.config preloads the first JWT of the system account, which lacks the signing keys of later credentials
-    system = next((each for each in backup.manifest.accounts if each.id == backup.manifest.system_account), None)
-    resolver = split_location(node.resolver_directory)[1]
-    if system is not None and system.jwt is not None and resolver:
-        origin = f"{resolver}/{system.id}.jwt"
-        content = backup.read(system.jwt).strip()
-        held = await shell.read(shell.path(path := target_path(node, origin)))
-        state = _state(held, content)
-        steps[path] = FileStep(path, origin, State.NEWER if held and _is_newer(held, content) else state, content)
+        existing = await shell.read(shell.path(path))
+        steps[path] = FileStep(path, file.origin, _compare_content(existing, content), content)
+    if jwt_step := await _plan_system_jwt(backup, node, shell):
+        steps[jwt_step.path] = jwt_step
     return list(steps.values())
 
 
-def _state(held: bytes | None, content: bytes) -> State:
-    return State.ABSENT if held is None else State.SAME if held == content else State.DIFFERENT
+async def _plan_system_jwt(backup: Backup, node: SavedNode, shell: NodeShell) -> FileStep | None:
+    """Plan to write the system account's JWT to the resolver's directory; ``None`` if either is not in the backup.
+
+    nats.config preloads the first JWT of the system account, which lacks the signing keys of later credentials.
+    """
+    matches = [account for account in backup.manifest.accounts if account.id == backup.manifest.system_account]
+    _, resolver_directory = split_location(node.resolver_directory)
+    if not matches or not resolver_directory:
+        return None
+    system = matches[0]
+    if system.jwt is None:
+        return None
+    origin = f"{resolver_directory}/{system.id}.jwt"
+    content = backup.read(system.jwt).strip()
+    path = target_path(node, origin)
+    existing = await shell.read(shell.path(path))
+    if existing and _is_newer_jwt(existing, content):
+        return FileStep(path, origin, State.NEWER, content)
+    return FileStep(path, origin, _compare_content(existing, content), content)
 
 
-def _is_newer(held: bytes, saved: bytes) -> bool:
+def _compare_content(existing: bytes | None, saved: bytes) -> State:
+    if existing is None:
+        return State.ABSENT
+    return State.SAME if existing == saved else State.DIFFERENT
+
+
+def _is_newer_jwt(existing: bytes, saved: bytes) -> bool:
     try:
-        return issued_at(decode(held)) > issued_at(decode(saved))
+        return issued_at(decode(existing)) > issued_at(decode(saved))
     except JwtError:
         return False
 
 
 async def write_files(steps: Sequence[FileStep], shell: NodeShell, suffix: str) -> None:
     """Write the files that are absent or different. A replaced file is kept with the suffix. Raises ``NodeFailed``."""
-    wanted = [each for each in steps if each.changes]
-    folders = sorted({str(parent) for each in wanted for parent in PurePosixPath(each.path).parents} - {"."})
-    await shell.run(_MAKE_DIRECTORIES, shell.directory, *folders, what=f"create {shell.directory}")
-    for each in wanted:
-        path = shell.path(each.path)
-        await shell.write(path, each.content, path + suffix)
+    to_write = [step for step in steps if step.changes]
+    folders: set[str] = set()
+    for step in to_write:
+        folders.update(str(parent) for parent in PurePosixPath(step.path).parents)
+    folders.discard(".")
+    await shell.run(_MAKE_DIRECTORIES, shell.directory, *sorted(folders), what=f"create {shell.directory}")
+    for step in to_write:
+        path = shell.path(step.path)
+        await shell.write(path, step.content, path + suffix)

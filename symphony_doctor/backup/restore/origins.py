@@ -24,35 +24,51 @@ class OriginIndex(Struct, frozen=True):
     imports: Mapping[str, Sequence[Mapping[str, Any]]] = {}
 
     def find(self, account: str, origin: Mapping[str, Any]) -> Key:
-        """Return the stream that a ``mirror`` or an entry of ``sources`` means; without an account if it is remote."""
+        """Return the stream to which a ``mirror`` or an entry of ``sources`` in an account refers.
+
+        The returned account is empty if no import leads to the stream, as for one in another JetStream domain.
+        """
         name = origin.get("name", "")
-        api = (origin.get("external") or {}).get("api", "").rstrip(".")
-        if api in {"", "$JS.API"}:
+        external = origin.get("external") or {}
+        api_prefix = external.get("api", "").rstrip(".")
+        if api_prefix in {"", "$JS.API"}:
             return account, name
-        for each in self.imports.get(account, ()):
-            pattern = re.sub(r"\$\d+", "*", each.get("local_subject") or each.get("subject", ""))
-            tokens = zip(pattern.split("."), f"{api}.CONSUMER.CREATE.{name}".split("."), strict=False)
-            if each.get("type") == "service" and all(one in {"*", ">", other} for one, other in tokens):
-                return each.get("account", ""), name
+        for account_import in self.imports.get(account, ()):
+            if _imports_service(account_import, f"{api_prefix}.CONSUMER.CREATE.{name}"):
+                return account_import.get("account", ""), name
         return "", name
 
     def origins(self, stream: AnyStream) -> list[Key]:
         """Return the origins of a stream, in the order of its sources."""
-        return [self.find(stream.account, each) for each in upstreams(stream.config)]
+        return [self.find(stream.account, origin) for origin in upstreams(stream.config)]
+
+
+def _imports_service(account_import: Mapping[str, Any], subject: str) -> bool:
+    """Tell whether an import is a service that matches ``subject``, as far as the shorter of both has tokens."""
+    local_subject = account_import.get("local_subject") or account_import.get("subject", "")
+    pattern = re.sub(r"\$\d+", "*", local_subject)  # $1 refers to a wildcard of the exported subject
+    if account_import.get("type") != "service":
+        return False
+    token_pairs = zip(pattern.split("."), subject.split("."), strict=False)
+    return all(pattern_token in {"*", ">", token} for pattern_token, token in token_pairs)
 
 
 def upstreams(config: Mapping[str, Any]) -> Sequence[Mapping[str, Any]]:
     """Return the ``mirror`` or the ``sources`` of a stream."""
-    return [config["mirror"]] if config.get("mirror") else config.get("sources") or ()
+    if config.get("mirror"):
+        return [config["mirror"]]
+    return config.get("sources") or ()
 
 
-def in_waves(items: Iterable[T], needs: Callable[[T], Iterable[T]]) -> list[list[T]]:
-    """Group items so that each comes after those that it needs. Items that need each other come last."""
-    left = {each: set(needs(each)) - {each} for each in items}
+def in_waves(keys: Iterable[T], dependencies_of: Callable[[T], Iterable[T]]) -> list[list[T]]:
+    """Group keys into waves, so that each comes after its dependencies. Keys that depend on a cycle come last."""
+    waiting = {key: set(dependencies_of(key)) - {key} for key in keys}
     waves = []
-    while left:
-        wave = [each for each, needed in left.items() if not any(other in left for other in needed)] or list(left)
+    while waiting:
+        wave = [key for key, dependencies in waiting.items() if waiting.keys().isdisjoint(dependencies)]
+        if not wave:
+            wave = list(waiting)
         waves.append(wave)
-        for each in wave:
-            del left[each]
+        for key in wave:
+            del waiting[key]
     return waves

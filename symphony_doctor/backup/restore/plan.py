@@ -26,6 +26,7 @@ from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, operator_keys, system_account, trusted_signers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.words import first_few
@@ -37,7 +38,7 @@ RECREATED: Final = "symphony.buckets"
 """The word that confirms all buckets that Symphony has created on new nodes. No stream has a dot in its name."""
 
 
-class Action(StrEnum):
+class RestoreAction(StrEnum):
     """What happens to an account or a stream."""
 
     RESTORE = "restore"
@@ -50,7 +51,7 @@ class Action(StrEnum):
     @property
     def changes(self) -> bool:
         """Tell whether the action changes the cluster."""
-        return self in {Action.RESTORE, Action.REPLACE_EMPTY, Action.REPLACE}
+        return self in {RestoreAction.RESTORE, RestoreAction.REPLACE_EMPTY, RestoreAction.REPLACE}
 
 
 class Selection(Struct, frozen=True):
@@ -66,25 +67,34 @@ class AccountStep(Struct, frozen=True):
     """The decision for the JWT of an account."""
 
     key: str
-    action: Action
+    action: RestoreAction
     reason: str = ""
     jwt: Jwt | None = None
 
 
 class StreamStep(Struct, frozen=True):
-    """The decision for a stream. ``word`` confirms the replacement of the ``existing`` one."""
+    """The decision for a stream. ``existing`` is the stream of that name in the cluster."""
 
     saved: SavedStream
-    action: Action
+    action: RestoreAction
     existing: StreamRecord | None = None
     reason: str = ""
     replicas: int = 0
-    word: str = ""
-    may_lack: bool = False
+    confirm_with: str = ""
+    """the word that the operator types to confirm the replacement of the existing stream"""
+    may_lack_data: bool = False
+    """the existing stream has lost saved messages, or its counts cannot rule that out"""
+
+    @property
+    def needs_work(self) -> bool:
+        """Tell whether the stream must be restored, or reopened because an interrupted restore left it closed."""
+        if self.action.changes:
+            return True
+        return self.existing is not None and is_replacing(self.existing.config)
 
 
 class OtherCopy(Struct, frozen=True):
-    """A stream in a backup that was not taken. With ``is_missing``, the restore is incomplete without it."""
+    """A stream in another backup than the chosen one. With ``is_missing``, the restore is incomplete without it."""
 
     folder: Path
     saved: SavedStream
@@ -104,32 +114,32 @@ class RestorePlan(Struct, frozen=True):
     notes: tuple[str, ...]
     version: tuple[int, ...]
     omitted: tuple[Omission, ...] = ()
-    others: tuple[OtherCopy, ...] = ()
+    other_copies: tuple[OtherCopy, ...] = ()
     index: OriginIndex = OriginIndex()
     mirrors: frozenset[Key] = frozenset()
-    """the ``streams`` that are there because their origin is restored"""
+    """the mirrors that were added to ``streams`` because their origin is restored"""
     recreated: Mapping[Key, int] = {}
     """the last sequence of each existing stream that shares only its name with the saved one"""
     gaps: Mapping[Key, str] = {}
-    """what saved streams lack, although the cluster had it"""
+    """for each incomplete saved stream, a description of the data that the cluster had and the backup lacks"""
 
     @property
     def changes(self) -> bool:
         """Tell whether there is anything to do."""
-        return any(each.action.changes for each in self.accounts) or any(
-            each.action.changes or (each.existing and is_replacing(each.existing.config)) for each in self.streams
-        )
+        return any(step.action.changes for step in self.accounts) or any(step.needs_work for step in self.streams)
 
     @property
     def is_complete(self) -> bool:
-        """Tell whether the plan leaves out nothing that was asked for."""
-        actions = {*(each.action for each in self.accounts), *(each.action for each in self.streams)}
-        lacks_data = self.omitted or any(each.is_missing for each in self.others)
-        return not lacks_data and not actions & {Action.UNCONFIRMED, Action.REFUSE}
+        """Tell whether the plan covers everything that the operator selected."""
+        if self.omitted or any(copy.is_missing for copy in self.other_copies):
+            return False
+        actions = {step.action for step in self.accounts} | {step.action for step in self.streams}
+        return actions.isdisjoint({RestoreAction.UNCONFIRMED, RestoreAction.REFUSE})
 
     def label(self, key: Key) -> str:
         """Return ``ACCOUNT/STREAM``."""
-        return f"{self.names.get(key[0], key[0])}/{key[1]}"
+        account, stream = key
+        return f"{self.names.get(account, account)}/{stream}"
 
 
 class Situation(Struct, frozen=True):
@@ -137,7 +147,8 @@ class Situation(Struct, frozen=True):
 
     ``cluster`` is as observed, and ``streams`` are those that its servers report. ``jwts`` are those of the backup.
     ``deleted`` are the accounts that a resolver's directory records as deleted. ``obstacle`` returns why the doctor
-    cannot log in to an account of a cluster. ``lacks`` marks streams that have lost saved data; ``None`` is unknown.
+    cannot log in to an account of a cluster. ``lacks_data`` marks the streams that have lost saved data;
+    ``None`` means unknown.
     """
 
     manifest: Manifest
@@ -147,51 +158,67 @@ class Situation(Struct, frozen=True):
     history: History
     deleted: frozenset[str]
     obstacle: Callable[[str, Cluster], str]
-    lacks: Mapping[Key, bool | None] = {}
+    lacks_data: Mapping[Key, bool | None] = {}
     index: OriginIndex = OriginIndex()
     gaps: Mapping[Key, str] = {}
 
 
 def backup_id(manifest: Manifest) -> str:
-    """Return the name of a backup in the journal and in marks. It stays the same if the folder is renamed."""
+    """Return the name of a backup in the journal and in stream metadata. Renaming the folder does not change it."""
     return manifest.started_at.isoformat()
 
 
 def account_names(manifest: Manifest) -> dict[str, str]:
     """Return the name of each account; its public key if the name is missing or not unique."""
-    counts = Counter(each.name for each in manifest.accounts)
-    return {each.id: each.name if each.name and counts[each.name] == 1 else each.id for each in manifest.accounts}
+    name_counts = Counter(account.name for account in manifest.accounts)
+    names = {}
+    for account in manifest.accounts:
+        has_unique_name = account.name and name_counts[account.name] == 1
+        names[account.id] = account.name if has_unique_name else account.id
+    return names
 
 
 def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[SavedStream]]:
     """Return the selected accounts and streams. Raises ``UsageError`` for a name that is unknown or ambiguous."""
-    keys = []
-    for name in selection.accounts:
-        found = [each.id for each in manifest.accounts if each.id == name] or [
-            each.id for each in manifest.accounts if each.name == name
-        ]
-        if len(found) != 1:
-            what = f"{len(found)} accounts named {name}. Use the public key" if found else f"no account {name}"
-            raise UsageError(f"--account: the backup has {what}. {doctor_command('backup inspect')} lists its accounts")
-        keys += found
-    chosen = dict.fromkeys(keys or (each.id for each in manifest.accounts))
-    streams = [each for each in manifest.streams if each.account in chosen]
+    if selection.accounts:
+        account_keys = dict.fromkeys(_find_account_key(manifest, name) for name in selection.accounts)
+    else:
+        account_keys = dict.fromkeys(account.id for account in manifest.accounts)
+    streams = [stream for stream in manifest.streams if stream.account in account_keys]
     if not selection.streams:
-        return list(chosen), streams
-    if not keys:
-        # the name of a system bucket means that bucket, and not the users' views of it
-        stored = {each.name for each in streams if each.archive}
-        streams = [each for each in streams if each.archive or each.name not in stored & {*SYSTEM_BUCKETS}]
+        return list(account_keys), streams
+
+    if not selection.accounts:
+        # the name of a system bucket means that bucket, and not the users' mirrors of it, which have no archive
+        system_buckets = {stream.name for stream in streams if stream.archive and stream.name in SYSTEM_BUCKETS}
+        streams = [stream for stream in streams if stream.archive or stream.name not in system_buckets]
     for name in selection.streams:
-        count = sum(each.name == name for each in streams)
-        if not count:
-            bucket = next((each.name for each in streams if each.name in {f"KV_{name}", f"OBJ_{name}"}), "")
-            hint = f". The stream of that bucket is {bucket}" if bucket else ""
-            raise UsageError(f"--stream: the backup has no stream {name}{' in that account' if keys else ''}{hint}")
-        if count > 1 and not keys:
-            raise UsageError(f"--stream: {count} accounts have a stream {name}. Select one with --account")
-    streams = [each for each in streams if each.name in selection.streams]
-    return list(dict.fromkeys(each.account for each in streams)), streams
+        _check_stream_name(name, streams, is_account_selected=bool(selection.accounts))
+    streams = [stream for stream in streams if stream.name in selection.streams]
+    return list(dict.fromkeys(stream.account for stream in streams)), streams
+
+
+def _find_account_key(manifest: Manifest, name: str) -> str:
+    """Return the public key of the one saved account with this key or name. Raises ``UsageError``."""
+    keys = [account.id for account in manifest.accounts if account.id == name]
+    if not keys:
+        keys = [account.id for account in manifest.accounts if account.name == name]
+    if len(keys) == 1:
+        return keys[0]
+    problem = f"{len(keys)} accounts named {name}. Use the public key" if keys else f"no account {name}"
+    raise UsageError(f"--account: the backup has {problem}. {doctor_command('backup inspect')} lists its accounts")
+
+
+def _check_stream_name(name: str, streams: Sequence[SavedStream], *, is_account_selected: bool) -> None:
+    """Raise ``UsageError`` if a value of ``--stream`` matches no stream, or is ambiguous without ``--account``."""
+    matches = [stream for stream in streams if stream.name == name]
+    if not matches:
+        buckets = [stream.name for stream in streams if stream.name in {f"KV_{name}", f"OBJ_{name}"}]
+        hint = f". The stream of that bucket is {buckets[0]}" if buckets else ""
+        scope = " in that account" if is_account_selected else ""
+        raise UsageError(f"--stream: the backup has no stream {name}{scope}{hint}")
+    if len(matches) > 1 and not is_account_selected:
+        raise UsageError(f"--stream: {len(matches)} accounts have a stream {name}. Select one with --account")
 
 
 def require_same_installation(manifest: Manifest, cluster: Cluster) -> None:
@@ -200,63 +227,43 @@ def require_same_installation(manifest: Manifest, cluster: Cluster) -> None:
     system = system_account(cluster)
     if not operators or system is None:
         raise InputError("cannot read the operator of the cluster. Use --node DIR, or --creds of the system account")
-    if not operators & set(manifest.operators) or system != manifest.system_account:
+    shared_operators = operators & set(manifest.operators)
+    if not shared_operators or system != manifest.system_account:
         raise InputError(
             "the backup is from another Symphony installation: the cluster has a different operator or system account. "
             f"Nothing was changed. To give new nodes its identity, run {doctor_command('backup restore-node')}"
         )
 
 
-def is_empty(config: Mapping[str, Any], messages: int, last: int) -> bool:
+def is_empty(config: Mapping[str, Any], messages: int, last_seq: int) -> bool:
     """Tell whether a stream has nothing to lose. A drained queue is not empty: its jobs would be done again."""
-    return not messages and (not last or config.get("retention", "limits") == "limits")
+    if messages:
+        return False
+    is_drained_queue = last_seq and config.get("retention", "limits") != "limits"
+    return not is_drained_queue
 
 
 def needs_new_server(saved: SavedStream, version: tuple[int, ...]) -> bool:
     """Tell whether a server of this version is too old for the archive of a stream."""
-    is_new = saved.method == "snapshot" and saved.archive is not None and saved.archive.path.endswith(".arc.s2")
-    return is_new and version < NEW_ARCHIVES
+    if saved.method != "snapshot" or saved.archive is None:
+        return False
+    has_new_format = saved.archive.path.endswith(".arc.s2")
+    return has_new_format and version < NEW_ARCHIVES
 
 
 def with_pushed(cluster: Cluster, steps: Collection[AccountStep]) -> Cluster:
-    """Return the cluster as it is after the JWTs were pushed."""
-    accounts = {each.key: each for each in cluster.accounts}
+    """Return the cluster as it will be after the saved account JWTs are pushed."""
+    accounts = {account.key: account for account in cluster.accounts}
     for step in steps:
-        if (
-            step.jwt is not None
-            and step.action is not Action.REFUSE
-            and (step.action.changes or step.key not in accounts)
-        ):
+        if step.jwt is None or step.action is RestoreAction.REFUSE:
+            continue
+        if step.action.changes or step.key not in accounts:
             accounts[step.key] = Account(step.key, step.jwt.name, token_of(step.jwt), "backup")
     return replace(cluster, accounts=tuple(accounts[key] for key in sorted(accounts)))
 
 
-def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
-    """Decide on each selected account and stream. Raises ``UsageError``."""
-    manifest = situation.manifest
-    cluster = situation.cluster
-    keys, chosen = select(manifest, selection)
-    names = account_names(manifest)
-    versions = [version_numbers(node.version.value) for node in cluster.nodes if isinstance(node.version, Seen)]
-    version = min(versions, default=())
-    is_in_use = is_saved_cluster(situation)
-    accounts = [_account_step(situation, selection, key, is_in_use=is_in_use) for key in keys]
-    future = with_pushed(cluster, accounts)
-    # Symphony's own state gets its room first
-    chosen.sort(key=lambda each: (each.name not in SYSTEM_BUCKETS or bool(each.config.get("mirror")), each.key))
-    steps = {each.key: _stream_step(situation, selection, each) for each in chosen}
-    steps = _confirmed(steps, names, selection.confirmed, situation.history)
-    if not is_in_use and not selection.streams:
-        steps |= _recreated(steps, situation.history, is_confirmed=RECREATED in selection.confirmed)
-    steps = possible(situation, accounts, future, steps, version)
-    used = {(each.account, name) for each in situation.streams.values() if each.messages for name in (each.name, "")}
-    asked = (each for each in manifest.missing if each.account in keys or not selection.accounts)
-    omitted = tuple(each for each in asked if not selection.streams and (each.account, each.stream) not in used)
-    plan = RestorePlan(backup_id(manifest), names, tuple(accounts), tuple(steps.values()), (), (), version, omitted)
-    return replace(plan, gaps=situation.gaps)
-
-
 def _seconds_between(earlier: str, later: str) -> float | None:
+    """Return the seconds between two ISO 8601 times; ``None`` if they are invalid or cannot be compared."""
     try:
         return (datetime.fromisoformat(later) - datetime.fromisoformat(earlier)).total_seconds()
     except (ValueError, TypeError):
@@ -271,162 +278,309 @@ def is_original(saved: SavedStream, existing: StreamRecord) -> bool:
 
 
 def is_restored(history: History, existing: StreamRecord) -> bool:
-    """Tell whether an earlier call has restored this stream, and nobody has created it again since."""
+    """Tell whether an earlier run has restored this stream, and it was not created again since."""
     seconds = _seconds_between(existing.created, history.streams.get(existing.key, ""))
     return seconds is not None and seconds >= 0
 
 
 def is_saved_cluster(situation: Situation) -> bool:
-    """Tell whether the cluster is the one that was saved. An account that it lacks was then deleted."""
-    return any(
-        (existing := situation.streams.get(each.key)) is not None
-        and is_original(each, existing)
-        and not restoring(existing.config)
-        and each.key not in situation.history.streams
-        for each in situation.manifest.streams
-    )
+    """Tell whether the cluster is the one that was saved: it still has the original of a saved stream.
+
+    An account that such a cluster lacks was deleted, and not lost with the nodes.
+    """
+    for saved in situation.manifest.streams:
+        existing = situation.streams.get(saved.key)
+        if existing is None or not is_original(saved, existing):
+            continue
+        is_from_restore = restoring(existing.config) or saved.key in situation.history.streams
+        if not is_from_restore:
+            return True
+    return False
 
 
-def _account_step(situation: Situation, selection: Selection, key: str, *, is_in_use: bool) -> AccountStep:
+def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
+    """Decide on each selected account and stream. Raises ``UsageError``."""
+    manifest = situation.manifest
     cluster = situation.cluster
-    jwt = situation.jwts.get(key)
-    history = situation.history
-    held = newest_token(key, cluster)
-    is_listed = any(
-        isinstance(each.resolver_accounts, Seen) and key in each.resolver_accounts.value for each in cluster.nodes
+    account_keys, streams = select(manifest, selection)
+    names = account_names(manifest)
+    versions = [version_numbers(node.version.value) for node in cluster.nodes if isinstance(node.version, Seen)]
+    oldest_version = min(versions, default=())
+    is_same_cluster = is_saved_cluster(situation)
+
+    account_steps = [_plan_account(situation, selection, key, is_same_cluster=is_same_cluster) for key in account_keys]
+    future_cluster = with_pushed(cluster, account_steps)
+
+    # Symphony's own state gets its room first
+    streams.sort(key=lambda stream: (not _is_system_bucket(stream), stream.key))
+    steps = {stream.key: _plan_stream(situation, selection, stream) for stream in streams}
+    steps = _apply_confirmations(steps, names, selection.confirmed, situation.history)
+    if not is_same_cluster and not selection.streams:
+        steps |= _plan_recreated_buckets(steps, situation.history, is_confirmed=RECREATED in selection.confirmed)
+    steps = check_feasibility(situation, account_steps, future_cluster, steps, oldest_version)
+
+    return RestorePlan(
+        backup=backup_id(manifest),
+        names=names,
+        accounts=tuple(account_steps),
+        streams=tuple(steps.values()),
+        followers=(),
+        notes=(),
+        version=oldest_version,
+        omitted=_selected_omissions(situation, selection, account_keys),
+        gaps=situation.gaps,
     )
-    if held is not None and (jwt is None or (held.issued_at or 0) >= issued_at(jwt)):
+
+
+def _is_system_bucket(stream: SavedStream) -> bool:
+    """Tell whether a stream is one of Symphony's system buckets, and not a user's mirror with the same name."""
+    return stream.name in SYSTEM_BUCKETS and not stream.config.get("mirror")
+
+
+def _selected_omissions(
+    situation: Situation, selection: Selection, account_keys: Collection[str]
+) -> tuple[Omission, ...]:
+    """Return the selected streams and accounts that the backup lacks, and that have no messages in the cluster."""
+    if selection.streams:
+        return ()  # ``select`` has found each named stream in the backup
+    with_messages = set()
+    for stream in situation.streams.values():
+        if stream.messages:
+            with_messages.add(stream.key)
+            with_messages.add((stream.account, ""))  # the omission of a whole account has no stream name
+    omissions = []
+    for omission in situation.manifest.missing:
+        is_selected = omission.account in account_keys or not selection.accounts
+        if is_selected and (omission.account, omission.stream) not in with_messages:
+            omissions.append(omission)
+    return tuple(omissions)
+
+
+def _plan_account(situation: Situation, selection: Selection, key: str, *, is_same_cluster: bool) -> AccountStep:
+    """Decide whether to push the saved JWT of an account. A newer JWT in the cluster is never replaced."""
+    cluster = situation.cluster
+    saved = situation.jwts.get(key)
+    current = newest_token(key, cluster)
+    if saved is None:
+        if current is None:
+            return AccountStep(key, RestoreAction.REFUSE, "The backup does not contain its JWT")
+        return AccountStep(key, RestoreAction.KEEP)
+
+    if current is not None and (current.issued_at or 0) >= issued_at(saved):
         # a node that got no copy of the system account's JWT has started with the older one of nats.config
-        is_same = jwt is not None and held.token_id == jwt.jti and held.issued_at == jwt.issued_at
-        if is_same and key == system_account(cluster) and _has_older(cluster, key, held.issued_at or 0):
-            return AccountStep(key, Action.REPLACE, "", jwt)
-        return AccountStep(key, Action.KEEP)
-    if jwt is None:
-        return AccountStep(key, Action.REFUSE, "The backup does not contain its JWT")
-    if not jwt.signature_valid or jwt.subject != key or jwt.issuer not in trusted_signers(cluster):
-        reason = "The cluster's operator has not signed the saved JWT"
-        return AccountStep(key, Action.KEEP if held else Action.REFUSE, reason)
-    if held is not None:
-        if key == system_account(cluster) and not set(held.signing_keys) <= set(jwt.signing_keys):
-            return AccountStep(key, Action.KEEP, "The saved JWT lacks a signing key that is in use")
-        began = situation.manifest.started_at.timestamp()
-        # each signing key dates a JWT one second later, so the saved one can seem newer than it is
-        if any(at + 1 > began for _, at in {*held.revocations} - {*jwt.revocations}):
-            return AccountStep(key, Action.KEEP, "The saved JWT lacks a later revocation")
-        return AccountStep(key, Action.REPLACE, "", jwt)
-    was_pushed = key in history.accounts and any(is_restored(history, each) for each in situation.streams.values())
-    is_deleted = not is_listed and (key in situation.deleted or is_in_use or was_pushed)
-    # a remedy names an account only to identify a stream
-    is_wanted = selection.deleted_accounts or (selection.accounts and not selection.streams)
-    if is_deleted and not is_wanted:
-        reason = "It was deleted after the backup. To restore it, use --deleted-accounts"
-        return AccountStep(key, Action.UNCONFIRMED, reason)
-    return AccountStep(key, Action.RESTORE, "It was deleted after the backup" if is_deleted else "", jwt)
+        is_same_jwt = current.token_id == saved.jti and current.issued_at == saved.issued_at
+        is_current_system_jwt = is_same_jwt and key == system_account(cluster)
+        if is_current_system_jwt and _any_server_has_older_jwt(cluster, key, current.issued_at or 0):
+            return AccountStep(key, RestoreAction.REPLACE, jwt=saved)
+        return AccountStep(key, RestoreAction.KEEP)
+
+    is_trusted = saved.signature_valid and saved.subject == key and saved.issuer in trusted_signers(cluster)
+    if not is_trusted:
+        action = RestoreAction.KEEP if current else RestoreAction.REFUSE
+        return AccountStep(key, action, "The cluster's operator has not signed the saved JWT")
+    if current is not None:
+        return _plan_outdated_account(situation, key, current, saved)
+    return _plan_missing_account(situation, selection, key, saved, is_same_cluster=is_same_cluster)
 
 
-def _has_older(cluster: Cluster, key: str, issued: int) -> bool:
-    """Tell whether a running server has a JWT of an account from before a time."""
-    claims = (
-        each for node in cluster.nodes if isinstance(node.account_claims, Seen) for each in node.account_claims.value
-    )
-    return any(each.key == key and (each.token.issued_at or 0) < issued for each in claims)
+def _plan_outdated_account(situation: Situation, key: str, current: Token, saved: Jwt) -> AccountStep:
+    """Replace an account's JWT by the newer saved one, unless that drops a system signing key or a later revocation."""
+    dropped_keys = set(current.signing_keys) - set(saved.signing_keys)
+    if key == system_account(situation.cluster) and dropped_keys:
+        return AccountStep(key, RestoreAction.KEEP, "The saved JWT lacks a signing key that is in use")
+    # each signing key dates a JWT one second later, so the saved one can seem newer than it is
+    backup_started_at = situation.manifest.started_at.timestamp()
+    dropped_revocations = set(current.revocations) - set(saved.revocations)
+    if any(revoked_at + 1 > backup_started_at for _, revoked_at in dropped_revocations):
+        return AccountStep(key, RestoreAction.KEEP, "The saved JWT lacks a later revocation")
+    return AccountStep(key, RestoreAction.REPLACE, jwt=saved)
 
 
-def _stream_step(situation: Situation, selection: Selection, saved: SavedStream) -> StreamStep:
+def _plan_missing_account(
+    situation: Situation, selection: Selection, key: str, saved: Jwt, *, is_same_cluster: bool
+) -> AccountStep:
+    """Plan an account whose JWT the cluster lacks. If it was deleted on purpose, it is restored only on request."""
+    if not _was_deleted(situation, key, is_same_cluster=is_same_cluster):
+        return AccountStep(key, RestoreAction.RESTORE, jwt=saved)
+    # together with --stream, as in a printed remedy, --account only identifies the stream
+    is_whole_account_selected = selection.accounts and not selection.streams
+    if selection.deleted_accounts or is_whole_account_selected:
+        return AccountStep(key, RestoreAction.RESTORE, "It was deleted after the backup", saved)
+    reason = "It was deleted after the backup. To restore it, use --deleted-accounts"
+    return AccountStep(key, RestoreAction.UNCONFIRMED, reason)
+
+
+def _was_deleted(situation: Situation, key: str, *, is_same_cluster: bool) -> bool:
+    """Tell whether an account without a JWT in the cluster was deleted, as opposed to lost with the nodes."""
+    for node in situation.cluster.nodes:
+        if isinstance(node.resolver_accounts, Seen) and key in node.resolver_accounts.value:
+            return False
+    if key in situation.deleted or is_same_cluster:
+        return True
+    # if the streams of an earlier restore still exist, the accounts that it pushed were not lost with the nodes
+    history = situation.history
+    return key in history.accounts and any(is_restored(history, stream) for stream in situation.streams.values())
+
+
+def _any_server_has_older_jwt(cluster: Cluster, key: str, timestamp: int) -> bool:
+    """Tell whether a running server has a JWT of an account that was issued before ``timestamp``."""
+    for node in cluster.nodes:
+        if not isinstance(node.account_claims, Seen):
+            continue
+        for account in node.account_claims.value:
+            if account.key == key and (account.token.issued_at or 0) < timestamp:
+                return True
+    return False
+
+
+def _plan_stream(situation: Situation, selection: Selection, saved: SavedStream) -> StreamStep:
+    """Decide on a saved stream by the existing stream of its name, before confirmations and limits are applied."""
     existing = situation.streams.get(saved.key)
-    if existing is None:
-        return StreamStep(saved, Action.RESTORE)
-    if restoring(existing.config):
-        return StreamStep(saved, Action.RESTORE, existing)
-    is_whole = existing.last >= saved.last_seq
-    # a copy that has no leader, or that differs from its leader, can have messages that the leader lacks
-    is_known = existing.leader in existing.copies and max(existing.copies.values()) <= existing.last
-    has_nothing = is_known and is_empty(existing.config, existing.messages, existing.last)
-    was_emptied = selection.streams and has_nothing and saved.messages and saved.key not in situation.history.unfinished
-    was_restored = is_restored(situation.history, existing)
-    lacks = situation.lacks.get(saved.key, False)
-    reason = f"It has {existing.messages:,} messages up to sequence {existing.last:,}; "
-    reason += f"the backup has {saved.messages:,} up to {saved.last_seq:,}"
+    if existing is None or restoring(existing.config):
+        return StreamStep(saved, RestoreAction.RESTORE, existing)
     if saved.method == "definition":
-        return StreamStep(saved, Action.KEEP, existing)
-    if is_whole and not was_emptied and (was_restored or (is_original(saved, existing) and not selection.streams)):
-        durable = {each.name for each in saved.consumers if not each.config.get("inactive_threshold")}
-        if lost := sorted(durable - {each.name for each in existing.consumers}):
-            reason = f"It lacks consumer {first_few(lost, 3)}, which a client can also create again. {reason}"
-        if lacks or lost:
-            reason = f"It lost data. {reason}" if lacks else reason
-            return StreamStep(saved, Action.UNCONFIRMED, existing, reason, may_lack=lacks is not False)
+        return StreamStep(saved, RestoreAction.KEEP, existing)
+
+    is_named = bool(selection.streams)
+    has_nothing_to_lose = _is_certainly_empty(existing)
+    was_emptied = has_nothing_to_lose and saved.messages
+    if is_named and was_emptied and saved.key not in situation.history.unfinished:
+        return StreamStep(saved, RestoreAction.REPLACE_EMPTY, existing)
+
+    if existing.last >= saved.last_seq:
+        was_restored = is_restored(situation.history, existing)
+        # an operator names the original with --stream in order to replace it
+        is_unnamed_original = is_original(saved, existing) and not is_named
+        if was_restored or is_unnamed_original:
+            return _plan_up_to_date_stream(situation, saved, existing, was_restored=was_restored)
+
+    if has_nothing_to_lose:
+        return StreamStep(saved, RestoreAction.REPLACE_EMPTY, existing)
+    return StreamStep(saved, RestoreAction.UNCONFIRMED, existing, _describe_counts(saved, existing))
+
+
+def _is_certainly_empty(stream: StreamRecord) -> bool:
+    """Tell whether the leader reports a stream as empty, and no replica can have messages that the leader lacks."""
+    if stream.leader not in stream.copies:
+        return False
+    is_replica_ahead = max(stream.copies.values()) > stream.last
+    return not is_replica_ahead and is_empty(stream.config, stream.messages, stream.last)
+
+
+def _plan_up_to_date_stream(
+    situation: Situation, saved: SavedStream, existing: StreamRecord, *, was_restored: bool
+) -> StreamStep:
+    """Keep a stream that has reached the last saved sequence. Offer to replace it if it lost messages or consumers."""
+    lacks_data = situation.lacks_data.get(saved.key, False)
+    may_lack_data = lacks_data is not False  # ``None`` means that the counts prove nothing
+    permanent = {consumer.name for consumer in saved.consumers if not consumer.config.get("inactive_threshold")}
+    lost_consumers = sorted(permanent - {consumer.name for consumer in existing.consumers})
+    if not lacks_data and not lost_consumers:
         reason = "It was restored earlier" if was_restored else ""
-        return StreamStep(saved, Action.KEEP, existing, reason, may_lack=lacks is None)
-    if has_nothing:
-        return StreamStep(saved, Action.REPLACE_EMPTY, existing)
-    return StreamStep(saved, Action.UNCONFIRMED, existing, reason)
+        return StreamStep(saved, RestoreAction.KEEP, existing, reason, may_lack_data=may_lack_data)
+
+    reason = _describe_counts(saved, existing)
+    if lost_consumers:
+        reason = f"It lacks consumer {first_few(lost_consumers, 3)}, which a client can also create again. {reason}"
+    if lacks_data:
+        reason = f"It lost data. {reason}"
+    return StreamStep(saved, RestoreAction.UNCONFIRMED, existing, reason, may_lack_data=may_lack_data)
 
 
-def _confirmed(
+def _describe_counts(saved: SavedStream, existing: StreamRecord) -> str:
+    return (
+        f"It has {existing.messages:,} messages up to sequence {existing.last:,}; "
+        f"the backup has {saved.messages:,} up to {saved.last_seq:,}"
+    )
+
+
+def _apply_confirmations(
     steps: Mapping[Key, StreamStep], names: Mapping[str, str], confirmed: Collection[str], history: History
 ) -> dict[Key, StreamStep]:
-    """Give each existing stream the word that confirms its replacement, and apply the confirmations."""
-
-    def is_view(step: StreamStep) -> bool:
-        config = step.existing.config if step.existing else {}
-        return bool(config.get("mirror")) and config.get("storage") == "memory"
-
+    """Give each existing stream the word that confirms its replacement, and plan to replace the ``confirmed`` ones."""
     # a name alone must not confirm the loss of another tenant's stream; mirrors in memory go with their origin
-    counts = Counter(key[1] for key, each in steps.items() if each.existing and not is_view(each))
-    found = dict(steps)
-    for (account, name), step in steps.items():
-        if step.existing is None or step.action is Action.RESTORE:
+    name_counts = Counter[str]()
+    for (_, name), step in steps.items():
+        if step.existing and not _is_memory_mirror(step.existing):
+            name_counts[name] += 1
+
+    updated_steps = dict(steps)
+    for key, step in steps.items():
+        if step.existing is None or step.action is RestoreAction.RESTORE:
             continue
-        word = name if counts[name] <= 1 else f"{names[account]}/{name}"
-        is_confirmed = any(each in confirmed for each in (word, f"{names[account]}/{name}", f"{account}/{name}"))
-        is_done = step.action is Action.KEEP and (account, name) in history.unfinished
-        is_done = is_done and is_restored(history, step.existing)
-        action = Action.REPLACE if is_confirmed and not is_done else step.action
-        found[account, name] = replace(step, action=action, word=word)
-    return found
+        account, name = key
+        qualified_name = f"{names[account]}/{name}"
+        confirm_with = name if name_counts[name] <= 1 else qualified_name
+        is_confirmed = any(word in confirmed for word in (confirm_with, qualified_name, f"{account}/{name}"))
+        # repeating an interrupted command must not replace a stream for a second time
+        is_already_replaced = (
+            step.action is RestoreAction.KEEP and key in history.unfinished and is_restored(history, step.existing)
+        )
+        action = RestoreAction.REPLACE if is_confirmed and not is_already_replaced else step.action
+        updated_steps[key] = replace(step, action=action, confirm_with=confirm_with)
+    return updated_steps
 
 
-def _recreated(steps: Mapping[Key, StreamStep], history: History, *, is_confirmed: bool) -> dict[Key, StreamStep]:
-    """Give one word to the new buckets of Symphony's account, and to the users' mirrors of its system buckets."""
-    owners = {key[0] for key, each in steps.items() if key[1] in SYSTEM_BUCKETS and not each.saved.config.get("mirror")}
-    return {
-        key: replace(step, word=RECREATED, action=Action.REPLACE if is_confirmed else step.action)
-        for key, step in steps.items()
-        if (live := step.existing) and step.action in {Action.UNCONFIRMED, Action.REPLACE_EMPTY}
-        if (owners == {key[0]} and step.saved.is_bucket) or live.config.get("mirror", {}).get("name") in SYSTEM_BUCKETS
-        if not is_restored(history, live)
-    }
+def _is_memory_mirror(stream: StreamRecord) -> bool:
+    return stream.is_mirror and stream.config.get("storage") == "memory"
 
 
-def possible(
+def _plan_recreated_buckets(
+    steps: Mapping[Key, StreamStep], history: History, *, is_confirmed: bool
+) -> dict[Key, StreamStep]:
+    """Return new steps for the streams that Symphony has created on new nodes, so that one word confirms them all.
+
+    These are the buckets of Symphony's account, and the users' mirrors of its system buckets.
+    """
+    symphony_accounts = {step.saved.account for step in steps.values() if _is_system_bucket(step.saved)}
+    new_steps = {}
+    for key, step in steps.items():
+        existing = step.existing
+        if existing is None or step.action not in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}:
+            continue
+        is_symphony_bucket = symphony_accounts == {step.saved.account} and step.saved.is_bucket
+        is_created_by_symphony = is_symphony_bucket or existing.config.get("mirror", {}).get("name") in SYSTEM_BUCKETS
+        if is_created_by_symphony and not is_restored(history, existing):
+            action = RestoreAction.REPLACE if is_confirmed else step.action
+            new_steps[key] = replace(step, confirm_with=RECREATED, action=action)
+    return new_steps
+
+
+def check_feasibility(
     situation: Situation,
     accounts: Sequence[AccountStep],
-    future: Cluster,
+    future_cluster: Cluster,
     steps: Mapping[Key, StreamStep],
     version: tuple[int, ...],
 ) -> dict[Key, StreamStep]:
-    """Refuse the streams that cannot be restored, and give the others their replicas."""
-    obstacles = {}
-    for account in accounts:
-        token = newest_token(account.key, future)
-        if account.action in {Action.REFUSE, Action.UNCONFIRMED} or token is None:
-            obstacles[account.key] = "Its account is not restored"
-        elif untimely(token.expires_at, token.not_before, future.observed_at):
-            obstacles[account.key] = "The JWT of its account has expired. Push a new one"
-        else:
-            obstacles[account.key] = situation.obstacle(account.key, future)
-    found = dict(steps)
+    """Return the steps with a refusal for each stream that cannot be restored, and a replica count for the others.
+
+    ``future_cluster`` has the JWTs that the plan pushes. ``version`` is that of the oldest server.
+    """
+    account_obstacles = {account.key: _account_obstacle(situation, account, future_cluster) for account in accounts}
+    checked_steps = dict(steps)
     for key, step in steps.items():
-        reason = obstacles[key[0]]
+        reason = account_obstacles[step.saved.account]
         if needs_new_server(step.saved, version):
             reason = "It was saved by NATS 2.15 or later, and older servers cannot read it. Upgrade the nodes"
         if restoring(step.saved.config):
             reason = "It was saved during an unfinished restore. Use an earlier backup"
-        if reason and step.action is not Action.KEEP:
-            found[key] = replace(step, action=Action.REFUSE, reason=reason)
-    wanted = [each.saved for each in found.values() if each.action.changes]
-    for key, fit in fit_streams(Room.of_cluster(future), wanted).items():
-        action = found[key].action if fit.replicas else Action.REFUSE
-        found[key] = replace(found[key], action=action, replicas=fit.replicas, reason=fit.reason)
-    return found
+        if reason and step.action is not RestoreAction.KEEP:
+            checked_steps[key] = replace(step, action=RestoreAction.REFUSE, reason=reason)
+
+    to_restore = [step.saved for step in checked_steps.values() if step.action.changes]
+    for key, fit in fit_streams(Room.of_cluster(future_cluster), to_restore).items():
+        step = checked_steps[key]
+        action = step.action if fit.replicas else RestoreAction.REFUSE
+        checked_steps[key] = replace(step, action=action, replicas=fit.replicas, reason=fit.reason)
+    return checked_steps
+
+
+def _account_obstacle(situation: Situation, account: AccountStep, future_cluster: Cluster) -> str:
+    """Return why no stream can be restored into an account; empty if nothing prevents it."""
+    token = newest_token(account.key, future_cluster)
+    if account.action in {RestoreAction.REFUSE, RestoreAction.UNCONFIRMED} or token is None:
+        return "Its account is not restored"
+    if untimely(token.expires_at, token.not_before, future_cluster.observed_at):
+        return "The JWT of its account has expired. Push a new one"
+    return situation.obstacle(account.key, future_cluster)

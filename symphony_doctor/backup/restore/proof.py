@@ -10,16 +10,18 @@ from symphony_doctor.backup.obstacles import obstacle
 from symphony_doctor.backup.restore.capacity import has_room_beside, load_obstacle
 from symphony_doctor.backup.restore.stream import LIMITS_OF_TIER, Loader
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import reopened
 from symphony_doctor.jetstream.errors import RequestFailed, ignoring
 from symphony_doctor.jetstream.responses import Config
 from symphony_doctor.jetstream.trials import trial_stream, try_archive, try_consumers, try_settings
 from symphony_doctor.safety.room import Room
 
-_FOR_CONSUMERS: Final = ("retention", "consumer_limits")
+_CONSUMER_SETTINGS: Final = ("retention", "consumer_limits")
 """The settings of a stream that decide which consumers it can have."""
 
-_FOR_REPLAY: Final = ("max_bytes", "max_age", "allow_msg_ttl", "allow_msg_counter")
+_REPLAY_SETTINGS: Final = ("max_bytes", "max_age", "allow_msg_ttl", "allow_msg_counter")
+"""The settings of a stream that decide which published messages it accepts."""
 
 
 async def prove_settings(loader: Loader, saved: SavedStream, replicas: int, room: Room) -> Config:
@@ -36,35 +38,50 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
     would take it from clients. Without room even for a trial stream, the doctor reads the messages itself.
     """
     client = loader.client
-    consumers = [each.config for each in saved.consumers]
     config = await prove_settings(loader, saved, replicas, room)
     head = loader.head(saved)
-    unpacked = loader.unpacked_size(saved)
-    ways = [each.config for each in loader.ways(saved, replicas)]
-    if reason := load_obstacle(room, saved, ways, unpacked, head.state.get("consumer_count", 0)):
+    unpacked_size = loader.unpacked_size(saved)
+    upload_configs = [options.config for options in loader.upload_options(saved, replicas)]
+    if reason := load_obstacle(room, saved, upload_configs, unpacked_size, head.state.get("consumer_count", 0)):
         raise RequestFailed(reason)
-    is_placed = False
-    with ignoring(*LIMITS_OF_TIER):
-        async with trial_stream(client, config, *_FOR_CONSUMERS) as trial:
-            await client.create_stream(trial)
-            await try_consumers(client, trial["name"], consumers)
-            is_placed = True
-    if not is_placed and all(live.get(key) == config.get(key) for key in _FOR_CONSUMERS):
-        await try_consumers(client, saved.name, consumers)
+    await _prove_consumers(client, saved, config, live)
     if saved.archive is None:
         return
-    size = saved.bytes if loader.replays(saved) else unpacked
-    # a failed upload to several replicas can crash a server before 2.15
-    for count in sorted({1, 1 if unpacked else replicas}):
-        if size and not has_room_beside(room, saved, count, size):
+
+    is_replayed = loader.replays(saved)
+    trial_size = saved.bytes if is_replayed else unpacked_size
+    # a failed upload of a tar file to several replicas can crash a server before 2.15
+    replica_counts = [1] if unpacked_size else sorted({1, replicas})
+    for count in replica_counts:
+        if trial_size and not has_room_beside(room, saved, count, trial_size):
             continue
+        # if the account's limits refuse this replica count, the next one is tried
         with ignoring(*LIMITS_OF_TIER), loader.archive(saved.archive) as file:
-            if loader.replays(saved):
-                async with trial_stream(client, {**ways[0], "num_replicas": count}, *_FOR_REPLAY) as trial:
+            if is_replayed:
+                replay_config = {**upload_configs[0], "num_replicas": count}
+                async with trial_stream(client, replay_config, *_REPLAY_SETTINGS) as trial:
                     await replay(client, trial, file)
             else:
                 await try_archive(client, {**config, "num_replicas": count}, file, head.state)
             return
-    payload = client.max_payload if loader.replays(saved) else client.server_payload
-    if reason := (await asyncio.to_thread(obstacle, loader.backup, saved, payload))[0]:
+
+    max_payload = client.max_payload if is_replayed else client.server_payload
+    reason, _warning = await asyncio.to_thread(obstacle, loader.backup, saved, max_payload)
+    if reason:
         raise RequestFailed(reason)
+
+
+async def _prove_consumers(client: JetStream, saved: SavedStream, config: Config, live: Config) -> None:
+    """Raise ``RequestFailed`` if the servers refuse a trial stream with this ``config``, or the saved consumers on it.
+
+    If the limits allow no trial stream, the consumers are tried on the ``live`` stream, provided its settings match.
+    """
+    consumers = [consumer.config for consumer in saved.consumers]
+    is_proven = False
+    with ignoring(*LIMITS_OF_TIER):
+        async with trial_stream(client, config, *_CONSUMER_SETTINGS) as trial:
+            await client.create_stream(trial)
+            await try_consumers(client, trial["name"], consumers)
+            is_proven = True
+    if not is_proven and all(live.get(key) == config.get(key) for key in _CONSUMER_SETTINGS):
+        await try_consumers(client, saved.name, consumers)

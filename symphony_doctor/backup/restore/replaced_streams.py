@@ -5,8 +5,10 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
+from typing import NamedTuple
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -16,7 +18,7 @@ from symphony_doctor.backup.restore import history as restore_history
 from symphony_doctor.backup.restore.capacity import fit_streams, saved_replicas
 from symphony_doctor.backup.restore.history import Recorder
 from symphony_doctor.backup.restore.origins import Key
-from symphony_doctor.backup.restore.plan import Action, RestorePlan, StreamStep
+from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, StreamStep
 from symphony_doctor.backup.restore.proof import prove, prove_settings
 from symphony_doctor.backup.restore.replacing import StreamInTheWay, make_way, save_replaced
 from symphony_doctor.backup.restore.stream import Loader
@@ -32,97 +34,143 @@ from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup, read_backup
 
 
-def has_content(config: Config, last: int, consumers: int) -> bool:
+def has_content(config: Config, last_seq: int, consumer_count: int) -> bool:
     """Tell whether a stream is more than its definition. A user's view of a system bucket fills itself again."""
-    is_view = is_system_view((config.get("mirror") or {}).get("name", ""), config.get("storage", ""))
-    return bool(last or consumers) and not is_view
+    mirror = config.get("mirror") or {}
+    if is_system_view(mirror.get("name", ""), config.get("storage", "")):
+        return False
+    return bool(last_seq or consumer_count)
+
+
+class RollbackCopy(NamedTuple):
+    """A replaced stream, and the backup from which it is loaded if its replacement fails."""
+
+    backup: Backup
+    stream: SavedStream
 
 
 class ReplacedStreams(Struct):
-    """The former streams of one restore. ``folders`` has the copy of each that this or an earlier call has deleted."""
+    """The streams that a restore replaces. ``folders`` has the copy of each that this or an earlier run has deleted."""
 
     plan: RestorePlan
     room: Room
     recorder: Recorder
     folders: dict[Key, str]
     copies: dict[Key, list[str]]
-    """all folders that this call has written"""
+    """all folders that this run has written"""
     _definitions: dict[Key, SavedStream] = {}
-    _numbers: Iterator[int] = field(default_factory=lambda: count(1))
+    """the replaced streams without content, which need no folder"""
+    _folder_numbers: Iterator[int] = field(default_factory=lambda: count(1))
 
     async def clear(self, loader: Loader, step: StreamStep, *, is_first: bool) -> None:
-        """Free the name of a step's stream. Raises ``StreamInTheWay`` or ``RequestFailed``, and then deletes nothing.
+        """Save and delete the existing stream that has the name of a step's stream.
 
-        Only the first stream is the former one. Another was created by a client while the name was free, and is saved.
+        ``is_first`` marks the stream that had the name before the restore; only that one can be rolled back. A later
+        one was created by a client while the name was free, and is only saved.
+        Raises ``StreamInTheWay`` or ``RequestFailed``, and then deletes nothing.
         """
-        client = loader.client
-        key = step.saved.key
 
-        async def check(info: StreamInfo) -> None:
+        async def prove_backup(info: StreamInfo) -> None:
+            """Prove that the backup loads, before the first stream of its name is closed."""
             if is_first:
-                await self._prove(loader, step.saved, step.replicas, info)
+                await self._prove(loader, step.saved, info, replicas=step.replicas)
 
-        async def save(info: StreamInfo) -> int:
-            is_promised = key in self.plan.mirrors and step.action is Action.REPLACE and info.state.messages
-            if not (is_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count)):
-                if is_first:
-                    copy = entry_of(key[0], await read_stream(client, key[1]))
-                    await self._prove(loader, copy, 0, info)
-                    self._definitions[key] = copy
-                return info.state.last_seq
-            folder = self.recorder.journal.directory / "replaced" / f"{self.recorder.plan}-{next(self._numbers)}"
-            try:
-                copy = await save_replaced(client, loader.backup.manifest, step.saved, folder)
-                if is_first:
-                    await self._prove(replace(loader, backup=read_backup(folder)), copy, 0, info)
-            except DoctorError:
-                shutil.rmtree(folder, ignore_errors=True)
-                raise
-            self.copies.setdefault(key, []).append(str(folder))
-            self._record(key, journals.PLANNED if is_first else journals.DONE, str(folder))
-            return copy.last_seq
+        save = partial(self._save_existing, loader, step, is_first=is_first)
+        deleted = await make_way(loader.client, step, save, prove_backup)
+        if deleted and deleted.state.bytes:
+            # this waits until the other servers have learned that the room is free
+            await read_full(loader.client, None, has_changed=True)
 
-        if (deleted := await make_way(client, step, save, check)) and deleted.state.bytes:
-            # the other servers learn later that the room is free
-            await read_full(client, None, has_changed=True)
+    async def _save_existing(self, loader: Loader, step: StreamStep, info: StreamInfo, *, is_first: bool) -> int:
+        """Save a closed stream beside the journal before its deletion, and return its last sequence.
 
-    async def _prove(self, loader: Loader, saved: SavedStream, replicas: int, live: StreamInfo) -> None:
-        """Prove the stream of the backup, or without ``replicas`` the copy of the live one."""
+        With ``is_first``, the copy is proven to load, and kept for a rollback. Of a stream without content, only the
+        definition is kept, in memory.
+        """
+        key = step.saved.key
+        account, name = key
+        # the plan announces a copy of such a mirror, even if it is only a view of a system bucket
+        is_copy_promised = key in self.plan.mirrors and step.action is RestoreAction.REPLACE and info.state.messages
+        needs_folder = is_copy_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count)
+        if not needs_folder:
+            if is_first:
+                definition = entry_of(account, await read_stream(loader.client, name))
+                await self._prove(loader, definition, info)
+                self._definitions[key] = definition
+            return info.state.last_seq
+
+        folder_name = f"{self.recorder.plan_id}-{next(self._folder_numbers)}"
+        folder = self.recorder.journal.directory / "replaced" / folder_name
+        try:
+            copy = await save_replaced(loader.client, loader.backup.manifest, step.saved, folder)
+            if is_first:
+                copy_loader = replace(loader, backup=read_backup(folder))
+                await self._prove(copy_loader, copy, info)
+        except DoctorError:
+            shutil.rmtree(folder, ignore_errors=True)
+            raise
+        self.copies.setdefault(key, []).append(str(folder))
+        self._record(key, journals.PLANNED if is_first else journals.DONE, str(folder))
+        return copy.last_seq
+
+    async def _prove(self, loader: Loader, saved: SavedStream, live: StreamInfo, *, replicas: int = 0) -> None:
+        """Raise ``StreamInTheWay`` unless ``saved`` would load in place of the ``live`` stream.
+
+        With ``replicas``, it is the stream of the backup. Without, it is the copy of the live stream for a rollback.
+        Raises ``RequestFailed`` if the outcome of the trial is unknown.
+        """
         problem = "the backup would not load" if replicas else "it could not be put back after a failure"
         try:
             if not replicas:
-                fit = fit_streams(self.room, [saved])[saved.key]
-                if not (replicas := min(fit.replicas, saved_replicas(saved))):
-                    raise RequestFailed(fit.reason)  # noqa: TRY301 - as the refusals of servers
-            if not has_content(live.config, live.state.last_seq, live.state.consumer_count):
-                await prove_settings(loader, saved, replicas, self.room)
-            else:
+                replicas = self._rollback_replicas(saved)
+            if has_content(live.config, live.state.last_seq, live.state.consumer_count):
                 await prove(loader, saved, replicas, self.room, live.config)
+            else:
+                await prove_settings(loader, saved, replicas, self.room)
         except RequestFailed as error:
             if isinstance(error, RequestUncertain):
                 raise RequestFailed(f"It is unchanged, because its trial did not end: {error}") from None
             raise StreamInTheWay(f"It is unchanged, because {problem}: {error.reason}") from None
 
-    def former(self, key: Key, backup: Backup) -> tuple[Backup, SavedStream] | None:
-        """Return the stream to put back in place of that of a backup, with its own. Raises ``BadBackupError``."""
+    def _rollback_replicas(self, copy: SavedStream) -> int:
+        """Return how many of its replicas a replaced stream could get back. Raises ``RequestFailed`` if none fits."""
+        fit = fit_streams(self.room, [copy])[copy.key]
+        if not fit.replicas:
+            raise RequestFailed(fit.reason)
+        return min(fit.replicas, saved_replicas(copy))
+
+    def rollback_copy(self, key: Key, backup: Backup) -> RollbackCopy | None:
+        """Return the copy of a replaced stream; ``None`` if nothing was saved. Raises ``BadBackupError``.
+
+        A stream without content has no folder, so its definition is paired with the ``backup`` that is being restored.
+        """
         if key in self.folders:
-            own = read_backup(Path(self.folders[key]))
-            if (copy := own.manifest.streams[0]).method == "messages" and copy.config.get("mirror"):
-                copy = replace(copy, method="definition", meta=None, archive=None)  # a mirror accepts no writes
-            return own, copy
-        return (backup, self._definitions[key]) if key in self._definitions else None
+            copy_backup = read_backup(Path(self.folders[key]))
+            stream = copy_backup.manifest.streams[0]
+            if stream.method == "messages" and stream.config.get("mirror"):
+                # its messages would have to be published again, but a mirror accepts no writes
+                stream = replace(stream, method="definition", meta=None, archive=None)
+            return RollbackCopy(copy_backup, stream)
+        if key in self._definitions:
+            return RollbackCopy(backup, self._definitions[key])
+        return None
 
     def release(self, key: Key) -> None:
-        """Record that a stream is open again, so that no later call puts the copy back."""
-        if folder := self.folders.pop(key, ""):
-            with suppress(JournalError):
-                self._record(key, journals.DONE, folder)
-            if folder not in self.copies.setdefault(key, []):
-                self.copies[key].insert(0, folder)
+        """Record that a stream is open again, so that no later run rolls it back. Its copy stays, and is reported."""
+        folder = self.folders.pop(key, "")
+        if not folder:
+            return
+        with suppress(JournalError):
+            self._record(key, journals.DONE, folder)
+        reported_folders = self.copies.setdefault(key, [])
+        if folder not in reported_folders:
+            reported_folders.insert(0, folder)
 
     def _record(self, key: Key, phase: str, folder: str) -> None:
+        """Write the folder of a stream's copy to the journal. The phase ``PLANNED`` makes it the rollback copy."""
+        account, name = key
         title = f"Save the existing stream {self.plan.label(key)}"
-        values = {"account": key[0], "stream": key[1], "folder": folder}
+        values = {"account": account, "stream": name, "folder": folder}
         self.recorder.write(restore_history.REPLACED, title, phase=phase, words=f"in {folder}", **values)
         if phase == journals.PLANNED:
             self.folders[key] = folder

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.atomic_files import synchronise
 from symphony_doctor.backup.folder import seal
-from symphony_doctor.backup.restore.plan import Action, StreamStep, is_empty
+from symphony_doctor.backup.restore.plan import RestoreAction, StreamStep, is_empty
 from symphony_doctor.backup.save.run import usable_space
 from symphony_doctor.backup.stream_copy import save_stream, write_file
 from symphony_doctor.errors import DoctorError, NotDoneError
@@ -25,8 +25,8 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.sources.backups import reason_of
 
 
-class StreamInTheWay(NotDoneError):  # noqa: N818 - named by what it is
-    """An existing stream must not be deleted: it has messages that nobody has given up, or cannot be examined."""
+class StreamInTheWay(NotDoneError):  # noqa: N818 - the name describes the condition
+    """An existing stream must not be deleted: the loss of its messages is unconfirmed, or it cannot be examined."""
 
 
 async def reopen(client: JetStream, name: str) -> None:
@@ -59,23 +59,28 @@ async def make_way(
         await client.delete_stream(name, info)
         return info
     config = reopened(info.config)
-    # what a stream without subjects has got since the plan is from its origins
-    may_fill = step.action is Action.REPLACE or (step.action is Action.REPLACE_EMPTY and not config.get("subjects"))
+    # any messages that a stream without subjects has received since the plan are copies from its origins
+    has_only_copies = step.action is RestoreAction.REPLACE_EMPTY and not config.get("subjects")
+    may_have_messages = step.action is RestoreAction.REPLACE or has_only_copies
     try:
         await check(info)
-        if (may_fill or _is_empty(info)) and is_replacing(closed := for_replacement(info.config)):
-            info = await close_stream(client, closed)
-        if not (may_fill or _is_empty(info)):
+        if may_have_messages or _is_empty(info):
+            closed_config = for_replacement(info.config)
+            if is_replacing(closed_config):
+                info = await close_stream(client, closed_config)
+        # a client can have written just before the stream was closed
+        if not may_have_messages and not _is_empty(info):
             raise StreamInTheWay(f"a client has written to it since the plan. It has {info.state.messages:,} messages")
-        last = await save(info)
-        now = await client.find_stream(name)
+        saved_last_seq = await save(info)
+        latest_info = await client.find_stream(name)
         # a client that declares its stream gives it its subjects back
-        if now is not None and config.get("subjects") and not config.get("sealed") and _has_grown(now, last):
+        is_writable = config.get("subjects") and not config.get("sealed")
+        if latest_info is not None and is_writable and _was_reopened(latest_info, saved_last_seq):
             raise RequestFailed("a client has opened the existing stream again. Stop that client")
     except (DoctorError, asyncio.CancelledError):
         await reopen(client, name)
         raise
-    await client.delete_stream(name, now)
+    await client.delete_stream(name, latest_info)
     return info
 
 
@@ -83,21 +88,23 @@ def _is_empty(info: StreamInfo) -> bool:
     return is_empty(info.config, info.state.messages, info.state.last_seq)
 
 
-def _has_grown(info: StreamInfo, last: int) -> bool:
-    return not is_replacing(info.config) or (info.state.last_seq > last and not info.config.get("sources"))
+def _was_reopened(info: StreamInfo, saved_last_seq: int) -> bool:
+    """Tell whether a closed stream is open again, or has received messages from clients since it was saved."""
+    if not is_replacing(info.config):
+        return True
+    return info.state.last_seq > saved_last_seq and not info.config.get("sources")
 
 
-async def save_replaced(client: JetStream, origin: Manifest, saved: SavedStream, folder: Path) -> SavedStream:
-    """Save a closed stream as a backup of its own, with the configuration that it had. Raises ``RequestFailed``."""
-    began = datetime.now(UTC)
+async def save_replaced(client: JetStream, template: Manifest, saved: SavedStream, folder: Path) -> SavedStream:
+    """Save the closed stream that has the name of ``saved`` as a separate backup. Raises ``RequestFailed``.
+
+    The copy has the configuration from before the closing. ``template`` supplies the manifest's data on the cluster.
+    """
+    started_at = datetime.now(UTC)
     try:
         info = await client.find_stream(saved.name)
-        # the journal is often on the disk of the server's store
-        if info is not None and (size := info.state.bytes) > (free := usable_space(folder)):
-            raise RequestFailed(
-                f"the existing stream needs {size_words(size)} in {folder.parent}, which has {size_words(free)}. "
-                "Use --journal DIR on another disk"
-            )
+        if info is not None:
+            _require_space(folder, info.state.bytes)
         copy = await save_stream(client, saved.account, saved.name, folder, "stream")
         if copy.gap:
             raise RequestFailed(f"cannot save the existing stream: {copy.gap}")
@@ -106,11 +113,32 @@ async def save_replaced(client: JetStream, origin: Manifest, saved: SavedStream,
             head = json.loads((folder / copy.meta.path).read_bytes())
             content = json.dumps({**head, "config": copy.config}, indent=2).encode()
             copy = replace(copy, meta=write_file(folder, copy.meta.path, content))
-        accounts = (SavedAccount(saved.account, {it.id: it.name for it in origin.accounts}.get(saved.account, "")),)
-        manifest = replace(origin, started_at=began, finished_at=datetime.now(UTC), accounts=accounts, streams=(copy,))
-        await asyncio.to_thread(seal, folder, replace(manifest, identity=None, missing=(), warnings=(), nodes=()))
+
+        account_names = {account.id: account.name for account in template.accounts}
+        manifest = replace(
+            template,
+            started_at=started_at,
+            finished_at=datetime.now(UTC),
+            accounts=(SavedAccount(saved.account, account_names.get(saved.account, "")),),
+            streams=(copy,),
+            identity=None,
+            missing=(),
+            warnings=(),
+            nodes=(),
+        )
+        await asyncio.to_thread(seal, folder, manifest)
         for directory in (folder.parent, folder.parent.parent):
             synchronise(directory)
     except OSError as error:
         raise RequestFailed(f"cannot save the existing stream to {folder}: {reason_of(error)}") from None
     return copy
+
+
+def _require_space(folder: Path, size: int) -> None:
+    """Raise ``RequestFailed`` unless a copy of ``size`` bytes fits. The journal often shares a disk with the store."""
+    free_bytes = usable_space(folder)
+    if size > free_bytes:
+        raise RequestFailed(
+            f"the existing stream needs {size_words(size)} in {folder.parent}, which has {size_words(free_bytes)}. "
+            "Use --journal DIR on another disk"
+        )

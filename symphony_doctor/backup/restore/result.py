@@ -8,7 +8,7 @@ from symphony_doctor.backup.restore.origins import Key
 
 
 class Result(Struct):
-    """The result of a restore. ``restored`` has the messages of each stream, ``failed`` the reasons by name."""
+    """The result of a restore. ``restored`` has the message count of each stream, ``failed`` the reasons by name."""
 
     accounts: list[str] = []
     restored: dict[Key, int] = {}
@@ -19,4 +19,4 @@ class Result(Struct):
     notes: list[str] = []
     has_expired: bool = False
     gaps: dict[Key, str] = {}
-    """what restored streams lack, because the backup does"""
+    """for each restored stream that is incomplete in the backup, a description of the missing data"""

@@ -7,6 +7,7 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import cached_property, partial
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct, field
@@ -19,11 +20,11 @@ from symphony_doctor.backup.restore.history import History, Recorder
 from symphony_doctor.backup.restore.origins import Key, in_waves
 from symphony_doctor.backup.restore.plan import (
     AccountStep,
-    Action,
+    RestoreAction,
     RestorePlan,
     StreamStep,
 )
-from symphony_doctor.backup.restore.replaced_streams import ReplacedStreams, has_content
+from symphony_doctor.backup.restore.replaced_streams import ReplacedStreams, RollbackCopy, has_content
 from symphony_doctor.backup.restore.replacing import StreamInTheWay, reopen
 from symphony_doctor.backup.restore.result import Result
 from symphony_doctor.backup.restore.stream import LIMITS_OF_TIER, Loaded, Loader, MakeWay
@@ -34,7 +35,7 @@ from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
 from symphony_doctor.jetstream.account_edit import editing
 from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.closing import is_replacing, restoring
+from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import Ledger, Servers, read_full
@@ -50,11 +51,11 @@ from symphony_doctor.sources.backups import Backup
 
 _ACCOUNTS_AT_ONCE: Final = 16
 _STREAMS_AT_ONCE: Final = 24
-_LARGE: Final = 16 * 1024 * 1024
-_LARGE_AT_ONCE: Final = 2
+_LARGE_STREAM_BYTES: Final = 16 * 1024 * 1024
+_LARGE_STREAMS_AT_ONCE: Final = 2
 """A leader that is too busy loses its election, and with it the restore."""
 
-_BATCH: Final = 32
+_BATCH_STREAMS: Final = 32
 _BATCH_BYTES: Final = 256 * 1024 * 1024
 """Streams are opened in batches of this size. An interruption costs the batches that are under way."""
 
@@ -66,7 +67,7 @@ LOGIN_LASTS: Final = 7 * 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires."""
 
 
-Connected = Callable[[], Awaitable[JetStream]]
+GetClient = Callable[[], Awaitable[JetStream]]
 """Returns a client of an account: a new one if the connection is lost."""
 
 
@@ -83,36 +84,40 @@ class Restore(Struct, dict=True):
     history: History
     result: Result = field(default_factory=Result)
     _cleared: set[Key] = set()
-    """the streams whose names this call has found or made free"""
-    _streams: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_STREAMS_AT_ONCE))
-    _large: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_LARGE_AT_ONCE))
+    """the streams whose names this run has found or made free"""
+    _upload_slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_STREAMS_AT_ONCE))
+    _large_upload_slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_LARGE_STREAMS_AT_ONCE))
 
     async def carry_out(self) -> Result:
         """Restore all that the plan allows. A failure costs only the account or the stream that it concerns."""
-        plan = self.plan
         title = f"Restore the backup {self.backup.folder.name}"
         self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
-        await for_each(self._push, [each for each in plan.accounts if each.action.changes], _ACCOUNTS_AT_ONCE)
+        account_steps = [step for step in self.plan.accounts if step.action.changes]
+        await for_each(self._push_jwt, account_steps, _ACCOUNTS_AT_ONCE)
         await self._following.prepare()
         for steps in self._following.rounds():
-            await self._restore(steps)
-        # the call that rebuilds the remaining mirrors must not replace their origin again
-        phase = journals.FAILED if self.result.failed or plan.mirrors - self.result.restored.keys() else journals.DONE
+            await self._restore_round(steps)
+        # the run stays unfinished while mirrors remain, so that the next one does not replace their origin again
+        remaining_mirrors = self.plan.mirrors - self.result.restored.keys()
+        phase = journals.FAILED if self.result.failed or remaining_mirrors else journals.DONE
         self.recorder.write(restore_history.RESTORE, title, phase=phase)
         return self.result
 
-    async def _restore(self, steps: Iterable[StreamStep]) -> None:
+    async def _restore_round(self, steps: Iterable[StreamStep]) -> None:
+        """Restore streams account by account. An account waits for those whose streams it mirrors or sources."""
         by_account: dict[str, list[StreamStep]] = {}
         for step in steps:
-            is_closed = step.existing is not None and is_replacing(step.existing.config)
-            if step.action.changes or is_closed:
+            if step.needs_work:
                 by_account.setdefault(step.saved.account, []).append(step)
 
-        def exporters(account: str) -> Iterator[str]:
-            return (key[0] for each in by_account[account] for key in self.plan.index.origins(each.saved))
+        def origin_accounts(account: str) -> Iterator[str]:
+            """Yield the accounts whose streams this account mirrors or sources."""
+            for step in by_account[account]:
+                for origin_account, _ in self.plan.index.origins(step.saved):
+                    yield origin_account
 
-        for wave in in_waves(by_account, exporters):
-            await for_each(self._account, [by_account[each] for each in wave], _ACCOUNTS_AT_ONCE)
+        for wave in in_waves(by_account, origin_accounts):
+            await for_each(self._restore_account, [by_account[account] for account in wave], _ACCOUNTS_AT_ONCE)
 
     @cached_property
     def _following(self) -> Following:
@@ -121,18 +126,25 @@ class Restore(Struct, dict=True):
     @cached_property
     def _replaced_streams(self) -> ReplacedStreams:
         room = Room.of_cluster(self.cluster)
-        return ReplacedStreams(self.plan, room, self.recorder, dict(self.history.replaced_streams), self.result.copies)
+        return ReplacedStreams(
+            plan=self.plan,
+            room=room,
+            recorder=self.recorder,
+            folders=dict(self.history.replaced_streams),
+            copies=self.result.copies,
+        )
 
     @property
-    def _servers(self) -> int:
-        return sum(node.is_up for node in self.cluster.nodes)
+    def _running_server_count(self) -> int:
+        return sum(1 for node in self.cluster.nodes if node.is_up)
 
     def _fail(self, name: str, error: BaseException | str) -> None:
+        """Note in the result why an account or a stream failed. An error of the journal is raised: it ends the run."""
         if isinstance(error, JournalError):
             raise error
         self.result.failed[name] = str(error)
 
-    async def _push(self, step: AccountStep) -> None:
+    async def _push_jwt(self, step: AccountStep) -> None:
         """Push a saved JWT, unless a resolver has got a newer one since the plan."""
         jwt = step.jwt
         name = self.plan.names[step.key]
@@ -141,10 +153,11 @@ class Restore(Struct, dict=True):
         try:
             async with editing(self.system, step.key) as edit:
                 copies = await edit.read()
-                if copies.responded < max(self._servers, copies.servers):
-                    raise JwtChangeError("not every server reported its JWT")  # noqa: TRY301 - as the failures below
-                if any(issued_at(each) >= issued_at(jwt) and each.text != jwt.text for each in copies.jwts()):
-                    return
+                if copies.responded < max(self._running_server_count, copies.servers):
+                    raise JwtChangeError("not every server reported its JWT")  # noqa: TRY301 - reported below
+                for current in copies.jwts():
+                    if issued_at(current) >= issued_at(jwt) and current.text != jwt.text:
+                        return
                 await edit.push(jwt, copies.servers)
         except (JwtChangeError, *FAILURES) as error:
             self._fail(name, f"cannot push its JWT: {error}")
@@ -152,190 +165,249 @@ class Restore(Struct, dict=True):
             self.recorder.write(restore_history.ACCOUNT, f"Push the JWT of account {name}", account=step.key)
             self.result.accounts.append(step.key)
 
-    async def _account(self, steps: Sequence[StreamStep]) -> None:
+    async def _restore_account(self, steps: Sequence[StreamStep]) -> None:
+        """Log in to one account, and restore its streams, origins first. Failures are noted in the result."""
         account = steps[0].saved.account
-        wanted = {each.saved.key: each for each in steps if each.action.changes}
+        to_restore = {step.saved.key: step for step in steps if step.action.changes}
         try:
             async with self._following.log_in(account) as login, AsyncExitStack() as stack:
                 client = await stack.enter_async_context(self.clients.connect(login))
 
-                async def connected() -> JetStream:
+                async def get_client() -> JetStream:
+                    """Return the client of the account, after reconnecting if its connection is closed."""
                     nonlocal client
                     if client.is_closed:
                         client = await stack.enter_async_context(self.clients.connect(login))
                     return client
 
-                trials = {trial_name(each.saved.name) for each in steps if each.existing}
-                if trials and (trials := trials.intersection(await client.stream_names())):
-                    await asyncio.sleep(GIVEN_UP)
-                    await for_each(client.delete_stream, trials)
-                for step in steps:
-                    if not step.action.changes:
-                        await reopen(client, step.saved.name)
-                        self._replaced_streams.release(step.saved.key)
-                for wave in in_waves(wanted, lambda key: self.plan.index.origins(wanted[key].saved)):
-                    for batch in _batches(wanted[key] for key in wave):
-                        await self._batch_or_back(connected, batch)
+                await self._clean_up_interrupted_run(client, steps)
+                for wave in in_waves(to_restore, lambda key: self.plan.index.origins(to_restore[key].saved)):
+                    for batch in _in_batches(to_restore[key] for key in wave):
+                        await self._restore_or_roll_back(get_client, batch)
         except FAILURES as error:
-            left = [self.plan.label(key) for key in wanted if key not in self.result.restored]
-            for name in left or [self.plan.names[account]]:
-                self._fail(name, self.result.failed.get(name) or error)
+            failed_names = [self.plan.label(key) for key in to_restore if key not in self.result.restored]
+            if not failed_names:
+                failed_names = [self.plan.names[account]]
+            for name in failed_names:
+                earlier_reason = self.result.failed.get(name)
+                self._fail(name, earlier_reason or error)
 
-    async def _batch_or_back(self, connected: Connected, steps: Sequence[StreamStep]) -> None:
-        """Restore streams, and give each that fails its former state back."""
-        failure: BaseException | None = None
+    async def _clean_up_interrupted_run(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
+        """Delete leftover trial streams, and reopen the closed streams that this run does not replace."""
+        trial_names = {trial_name(step.saved.name) for step in steps if step.existing}
+        if trial_names:
+            leftover_trials = trial_names.intersection(await client.stream_names())
+            if leftover_trials:
+                await asyncio.sleep(GIVEN_UP)  # until the server has abandoned an interrupted upload
+                await for_each(client.delete_stream, leftover_trials)
+        for step in steps:
+            if not step.action.changes:
+                await reopen(client, step.saved.name)
+                self._replaced_streams.release(step.saved.key)
+
+    async def _restore_or_roll_back(self, get_client: GetClient, steps: Sequence[StreamStep]) -> None:
+        """Restore a batch of streams. Roll back each that fails, and note the reason and the outcome in the result."""
+        batch_error: BaseException | None = None
         try:
-            await self._batch(await connected(), steps)
+            await self._restore_batch(await get_client(), steps)
         except FAILURES as error:
-            failure = error
-        for key in (each.saved.key for each in steps if each.saved.key not in self.result.restored):
+            batch_error = error
+        for step in steps:
+            key = step.saved.key
             label = self.plan.label(key)
-            folder = self._replaced_streams.folders.get(key)
-            if label not in self.result.failed and failure is None:
+            has_failed = label in self.result.failed or batch_error is not None
+            if key in self.result.restored or not has_failed:
                 continue
-            try:
-                outcome = await self._put_back(connected, key)
-            except FAILURES as error:
-                command = shell_line("symphony-doctor", "backup", "restore", folder or "", "--temporary-keys")
-                outcome = (
-                    f"The former stream is NOT back: {error}. To load its copy: {command}" if folder else str(error)
-                )
-            self._fail(label, ". ".join(filter(None, (self.result.failed.get(label) or str(failure), outcome))))
-        if isinstance(failure, JournalError):
-            raise failure
+            outcome = await self._try_roll_back(get_client, key)
+            reason = self.result.failed.get(label) or str(batch_error)
+            self._fail(label, ". ".join(sentence for sentence in (reason, outcome) if sentence))
+        if isinstance(batch_error, JournalError):
+            raise batch_error
 
-    async def _put_back(self, connected: Connected, key: Key) -> str:
-        """Undo a failed restore of a stream. Return a sentence if the former one had to be loaded."""
-        client, former = await connected(), self._replaced_streams.former(key, self.backup)
-        if key not in self._cleared:
-            if former and (info := await client.find_stream(key[1])) and not restoring(info.config):
-                await reopen(client, key[1])
-                former = None
-        elif not (former and former[1].messages):
-            # a stream that a client has created meanwhile gives way only to former messages
-            await free_name(client, key[1])
-            former = None if not former or await client.find_stream(key[1]) else former
-        if former is None:
+    async def _try_roll_back(self, get_client: GetClient, key: Key) -> str:
+        """Roll back a stream, and return the outcome for the operator; after a failure, how to load the saved copy."""
+        folder = self._replaced_streams.folders.get(key)
+        try:
+            return await self._roll_back(get_client, key)
+        except FAILURES as error:
+            if not folder:
+                return str(error)
+            command = shell_line("symphony-doctor", "backup", "restore", folder, "--temporary-keys")
+            return f"The former stream is NOT back: {error}. To load its copy: {command}"
+
+    async def _roll_back(self, get_client: GetClient, key: Key) -> str:
+        """Undo a failed restore of a stream. Return a sentence if the replaced stream had to be loaded again."""
+        copy = await self._prepare_rollback(await get_client(), key)
+        if copy is None:
             self._replaced_streams.release(key)
             return ""
         with suppress(JournalError):
-            self._begin([key])
+            self._record_begun([key])
         # an election can spoil an upload, a node can have failed, and an account can lack a tier for fewer replicas
-        wanted = saved_replicas(former[1])
-        fewest = max(1, consumer_replicas(former[1]))
-        for replicas in (wanted, wanted, fewest, fewest):
+        original_replicas = saved_replicas(copy.stream)
+        fewest_replicas = max(1, consumer_replicas(copy.stream))
+        for replicas in (original_replicas, original_replicas, fewest_replicas, fewest_replicas):
             with suppress(*FAILURES):
-                return await self._load_former(await connected(), *former, replicas)
-        return await self._load_former(await connected(), *former, wanted)
+                return await self._load_rollback_copy(await get_client(), copy, replicas)
+        return await self._load_rollback_copy(await get_client(), copy, original_replicas)
 
-    async def _load_former(self, client: JetStream, backup: Backup, copy: SavedStream, replicas: int) -> str:
-        loader = Loader(client.for_new_streams(), backup, self.plan.version, sourced=self._following.sourced)
-        clear = partial(self._replaced_streams.clear, loader, StreamStep(copy, Action.REPLACE), is_first=False)
-        await free_name(client, copy.name)
+    async def _prepare_rollback(self, client: JetStream, key: Key) -> RollbackCopy | None:
+        """Clean up after a failed restore. Return the copy of the replaced stream if it has to be loaded again."""
+        _, name = key
+        copy = self._replaced_streams.rollback_copy(key, self.backup)
+        if key not in self._cleared:
+            # this run has not freed the name, so the replaced stream may still exist, and only be closed
+            if copy is None:
+                return None
+            info = await client.find_stream(name)
+            if info and not restoring(info.config):
+                await reopen(client, name)
+                return None
+            return copy
+
+        if copy is not None and copy.stream.messages:
+            return copy
+        await free_name(client, name)  # removes only the remains of the failed upload
+        if copy is None:
+            return None
+        # a copy without messages does not replace a stream that a client has created meanwhile
+        created_by_client = await client.find_stream(name)
+        return None if created_by_client else copy
+
+    async def _load_rollback_copy(self, client: JetStream, copy: RollbackCopy, replicas: int) -> str:
+        """Load and open the copy of a replaced stream. Return a sentence on the outcome, with any differences."""
+        stream = copy.stream
+        loader = Loader(client.for_new_streams(), copy.backup, self.plan.version, sourced=self._following.sourced)
+        clear_name = partial(
+            self._replaced_streams.clear, loader, StreamStep(stream, RestoreAction.REPLACE), is_first=False
+        )
+        await free_name(client, stream.name)
         notes = []
         try:
-            await self._following.move_sources(copy)
+            await self._following.move_sources(stream)
         except FAILURES as error:
             notes.append(str(error))
+        # this waits until all servers have learned that the room is free
         await read_full(client, None, has_changed=True)
-        # a damaged stream counts more messages than it has
-        loaded = await loader.load(replace(copy, messages=0, fingerprint="", check="blocks"), replicas, clear)
-        ledger = Ledger(client, None if self.system.is_closed else Servers(self.system, self._servers))
-        notes += [
-            each.text for each in await ledger.compare(Record(copy.account, (loaded.expected,)), {}) if each.stream
-        ]
-        notes += await self._open(client, loaded)
-        fewer = f" and {replicas} of {saved_replicas(copy)} replicas" if replicas < saved_replicas(copy) else ""
-        return "; ".join(
-            (f"The former stream is back, with {loaded.messages:,} of {copy.messages:,} messages{fewer}", *notes)
-        )
+        # a damaged stream counts more messages than it has, so the count must not be enforced
+        without_count = replace(stream, messages=0, fingerprint="", check="blocks")
+        loaded = await loader.load(without_count, replicas, clear_name)
 
-    async def _batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
+        servers = None if self.system.is_closed else Servers(self.system, self._running_server_count)
+        differences = await Ledger(client, servers).compare(Record(stream.account, (loaded.expected,)), {})
+        notes += [difference.text for difference in differences if difference.stream]
+        notes += await self._open(client, loaded)
+
+        outcome = f"The former stream is back, with {loaded.messages:,} of {stream.messages:,} messages"
+        if replicas < saved_replicas(stream):
+            outcome += f" and {replicas} of {saved_replicas(stream)} replicas"
+        return "; ".join((outcome, *notes))
+
+    async def _restore_batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
         """Restore streams, compare every replica, and open them. A closed stream that differs is restored again."""
         account = steps[0].saved.account
-        result = self.result
-        ledger = Ledger(client, Servers(self.system, self._servers))
-        left = {each.saved.name: each for each in steps}
+        ledger = Ledger(client, Servers(self.system, self._running_server_count))
+        pending = {step.saved.name: step for step in steps}
         for _ in range(_ATTEMPTS):
-            if not left:
+            if not pending:
                 return
             self.system.require_open("cannot compare the replicas")
-            taken = await self._take_stock(client, account, left)
-            loaded = [each for each in await for_each(partial(self._load, client, left, taken), left) if each]
-            if not loaded:
+            names_in_use = await self._claim_names(client, account, pending)
+            outcomes = await for_each(partial(self._load, client, pending, names_in_use), pending)
+            loaded_streams = [loaded for loaded in outcomes if loaded is not None]
+            if not loaded_streams:
                 continue
-            differences = await ledger.compare(Record(account, tuple(each.expected for each in loaded)), {})
-            # a client that declares its stream can have opened it; ``_open`` sets and compares the configuration
-            differences = [each for each in differences if each.kind is not Kind.CONFIGURATION or each.consumer]
-            for each in differences:
-                if each.stream:
-                    self._fail(self.plan.label((account, each.stream)), each.text)
-                elif (
-                    each.kind is Kind.FULL
-                    and (note := f"Account {self.plan.names[account]}: {each.text}.") not in result.notes
-                ):
-                    result.notes.append(note)
-            whole = [each for each in loaded if all(other.stream != each.saved.name for other in differences)]
-            self.recorder.journal.append(*map(self._entry, whole))
-            await asyncio.gather(*(self._finish(client, each) for each in whole))
-            for done in whole:
-                del left[done.saved.name]
+            verified = await self._verify_replicas(ledger, account, loaded_streams)
+            entries = [self._completion_entry(loaded) for loaded in verified]
+            self.recorder.journal.append(*entries)
+            await asyncio.gather(*(self._finish(client, loaded) for loaded in verified))
+            for loaded in verified:
+                del pending[loaded.saved.name]
 
-    async def _take_stock(self, client: JetStream, account: str, names: Collection[str]) -> set[str]:
-        """Return the names that existing streams have, and record the others as begun.
+    async def _verify_replicas(self, ledger: Ledger, account: str, streams: Sequence[Loaded]) -> list[Loaded]:
+        """Return the loaded streams whose replicas all match the backup. Note the others as failed in the result."""
+        expected = Record(account, tuple(loaded.expected for loaded in streams))
+        differing_names = set()
+        for difference in await ledger.compare(expected, {}):
+            if difference.kind is Kind.CONFIGURATION and not difference.consumer:
+                # a client that declares its stream can have opened it; ``_open`` sets and compares the configuration
+                continue
+            differing_names.add(difference.stream)
+            if difference.stream:
+                self._fail(self.plan.label((account, difference.stream)), difference.text)
+            elif difference.kind is Kind.FULL:
+                note = f"Account {self.plan.names[account]}: {difference.text}."
+                if note not in self.result.notes:
+                    self.result.notes.append(note)
+        return [loaded for loaded in streams if loaded.saved.name not in differing_names]
+
+    async def _claim_names(self, client: JetStream, account: str, names: Collection[str]) -> set[str]:
+        """Record the start of an upload for each stream name that is free. Return the names that are in use.
 
         An upload that was given up can leave its name assigned, without a stream on any server (jetstream_cluster.go,
         ``processStreamAssignmentResults``). Such a name of an earlier upload is freed here.
         """
-        taken = set(await client.stream_names()).intersection(names)
-        begun = self.history.begun | self._cleared
-        if suspects := {each for each in taken if (account, each) in begun}:
+        names_in_use = set(await client.stream_names()).intersection(names)
+        begun_uploads = self.history.begun | self._cleared
+        suspects = {name for name in names_in_use if (account, name) in begun_uploads}
+        if suspects:
             await asyncio.sleep(GIVEN_UP)
-            answers = await Servers(self.system, len(self.cluster.nodes)).streams(account)
-            held = {each.name for streams in answers.values() for each in streams}
-            if len(answers) == len(self.cluster.nodes):
-                await for_each(client.delete_stream, suspects - held)
-                taken -= suspects - held
-        self._begin([(account, each) for each in names if each not in taken])
-        return taken
+            streams_by_server = await Servers(self.system, len(self.cluster.nodes)).streams(account)
+            has_every_server_responded = len(streams_by_server) == len(self.cluster.nodes)
+            if has_every_server_responded:
+                stored_names = {stream.name for stream in chain.from_iterable(streams_by_server.values())}
+                orphaned_names = suspects - stored_names
+                await for_each(client.delete_stream, orphaned_names)
+                names_in_use -= orphaned_names
+        self._record_begun([(account, name) for name in names if name not in names_in_use])
+        return names_in_use
 
-    def _begin(self, keys: Sequence[Key]) -> None:
-        def entry(key: Key) -> journals.Entry:
-            title = f"Restore stream {self.plan.label(key)}"
-            return self.recorder.entry(
-                restore_history.STREAM, title, phase=journals.PLANNED, account=key[0], stream=key[1]
+    def _record_begun(self, keys: Sequence[Key]) -> None:
+        """Write to the journal that the names of these streams are free, and that their uploads begin."""
+        entries = []
+        for account, name in keys:
+            title = f"Restore stream {self.plan.label((account, name))}"
+            entries.append(
+                self.recorder.entry(restore_history.STREAM, title, phase=journals.PLANNED, account=account, stream=name)
             )
-
-        self.recorder.journal.append(*map(entry, keys))
+        self.recorder.journal.append(*entries)
         self._cleared.update(keys)
 
-    def _entry(self, loaded: Loaded) -> journals.Entry:
+    def _completion_entry(self, loaded: Loaded) -> journals.Entry:
+        """Return the journal entry that records a stream as completely loaded."""
         account, name = loaded.saved.key
         title = f"Restore stream {self.plan.label((account, name))}"
         words = f"{loaded.messages:,} messages"
         return self.recorder.entry(
-            restore_history.STREAM, title, words=words, account=account, stream=name, complete=loaded.at
+            restore_history.STREAM, title, words=words, account=account, stream=name, complete=loaded.loaded_at
         )
 
-    async def _load(self, client: JetStream, left: dict[str, StreamStep], taken: set[str], name: str) -> Loaded | None:
-        """Restore one stream, closed. After a failure that would repeat, remove it from ``left``."""
-        step = left[name]
-        label = self.plan.label(left[name].saved.key)
+    async def _load(
+        self, client: JetStream, pending: dict[str, StreamStep], names_in_use: set[str], name: str
+    ) -> Loaded | None:
+        """Restore one stream, and leave it closed. After a failure, note it in the result and return ``None``.
+
+        If a retry would fail in the same way, the stream is also removed from ``pending``.
+        """
+        step = pending[name]
+        label = self.plan.label(step.saved.key)
         advance = partial(self.progress.advance, step.saved.key, size=upload_size(step.saved))
         loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance, self._following.sourced)
 
-        async def clear() -> None:
+        async def clear_name() -> None:
+            """Save and delete the existing stream of that name, and record that the upload begins."""
             await self._replaced_streams.clear(loader, step, is_first=step.saved.key not in self._cleared)
-            self._begin([step.saved.key])
+            self._record_begun([step.saved.key])
 
+        slots = self._large_upload_slots if step.saved.bytes > _LARGE_STREAM_BYTES else self._upload_slots
         try:
-            async with self._large if step.saved.bytes > _LARGE else self._streams:
-                if name in taken:
-                    await clear()
+            async with slots:
+                if name in names_in_use:
+                    await clear_name()
                 await self._following.move_sources(step.saved)
-                return await _load_with_any_replicas(loader, step, clear)
+                return await _load_with_any_replicas(loader, step, clear_name)
         except StreamInTheWay as error:
-            del left[name]
+            del pending[name]
             if step.saved.method == "definition" and step.existing is None:
                 self.result.notes.append(f"Stream {label}: a client has created this mirror meanwhile.")
             else:
@@ -345,6 +417,7 @@ class Restore(Struct, dict=True):
         return None
 
     async def _finish(self, client: JetStream, loaded: Loaded) -> None:
+        """Open a verified stream to clients, and note the outcome in the result."""
         saved = loaded.saved
         label = self.plan.label(loaded.saved.key)
         try:
@@ -355,36 +428,41 @@ class Restore(Struct, dict=True):
         self.result.failed.pop(label, None)
         self.result.restored[saved.key] = loaded.messages
         self.result.replicas[saved.key] = loaded.config["num_replicas"]
-        self.result.has_expired |= loaded.has_expired
-        if gap := loaded.gap or self.plan.gaps.get(saved.key):
+        if loaded.has_expired:
+            self.result.has_expired = True
+        gap = loaded.gap or self.plan.gaps.get(saved.key)
+        if gap:
             self.result.gaps[saved.key] = gap
         self.progress.end(saved.key, upload_size(saved))
-        self.result.notes += [f"Stream {label}: {each}." for each in notes]
+        self.result.notes += [f"Stream {label}: {note}." for note in notes]
 
     async def _open(self, client: JetStream, loaded: Loaded) -> list[str]:
-        """Give a loaded stream its own configuration, and return notes on it."""
-        config = await self._following.opening(client, loaded)
+        """Open a loaded stream to clients by applying its saved configuration. Return notes for the operator."""
+        config = await self._following.before_opening(client, loaded)
         notes = list(loaded.notes)
         opened = await client.update_stream(config)
         self._replaced_streams.release(loaded.saved.key)
         if changed := settings_changed(config, opened.config):
             notes.append(f"the server has changed its settings {', '.join(changed)}")
-        return notes + await self._following.opened(client, loaded)
+        notes += await self._following.after_opening(client, loaded)
+        return notes
 
 
-async def _load_with_any_replicas(loader: Loader, step: StreamStep, clear: MakeWay) -> Loaded:
+async def _load_with_any_replicas(loader: Loader, step: StreamStep, clear_name: MakeWay) -> Loaded:
     """Load a stream with the planned replicas. If the servers refuse them, a missing stream comes back with fewer."""
     is_missing = step.existing is None or restoring(step.existing.config)
     replicas = step.replicas
     first_refusal = None
     while True:
         try:
-            loaded = await loader.load(step.saved, replicas, clear)
+            loaded = await loader.load(step.saved, replicas, clear_name)
         except RequestFailed as error:
             replicas = fewer_replicas(step.saved, replicas)
-            if not (is_missing and replicas and error.code in _REFUSALS_OF_REPLICAS):
+            can_retry = is_missing and replicas and error.code in _REFUSALS_OF_REPLICAS
+            if not can_retry:
                 raise
-            first_refusal = first_refusal or error
+            if first_refusal is None:
+                first_refusal = error
             continue
         if first_refusal is None:
             return loaded
@@ -398,16 +476,21 @@ def upload_size(saved: SavedStream) -> int:
     return saved.archive.size if saved.archive else 0
 
 
-def _batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
-    """Yield each replacement alone and first, so that no other stream takes the room that its way back needs."""
+def _in_batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
+    """Group steps into batches of limited count and size.
+
+    Each replacement of a stream with content comes first and alone, so that no other stream takes the room that its
+    rollback needs. Those that free the most room lead.
+    """
     batch: list[StreamStep] = []
-    for step in sorted(steps, key=_growth):
-        if _growth(step) < math.inf:
+    for step in sorted(steps, key=_added_bytes):
+        is_replacement = _added_bytes(step) < math.inf
+        if is_replacement:
             yield [step]
             continue
-        if batch and (
-            len(batch) == _BATCH or step.saved.bytes + sum(each.saved.bytes for each in batch) > _BATCH_BYTES
-        ):
+        batch_bytes = sum(member.saved.bytes for member in batch)
+        is_full = len(batch) == _BATCH_STREAMS or batch_bytes + step.saved.bytes > _BATCH_BYTES
+        if batch and is_full:
             yield batch
             batch = []
         batch.append(step)
@@ -415,9 +498,11 @@ def _batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
         yield batch
 
 
-def _growth(step: StreamStep) -> float:
+def _added_bytes(step: StreamStep) -> float:
     """Return the bytes that a replacement adds; infinity if no stream with content is in the way."""
     live = step.existing
-    if live is None or restoring(live.config) or not has_content(live.config, live.last, len(live.consumers)):
+    if live is None or restoring(live.config):
+        return math.inf
+    if not has_content(live.config, live.last, len(live.consumers)):
         return math.inf
     return step.saved.bytes - live.size

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
@@ -21,12 +21,24 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.polling import poll
 
-_HEADER: Final = re.compile(rb"(?m)^Nats-Stream-Source: ?([^ ]+) (\d+) ([^ ]+) ([^ \r]+)(?: [^ \r]+( [^ \r]+)?)?\r$")
-_AT_ONCE: Final = 256
-_CONTACT: Final = 10.0
-_POLL: Final = 0.1
-_QUIET: Final = 2.0
-"""Seconds without a message after which a mirror or a source has all. Its origin sends a heartbeat every second."""
+_SOURCE_HEADER: Final = re.compile(
+    rb"(?m)^Nats-Stream-Source: ?([^ ]+) (\d+) ([^ ]+) ([^ \r]+)(?: [^ \r]+( [^ \r]+)?)?\r$"
+)
+"""Its groups are the origin's name, its sequence, the filters, their destinations, and the origin's creation time."""
+
+_MAX_BATCH_MESSAGES: Final = 256
+_CONTACT_SECONDS: Final = 10.0
+_POLL_SECONDS: Final = 0.1
+_QUIET_SECONDS: Final = 2.0
+"""Seconds without a message after which a mirror or a source has caught up. Heartbeats come every second."""
+
+
+class LastCopied(NamedTuple):
+    """The last stored message from a source: its sequence in the origin, or 0 if the stream has no such message."""
+
+    origin_seq: int
+    has_creation_time: bool
+    """its header names the time at which the origin was created, as from NATS 2.15 on"""
 
 
 def _index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
@@ -37,109 +49,155 @@ def _index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
     if source.get("consumer"):
         name += f":C={peer_id(source['consumer'].get('name', ''))}"
     transforms = source.get("subject_transforms") or [{"src": source.get("filter_subject")}]
-    filters, targets = ("\f".join(each.get(key) or ">" for each in transforms) for key in ("src", "dest"))
-    return name, filters, targets
+    filters = "\f".join(transform.get("src") or ">" for transform in transforms)
+    destinations = "\f".join(transform.get("dest") or ">" for transform in transforms)
+    return name, filters, destinations
 
 
-def _states(info: StreamInfo) -> list[Config]:
-    states = {_index_name(each): each for each in info.sources}
-    return [states.get(_index_name(each), {}) for each in info.config.get("sources") or ()]
+def _source_states(info: StreamInfo) -> list[Config]:
+    """Return the reported state of each source, in the order of the configuration; empty for an unreported one."""
+    states = {_index_name(state): state for state in info.sources}
+    return [states.get(_index_name(source), {}) for source in info.config.get("sources") or ()]
 
 
 def _is_idle(state: Mapping[str, Any]) -> bool:
-    return 0 <= state.get("active", -1) < _QUIET * timing.NANOSECONDS and not state.get("lag")
+    """Tell whether a mirror or a source is in contact with its origin, and has no messages left to copy."""
+    has_recent_contact = 0 <= state.get("active", -1) < _QUIET_SECONDS * timing.NANOSECONDS
+    return has_recent_contact and not state.get("lag")
 
 
-def may_lag(info: StreamInfo, at: int) -> bool:
-    """Tell whether messages can wait for a source. A full stream does not report the last two as lag."""
-    return bool(_states(info)[at].get("lag") or (info.config.get("discard") == "new" and info.state.messages))
+def may_lag(info: StreamInfo, index: int) -> bool:
+    """Tell whether the source with this index may have messages left to copy."""
+    if _source_states(info)[index].get("lag"):
+        return True
+    # a full stream that refuses new messages does not report the last two as lag
+    return info.config.get("discard") == "new" and bool(info.state.messages)
 
 
 async def positions(client: JetStream, info: StreamInfo) -> tuple[int, ...]:
-    """Return the origin's sequence that each source has reached; 0 if unknown. Only NATS 2.15 reports it."""
-    found = [each.get("seq", 0) for each in _states(info)]
-    for at, state in enumerate(_states(info)):
-        if not found[at] and _is_idle(state) and not state.get("external") and not may_lag(info, at):
-            with suppress(RequestFailed):
-                origin = (await client.stream(state["name"], 0)).state
-                found[at] = origin.last_seq if (origin.last_ts or "") <= (info.state.last_ts or "") else 0
-    return tuple(found)
+    """Return the origin's sequence that each source has reached; 0 if unknown.
 
-
-async def last_copied(client: JetStream, stream: str, sources: Sequence[Config]) -> list[tuple[int, bool]]:
-    """Return the origin's sequence of the last stored message of each source, and whether it names a creation time.
-
-    Reads the stream backwards until it has seen every source. Raises ``RequestFailed``.
+    Only NATS 2.15 reports it. Otherwise, a source that has caught up with an origin in its account is at its end.
     """
-    state = (await client.stream(stream)).state
-    names = [_index_name(each) for each in sources]
-    found: dict[tuple[str, ...], tuple[int, bool]] = {}
-    last = state.last_seq
-    first = max(1, state.first_seq)
-    count = 4
-    while last >= first and not found.keys() >= set(names):
-        for message in await for_each(partial(client.message, stream), range(last, max(first - 1, last - count), -1)):
-            if message and (match := _HEADER.search(message.hdrs)):
-                name = tuple(match[group].decode("utf-8", "replace") for group in (1, 3, 4))
-                found.setdefault(name, (int(match[2]), bool(match[5])))
-        last = last - count
-        count = min(_AT_ONCE, 2 * count)
-    return [found.get(each, (0, False)) for each in names]
+    sequences = []
+    for index, state in enumerate(_source_states(info)):
+        sequence = state.get("seq", 0)
+        can_ask_origin = not sequence and not state.get("external")
+        if can_ask_origin and _is_idle(state) and not may_lag(info, index):
+            with suppress(RequestFailed):
+                origin = await client.stream(state["name"], 0)
+                has_newer_message = (origin.state.last_ts or "") > (info.state.last_ts or "")
+                sequence = 0 if has_newer_message else origin.state.last_seq
+        sequences.append(sequence)
+    return tuple(sequences)
 
 
-def renamed(source: Config, now: str) -> Config:
-    """Return a source with other filters for the same subjects, so that no stored message names it, from ``now`` on."""
-    *filters, last = source.get("subject_transforms") or [{"src": source.get("filter_subject")}]
-    subject = last.get("src") or ">"
-    target = last.get("dest", "")
+async def last_copied(client: JetStream, stream: str, sources: Sequence[Config]) -> list[LastCopied]:
+    """Return the last message that a stream stores from each of its sources.
+
+    Reads the stream backwards, in growing batches, until it has seen every source. Raises ``RequestFailed``.
+    """
+    info = await client.stream(stream)
+    names = [_index_name(source) for source in sources]
+    last_by_name: dict[tuple[str, ...], LastCopied] = {}
+    first_seq = max(1, info.state.first_seq)
+    next_seq = info.state.last_seq
+    batch_size = 4
+    while next_seq >= first_seq and any(name not in last_by_name for name in names):
+        sequences = range(next_seq, max(first_seq - 1, next_seq - batch_size), -1)
+        for message in await for_each(partial(client.message, stream), sequences):
+            header = _SOURCE_HEADER.search(message.hdrs) if message else None
+            if header is None:
+                continue
+            origin, origin_seq, filters, destinations, creation_time = header.groups()
+            name = tuple(part.decode("utf-8", "replace") for part in (origin, filters, destinations))
+            last_by_name.setdefault(name, LastCopied(int(origin_seq), bool(creation_time)))
+        next_seq -= batch_size
+        batch_size = min(_MAX_BATCH_MESSAGES, 2 * batch_size)
+    return [last_by_name.get(name, LastCopied(0, has_creation_time=False)) for name in names]
+
+
+def with_equivalent_filters(source: Config, start_time: str) -> Config:
+    """Return a source that copies the same subjects through other filters, and begins at ``start_time``.
+
+    A server identifies a source by its filters, so it takes no position from the messages that are already stored.
+    """
+    *transforms, last_transform = source.get("subject_transforms") or [{"src": source.get("filter_subject")}]
+    subject = last_transform.get("src") or ">"
+    destination = last_transform.get("dest", "")
     if subject.endswith(">"):
-        token = f"{target[:-1]}{{{{wildcard({subject.split('.').count('*') + 1})}}}}"
-        filters += [{"src": f"{subject[:-1]}*{end}", "dest": target and token + end} for end in ("", ".>")]
+        # "a.>" equals "a.*" together with "a.*.>"
+        wildcard_number = subject.split(".").count("*") + 1
+        new_subject = f"{subject[:-1]}*"
+        new_destination = destination[:-1] + "{{wildcard(" + str(wildcard_number) + ")}}"
+        for suffix in ("", ".>"):
+            transform = {"src": new_subject + suffix, "dest": ""}
+            if destination:
+                transform["dest"] = new_destination + suffix
+            transforms.append(transform)
     else:
-        filters += [last, {"src": f"_symphony_doctor.{len(filters)}.{subject}", "dest": ""}]
-    kept = {key: value for key, value in source.items() if key not in {"filter_subject", "opt_start_seq"}}
-    return {**kept, "subject_transforms": filters, "opt_start_time": now}
+        unused_filter = {"src": f"_symphony_doctor.{len(transforms)}.{subject}", "dest": ""}
+        transforms += [last_transform, unused_filter]
+    settings = {key: value for key, value in source.items() if key not in {"filter_subject", "opt_start_seq"}}
+    return {**settings, "subject_transforms": transforms, "opt_start_time": start_time}
 
 
 def with_starts(config: Config, starts: Mapping[int, int]) -> Config:
-    """Return a configuration in which sources, by their position, start at these sequences."""
+    """Return a configuration in which sources start at given sequences. ``starts`` is by the index of a source."""
+    if not starts:
+        return config
     sources = list(config.get("sources") or ())
-    for at, start in starts.items():
-        sources[at] = {**sources[at], "opt_start_seq": start}
-        sources[at].pop("opt_start_time", None)
-    return {**config, "sources": sources} if starts else config
+    for index, start in starts.items():
+        sources[index] = {**sources[index], "opt_start_seq": start}
+        sources[index].pop("opt_start_time", None)
+    return {**config, "sources": sources}
 
 
-async def release(client: JetStream, config: Config, starts: Mapping[int, int], *, is_new: bool) -> Config:
-    """Remove each start sequence that is not needed any more, and return the configuration.
+async def remove_starts(client: JetStream, config: Config, starts: Mapping[int, int], *, is_new_server: bool) -> Config:
+    """Wait until sources have used their start sequences, and remove those from the stream. Return its configuration.
 
-    NATS 2.15 needs it until a message arrives. An older server would go back to it whenever the stream is empty.
+    ``config`` is without the ``starts``. NATS 2.15 needs a start until a message arrives, so there an unreached one
+    stays. An older server would go back to it whenever the stream is empty.
     """
-    left = dict(starts)
+    unreached = dict(starts)
     was_idle = False
-    async for _ in poll(_CONTACT, 2 * _POLL):
-        states = _states(await client.stream(config["name"]))
-        left = {at: starts[at] for at, each in enumerate(states) if each.get("seq", 0) < starts.get(at, 0)}
-        is_idle = all(_is_idle(states[at]) for at in left)
-        if not left or (is_idle and was_idle):
+    async for _ in poll(_CONTACT_SECONDS, 2 * _POLL_SECONDS):
+        states = _source_states(await client.stream(config["name"]))
+        unreached = {}
+        for index, state in enumerate(states):
+            if state.get("seq", 0) < starts.get(index, 0):
+                unreached[index] = starts[index]
+        if not unreached:
+            break
+        is_idle = all(_is_idle(states[index]) for index in unreached)
+        if is_idle and was_idle:
             break
         was_idle = is_idle
-    await client.update_stream(config := with_starts(config, left if is_new else {}))
+    if is_new_server:
+        config = with_starts(config, unreached)
+    await client.update_stream(config)
     return config
 
 
-async def fill(client: JetStream, mirror: str, last: int, least: int = 0) -> None:
-    """Wait until a new mirror has a sequence, or gets no more and has ``least`` messages. Raises ``RequestFailed``."""
-    had = -1
-    since = 0.0
-    async for attempt in poll(0, _POLL):
+async def wait_until_filled(client: JetStream, mirror: str, last_seq: int, min_messages: int = 0) -> None:
+    """Wait until a new mirror reaches ``last_seq``, or has caught up with at least ``min_messages``.
+
+    Raises ``RequestFailed`` if it makes no progress for too long.
+    """
+    copied_seq = -1
+    last_busy_at = 0.0
+    async for attempt in poll(0, _POLL_SECONDS):
         info = await client.stream(mirror)
-        if info.state.last_seq > had:
+        has_progressed = info.state.last_seq > copied_seq
+        if has_progressed:
             # a server repeats a lost request to the origin after 35 s
-            attempt.extend(5 * _CONTACT)
-        if info.state.last_seq > had or not _is_idle(info.mirror or {}):
-            had = info.state.last_seq
-            since = attempt.waited
-        if had >= last or (attempt.waited - since > _QUIET and info.state.messages >= least):
+            attempt.extend(5 * _CONTACT_SECONDS)
+        if has_progressed or not _is_idle(info.mirror or {}):
+            copied_seq = info.state.last_seq
+            last_busy_at = attempt.waited
+        if copied_seq >= last_seq:
             return
-    raise RequestFailed(f"it has copied its origin only up to sequence {had:,} of {last:,}")
+        has_caught_up = attempt.waited - last_busy_at > _QUIET_SECONDS
+        if has_caught_up and info.state.messages >= min_messages:
+            return
+    raise RequestFailed(f"it has copied its origin only up to sequence {copied_seq:,} of {last_seq:,}")

@@ -35,17 +35,18 @@ LIMITS_OF_TIER: Final = NO_ROOM | {Code.NO_TIER, Code.MAX_BYTES_REQUIRED, Code.M
 """Errors of an account that has no tier for one replica, or no room in it."""
 
 _ATTEMPTS: Final = 10
-"""A name can be taken by a client, or for 5 s by a restore that the server has not given up yet."""
+"""A name can be taken by a client, or for 5 s by a restore that the server has yet to abandon."""
 
-_SERVED: Final = 30.0
-_SETTLED: Final = 3.0
+_SERVE_SECONDS: Final = 30.0
+_SETTLE_SECONDS: Final = 3.0
 """Seconds to wait for replicas before the ledger takes over, which asks every server and less often."""
 
-_POLL: Final = 0.05
-_PAUSE: Final = 0.25
+_POLL_SECONDS: Final = 0.05
+_PAUSE_SECONDS: Final = 0.25
 
 
 MakeWay = Callable[[], Awaitable[None]]
+"""Frees the name of the stream that is being restored."""
 
 
 class UploadOptions(Struct, frozen=True):
@@ -56,18 +57,21 @@ class UploadOptions(Struct, frozen=True):
 
 
 class Loaded(Struct, frozen=True):
-    """A closed stream. ``expected`` is for the ledger, and ``config`` opens the stream. ``at`` is the server's time."""
+    """A stream that is restored, but still closed to clients.
+
+    ``config`` opens it. The ledger compares each replica with ``expected``. ``loaded_at`` is by the server's clock.
+    """
 
     saved: SavedStream
     config: Config
     expected: StreamCopy
     messages: int
-    last: int
-    at: str
+    last_seq: int
+    loaded_at: str
     notes: tuple[str, ...]
     has_expired: bool = False
     gap: str = ""
-    """what it lacks, by the counts of the cluster that was saved"""
+    """a description of the data that it lacks, by the counts of the cluster that was saved"""
 
 
 class Loader(Struct, frozen=True):
@@ -81,34 +85,55 @@ class Loader(Struct, frozen=True):
     """the streams that are a source of another one"""
 
     async def load(self, saved: SavedStream, replicas: int, make_way: MakeWay) -> Loaded:
-        """Restore a stream, closed. ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``."""
-        config = {**reopened(saved.config), "num_replicas": replicas}
-        info, first = await self._upload_somehow(saved, replicas, make_way)
-        state = info.state
-        (count, gone) = await require_messages(saved, self.backup, info)
-        if first < consumer_replicas(saved):
-            await scale(self.client, saved.name, first := replicas)
-        info = await self._settled(saved.name, first)
-        last = max(state.last_seq, info.state.last_seq)
-        consumers, notes = await restore_consumers(
+        """Restore a stream with its consumers and replicas, and leave it closed to clients.
+
+        ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``.
+        """
+        open_config = {**reopened(saved.config), "num_replicas": replicas}
+        uploaded, current_replicas = await self._upload_within_limits(saved, replicas, make_way)
+        message_count, expiry_notes = await require_messages(saved, self.backup, uploaded)
+        if current_replicas < consumer_replicas(saved):
+            await scale(self.client, saved.name, replicas)
+            current_replicas = replicas
+        info = await self._wait_until_settled(saved.name, current_replicas)
+        last_seq = max(uploaded.state.last_seq, info.state.last_seq)
+        consumers, consumer_notes = await restore_consumers(
             self.client,
             saved,
-            in_archive=state.consumer_count,
-            last=last,
+            in_archive=uploaded.state.consumer_count,
+            last_seq=last_seq,
             can_reset=self.version >= NEW_ARCHIVES,
         )
-        if first != replicas:
+        if current_replicas != replicas:
             await scale(self.client, saved.name, replicas)
-        counts = State(0, 0, 0, 0) if saved.method == "definition" else state
-        # the server has added its defaults to the configuration
-        stored = {**info.config, "num_replicas": replicas}
-        messages = counts.messages
-        start = counts.first_seq
-        expected = StreamCopy(saved.name, stored, "", messages, start, counts.last_seq, "", (), {}, tuple(consumers))
-        gap = "" if gone else gap_after_loading(self.backup, saved, state)
-        return Loaded(saved, config, expected, count, last, info.ts or info.created, (*gone, *notes), bool(gone), gap)
 
-    def _first_replicas(self, saved: SavedStream, replicas: int) -> int:
+        # a stream that is created from its definition has no saved messages to compare
+        expected_state = State(0, 0, 0, 0) if saved.method == "definition" else uploaded.state
+        expected = StreamCopy(
+            name=saved.name,
+            config={**info.config, "num_replicas": replicas},  # with the defaults that the server has added
+            created="",
+            messages=expected_state.messages,
+            first=expected_state.first_seq,
+            last=expected_state.last_seq,
+            leader="",
+            members=(),
+            consumers=tuple(consumers),
+        )
+        gap = "" if expiry_notes else gap_after_loading(self.backup, saved, uploaded.state)
+        return Loaded(
+            saved=saved,
+            config=open_config,
+            expected=expected,
+            messages=message_count,
+            last_seq=last_seq,
+            loaded_at=info.ts or info.created,
+            notes=(*expiry_notes, *consumer_notes),
+            has_expired=bool(expiry_notes),
+            gap=gap,
+        )
+
+    def _upload_replicas(self, saved: SavedStream, replicas: int) -> int:
         """Return the replicas with which an archive is uploaded.
 
         Before 2.15 an empty replica can win an election during the upload. The server that receives the archive then
@@ -119,23 +144,37 @@ class Loader(Struct, frozen=True):
         On 2.15, the leader of a replicated upload has its own creation time until it restarts. A stream that has it as
         a source then takes it for a new stream, and copies all messages again. A single replica gets the right time.
         """
-        if (self.version >= NEW_ARCHIVES and saved.key not in self.sourced) or saved.method == "definition":
+        if saved.method == "definition":
             return replicas
-        has_consumers = saved.method == "snapshot" or self.version >= NEW_ARCHIVES
-        return replicas if has_consumers and consumer_replicas(saved) > 1 else 1
+        is_new_server = self.version >= NEW_ARCHIVES
+        if is_new_server and saved.key not in self.sourced:
+            return replicas
+        upload_creates_consumers = saved.method == "snapshot" or is_new_server
+        if upload_creates_consumers and consumer_replicas(saved) > 1:
+            return replicas  # a consumer cannot have more replicas than its stream
+        return 1
 
-    def ways(self, saved: SavedStream, replicas: int) -> Iterator[UploadOptions]:
-        """Yield the ways to upload a stream, the best first. The later ones need less room, or another tier."""
-        consumers = max(len(saved.consumers), self.head(saved).state.get("consumer_count", 0))
-        closed = for_restore(reopened(saved.config), backup_id(self.backup.manifest), consumers)
-        fewest = 1 if saved.archive and consumer_replicas(saved) <= 1 else replicas
-        for count in dict.fromkeys((self._first_replicas(saved, replicas), replicas, fewest)):
-            yield UploadOptions(config := {**closed, "num_replicas": count})
-            if not (size := self.unpacked_size(saved)):
-                yield from [UploadOptions(config, is_unsized=True)] if saved.archive and not self.replays(saved) else []
-            elif (most := config.get("max_bytes", -1)) > 0:
-                # the server reserves max_bytes and the size of the files
-                yield from (UploadOptions({**config, "max_bytes": each}) for each in (-1, size) if each < most)
+    def upload_options(self, saved: SavedStream, replicas: int) -> Iterator[UploadOptions]:
+        """Yield the options to try for an upload, the best first. The later ones need less room, or another tier."""
+        consumer_count = max(len(saved.consumers), self.head(saved).state.get("consumer_count", 0))
+        closed_config = for_restore(reopened(saved.config), backup_id(self.backup.manifest), consumer_count)
+        can_start_alone = saved.archive and consumer_replicas(saved) <= 1
+        fewest_replicas = 1 if can_start_alone else replicas
+        replica_counts = dict.fromkeys((self._upload_replicas(saved, replicas), replicas, fewest_replicas))
+        for count in replica_counts:
+            config = {**closed_config, "num_replicas": count}
+            yield UploadOptions(config)
+
+            tar_size = self.unpacked_size(saved)
+            max_bytes = config.get("max_bytes", -1)
+            if not tar_size:
+                if saved.archive and not self.replays(saved):
+                    yield UploadOptions(config, is_unsized=True)
+            elif max_bytes > 0:
+                # the server reserves both max_bytes and the size of the files, so try without a limit, and a lower one
+                yield UploadOptions({**config, "max_bytes": -1})
+                if tar_size < max_bytes:
+                    yield UploadOptions({**config, "max_bytes": tar_size})
 
     def replays(self, saved: SavedStream) -> bool:
         """Tell whether the messages are published again, because the server cannot read their archive."""
@@ -164,48 +203,60 @@ class Loader(Struct, frozen=True):
             with self.backup.open(entry) as file:
                 yield file
         except (OSError, S2Error) as error:
-            why = reason_of(error) if isinstance(error, OSError) else error
-            raise RequestFailed(f"cannot read {self.backup.folder / entry.path}: {why}") from None
+            reason = reason_of(error) if isinstance(error, OSError) else error
+            raise RequestFailed(f"cannot read {self.backup.folder / entry.path}: {reason}") from None
 
-    async def _upload_somehow(self, saved: SavedStream, replicas: int, make_way: MakeWay) -> tuple[StreamInfo, int]:
-        """Return the stream of the first way that the limits allow, and its replicas."""
+    async def _upload_within_limits(
+        self, saved: SavedStream, replicas: int, make_way: MakeWay
+    ) -> tuple[StreamInfo, int]:
+        """Upload a stream with the first options that the limits allow. Return its STREAM.INFO and replica count."""
         refusals = []
-        for way in self.ways(saved, replicas):
+        for options in self.upload_options(saved, replicas):
             try:
-                return await self._upload_when_free(saved, way, make_way), way.config["num_replicas"]
+                info = await self._upload_when_free(saved, options, make_way)
             except RequestFailed as error:
                 if error.code not in LIMITS_OF_TIER:
                     raise
                 refusals.append(error)
-        raise max(refusals, key=lambda each: each.code in NO_ROOM)
+            else:
+                return info, options.config["num_replicas"]
+        # a lack of room is the most useful reason to report
+        for refusal in refusals:
+            if refusal.code in NO_ROOM:
+                raise refusal
+        raise refusals[0]
 
-    async def _upload_when_free(self, saved: SavedStream, way: UploadOptions, make_way: MakeWay) -> StreamInfo:
+    async def _upload_when_free(self, saved: SavedStream, options: UploadOptions, make_way: MakeWay) -> StreamInfo:
+        """Upload a stream. While its name is taken, call ``make_way`` and retry; the last attempt raises that error."""
         async for attempt in poll():
             if attempt.count == _ATTEMPTS:
                 break
             with ignoring(*NAME_TAKEN):
-                return await self._upload(saved, way)
+                return await self._upload(saved, options)
             await make_way()
-            attempt.every = _PAUSE * (attempt.count - 1)
-        return await self._upload(saved, way)
+            attempt.every = _PAUSE_SECONDS * (attempt.count - 1)
+        return await self._upload(saved, options)
 
-    async def _upload(self, saved: SavedStream, way: UploadOptions) -> StreamInfo:
+    async def _upload(self, saved: SavedStream, options: UploadOptions) -> StreamInfo:
         """Create the stream with its messages, and return its STREAM.INFO."""
         if saved.archive is None:
-            return await self.client.create_stream({**way.config, "first_seq": saved.config.get("first_seq", 0)})
+            return await self.client.create_stream({**options.config, "first_seq": saved.config.get("first_seq", 0)})
         with self.archive(saved.archive) as file:
             if self.replays(saved):
-                await replay(self.client, way.config, file)
+                await replay(self.client, options.config, file)
                 self.advance(saved.archive.size)
-                return await self._settled(saved.name, 0)
-            head = Head(way.config, self.head(saved).state)
-            return await upload(self.client, head, file, self.advance, is_unsized=way.is_unsized)
+                return await self._wait_until_settled(saved.name, replicas=0)
+            head = Head(options.config, self.head(saved).state)
+            return await upload(self.client, head, file, self.advance, is_unsized=options.is_unsized)
 
-    async def _settled(self, name: str, replicas: int) -> StreamInfo:
-        """Return STREAM.INFO when the stream has these replicas, or after a short time."""
-        async for attempt in poll(_SERVED, _POLL):
+    async def _wait_until_settled(self, name: str, replicas: int) -> StreamInfo:
+        """Return STREAM.INFO once the stream is served. Also wait briefly for its ``replicas``, unless that is 0."""
+        async for attempt in poll(_SERVE_SECONDS, _POLL_SECONDS):
             # the leader confirms a restore just before it serves the stream
             info = await self.client.find_stream(name)
-            if info is not None and (not replicas or info.is_settled(replicas) or attempt.waited > _SETTLED):
+            if info is None:
+                continue
+            has_replicas = not replicas or info.is_settled(replicas)
+            if has_replicas or attempt.waited > _SETTLE_SECONDS:
                 return info
         raise RequestFailed("the server has removed the stream after its restore")

@@ -8,7 +8,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
-from symphony_doctor.backup.restore.plan import RECREATED, Action, RestorePlan, StreamStep
+from msgspec import Struct
+
+from symphony_doctor.backup.restore.plan import RECREATED, AccountStep, RestoreAction, RestorePlan, StreamStep
 from symphony_doctor.backup.restore.result import Result
 from symphony_doctor.backup.saved_gaps import gap_warning
 from symphony_doctor.backup.shortfall import has_expired
@@ -19,186 +21,340 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.sources.backups import Backup
 
-_FEW: Final = 4
-_NAMING: Final = ("--account", "--stream", "--keys", "--node", "--journal", "--profile", "--context", "--kubernetes")
-_LEFT_OUT: Final = (Action.REFUSE, Action.UNCONFIRMED)
+_MAX_LISTED: Final = 4
+_OPTIONS_WITH_NAMES: Final = (
+    "--account",
+    "--stream",
+    "--keys",
+    "--node",
+    "--journal",
+    "--profile",
+    "--context",
+    "--kubernetes",
+)
+"""The options whose value is never the backup's path, even if it is spelled the same."""
+
+_MAX_LISTED_COPIES: Final = 2
+_SKIPPING_ACTIONS: Final = (RestoreAction.REFUSE, RestoreAction.UNCONFIRMED)
 
 
-def _grouped(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
+def _group_by_reason(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
     """Yield two lines for each reason: the names that share it, and the reason."""
     groups = by_key((reason, name) for name, reason in pairs)
     for reason, names in groups.items():
-        yield f"  {first_few(names, _FEW)}"
+        yield f"  {first_few(names, _MAX_LISTED)}"
         yield f"    {reason}"
 
 
 def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str, verb: str = "") -> str:
-    """Return the command that was typed for a backup, with another folder or selection, and no consent to a loss."""
-    dropped = {"--at", "--yes-destructive", *(("--account", "--stream") if selection else ())}
-    words = typed[typed.index("backup") + 1 :] if "backup" in typed else ("restore",)
-    places = {backup.folder, backup.folder.parent}
-    pairs = [(before, it) for before, it in pairwise(words) if Path(it) not in places or before in _NAMING]
-    kept = [it for before, it in pairs if dropped.isdisjoint((before, it.partition("=")[0]))]
-    kept = [it for it in kept if not (selection and it == "--deleted-accounts")]
-    return shell_line("symphony-doctor", "backup", verb or words[0], str(folder), *selection, *kept)
+    """Rewrite the ``typed`` command line so that it uses ``folder`` instead of ``backup``, and confirms no loss.
+
+    A ``selection`` replaces the options that select accounts and streams. A ``verb`` replaces the subcommand.
+    """
+    dropped_options = {"--at", "--yes-destructive"}
+    if selection:
+        dropped_options.update(("--account", "--stream"))
+    # the subcommand, and all that follows it
+    arguments = typed[typed.index("backup") + 1 :] if "backup" in typed else ("restore",)
+    backup_paths = {backup.folder, backup.folder.parent}
+
+    kept_arguments = []
+    for previous, argument in pairwise(arguments):
+        if Path(argument) in backup_paths and previous not in _OPTIONS_WITH_NAMES:
+            continue
+        option, _, _ = argument.partition("=")
+        if option in dropped_options or previous in dropped_options:
+            continue
+        if selection and argument == "--deleted-accounts":
+            continue
+        kept_arguments.append(argument)
+    subcommand = verb or arguments[0]
+    return shell_line("symphony-doctor", "backup", subcommand, str(folder), *selection, *kept_arguments)
 
 
 def plan_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> Iterator[str]:
-    """Yield the lines of a plan. What needs a decision comes last."""
+    """Yield the lines of a plan. The operator's choices come last, with commands based on the ``typed`` one."""
     yield f"Backup {backup.folder}, started {backup.manifest.started_at:%Y-%m-%d %H:%M} UTC"
-    for action, verb in ((Action.RESTORE, "Create"), (Action.REPLACE, "Push the newer JWT of")):
-        if chosen := [each for each in plan.accounts if each.action is action]:
-            names = first_few((plan.names[each.key] for each in chosen), _FEW)
-            yield f"{verb} {plural(len(chosen), 'account')}: {names}"
-            yield from _grouped((plan.names[each.key], each.reason) for each in chosen if each.reason)
+    yield from _account_lines(plan)
     yield from _stream_lines(plan)
-    saved = {plan.label(each.saved.key): each.saved for each in plan.streams if each.action.changes}
-    if late := [name for name, each in saved.items() if has_expired(each, backup, datetime.now(UTC))]:
-        yield f"Saved messages expire at once (max_age or TTL) in {first_few(late, _FEW)}."
-    yield from (f"When {name} was saved: {each.warning}." for name, each in saved.items() if each.warning)
-    yield from plan.notes
-    yield from (gap_warning(plan.label(key), gap) for key, gap in plan.gaps.items())
-    if not backup.manifest.is_whole:
-        yield f"The backup is incomplete. {doctor_command('backup inspect')} lists what it lacks."
-    refused = [(f"account {plan.names[each.key]}", each.reason) for each in plan.accounts if each.action in _LEFT_OUT]
-    refused += [(plan.label(each.saved.key), each.reason) for each in plan.streams if each.action is Action.REFUSE]
-    refused += [(plan.label((it.account, it.stream or "*")), f"Not in the backup: {it.reason}") for it in plan.omitted]
-    if refused:
-        yield "Cannot restore:"
-        yield from _grouped(refused)
-    yield from _choice_lines(backup, plan, typed)
+    yield from _warning_lines(backup, plan)
+    yield from _refusal_lines(plan)
+    yield from _Offers(backup, plan, typed).lines()
 
 
-def _choice_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> Iterator[str]:
-    """Yield what can stay missing, each with the command that brings it back."""
-
-    def commands(streams: Sequence[SavedStream], folder: Path, *more: str, verb: str = "") -> Iterator[str]:
-        for key in (keys := [*dict.fromkeys(each.account for each in streams)])[:_FEW]:
-            # with --stream, a deleted account would not be restored
-            names = (x for it in streams if it.account == key in plan.names for x in ("--stream", it.name))
-            yield "  " + retyped(typed, backup, folder, "--account", plan.names.get(key, key), *names, *more, verb=verb)
-        yield from [f"  Likewise for {plural(len(keys) - _FEW, 'more account')}: see --json"] * (len(keys) > _FEW)
-
-    if unsure := [each.saved for each in plan.streams if each.may_lack and each.action is Action.KEEP]:
-        yield f"Only counts and sequences were compared for {first_few((plan.label(it.key) for it in unsure), 2)}."
-        yield "They do not show what was deleted." + " To compare the keys, run:" * any(it.is_bucket for it in unsure)
-        yield from commands([each for each in unsure if each.is_bucket], backup.folder, verb="diff")
-    for folder, is_newer in [*dict.fromkeys((each.folder, each.is_newer) for each in plan.others)][:_FEW]:
-        copies = [each.saved for each in plan.others if each.folder == folder]
-        counts = first_few((f"{each.name} with {each.messages:,} messages" for each in copies), 2)
-        yield f"{'A newer' if is_newer else 'An older'} backup has {counts}. To use it, run:"
-        yield from commands(copies, folder)
-    yield from ["Further backups have other streams: see --json."] * (len({it.folder for it in plan.others}) > _FEW)
-    if skipped := [each for each in plan.streams if each.action is Action.UNCONFIRMED]:
-        yield f"Skip {plural(len(skipped), 'existing stream')}:"
-        count = sum(each.existing.messages for each in skipped if each.existing and each.word == RECREATED)
-        new = f"They were created after the backup, and have {count:,} messages"
-        yield from _grouped((plan.label(it.saved.key), new if it.word == RECREATED else it.reason) for it in skipped)
-    live = (it for it in plan.streams if it.action in {Action.UNCONFIRMED, Action.REPLACE_EMPTY} and it.saved.is_bucket)
-    in_use = (it.saved for it in live if it.existing and it.existing.last and it.word != RECREATED)
-    if kept := [saved for saved in in_use if not saved.config.get("allow_msg_counter")]:
-        yield "To bring back only deleted keys (or, with --keys PATTERN, changed ones), run:"
-        yield from commands(kept, backup.folder, "--missing")
-    if skipped:
-        words = (it.word for it in plan.streams if it.word and it.action in {Action.UNCONFIRMED, Action.REPLACE})
-        yield f"To save and then replace the whole stream{'s' * (len(skipped) > 1)}, run:"
-        yield f"  {retyped(typed, backup, backup.folder)} {' '.join(map(confirmation, dict.fromkeys(words)))}"
+def _account_lines(plan: RestorePlan) -> Iterator[str]:
+    """Yield the lines on the accounts whose JWTs the plan pushes."""
+    for action, verb in ((RestoreAction.RESTORE, "Create"), (RestoreAction.REPLACE, "Push the newer JWT of")):
+        if steps := [step for step in plan.accounts if step.action is action]:
+            names = first_few((plan.names[step.key] for step in steps), _MAX_LISTED)
+            yield f"{verb} {plural(len(steps), 'account')}: {names}"
+            yield from _group_by_reason((plan.names[step.key], step.reason) for step in steps if step.reason)
 
 
 def _stream_lines(plan: RestorePlan) -> Iterator[str]:
-    def names(steps: Iterable[StreamStep]) -> str:
-        return f"  {first_few((plan.label(each.saved.key) for each in steps), 2)}"
+    """Yield the lines on the streams that the plan restores, replaces and keeps."""
 
-    if restored := [each for each in plan.streams if each.action.changes]:
-        archives = [each.saved for each in restored if each.saved.archive]
-        messages = sum(each.messages for each in archives)
-        size = sum(each.bytes for each in archives)
+    def names_line(steps: Iterable[StreamStep]) -> str:
+        labels = [plan.label(step.saved.key) for step in steps]
+        return f"  {first_few(labels, 2)}"
+
+    restored = [step for step in plan.streams if step.action.changes]
+    if restored:
+        archived = [step.saved for step in restored if step.saved.archive]
+        messages = sum(stream.messages for stream in archived)
+        size = sum(stream.bytes for stream in archived)
         yield f"Restore {plural(len(restored), 'stream')} with {messages:,} messages ({size_words(size)}):"
-        yield names(restored)
-    if fewer := [each for each in restored if each.reason]:
-        yield f"Give {plural(len(fewer), 'stream')} fewer replicas:"
-        yield from _grouped((f"{plan.label(each.saved.key)} ({each.replicas})", each.reason) for each in fewer)
-    if mirrors := [each for each in restored if each.saved.key in plan.mirrors]:
+        yield names_line(restored)
+
+    # a stream that is restored has a reason only if its replica count differs from the policy
+    if reduced := [step for step in restored if step.reason]:
+        yield f"Give {plural(len(reduced), 'stream')} fewer replicas:"
+        yield from _group_by_reason(
+            (f"{plan.label(step.saved.key)} ({step.replicas})", step.reason) for step in reduced
+        )
+
+    mirrors = [step for step in restored if step.saved.key in plan.mirrors]
+    if mirrors:
         yield f"Of these, rebuild {plural(len(mirrors), 'mirror')} from the restored data:"
-        yield names(mirrors)
-    views = {each.saved.key for each in mirrors if each.action is Action.REPLACE_EMPTY}
+        yield names_line(mirrors)
+
+    # these views of system buckets are replaced without a copy, but are not empty
+    views = {step.saved.key for step in mirrors if step.action is RestoreAction.REPLACE_EMPTY}
     for action, title in (
-        (Action.REPLACE_EMPTY, "Of these, replace {} without messages:"),
-        (Action.REPLACE, "Of these, save and then replace {} with {:,} messages:"),
-        (Action.KEEP, "Keep {}:"),
+        (RestoreAction.REPLACE_EMPTY, "Of these, replace {} without messages:"),
+        (RestoreAction.REPLACE, "Of these, save and then replace {} with {:,} messages:"),
+        (RestoreAction.KEEP, "Keep {}:"),
     ):
-        if chosen := [each for each in plan.streams if each.action is action and each.saved.key not in views]:
-            messages = sum(each.existing.messages for each in chosen if each.existing)
-            yield title.format(plural(len(chosen), "existing stream"), messages)
-            yield names(chosen)
+        if steps := [step for step in plan.streams if step.action is action and step.saved.key not in views]:
+            messages = sum(step.existing.messages for step in steps if step.existing)
+            yield title.format(plural(len(steps), "existing stream"), messages)
+            yield names_line(steps)
+
+
+def _warning_lines(backup: Backup, plan: RestorePlan) -> Iterator[str]:
+    """Yield the notes of a plan, and warnings about saved data that has expired or is incomplete."""
+    streams = {plan.label(step.saved.key): step.saved for step in plan.streams if step.action.changes}
+    if expired := [label for label, stream in streams.items() if has_expired(stream, backup, datetime.now(UTC))]:
+        yield f"Saved messages expire at once (max_age or TTL) in {first_few(expired, _MAX_LISTED)}."
+    for label, stream in streams.items():
+        if stream.warning:
+            yield f"When {label} was saved: {stream.warning}."
+    yield from plan.notes
+    for key, gap in plan.gaps.items():
+        yield gap_warning(plan.label(key), gap)
+    if not backup.manifest.is_whole:
+        yield f"The backup is incomplete. {doctor_command('backup inspect')} lists what it lacks."
+
+
+def _refusal_lines(plan: RestorePlan) -> Iterator[str]:
+    """Yield the accounts and streams that cannot be restored, grouped by the reason."""
+    accounts = [step for step in plan.accounts if step.action in _SKIPPING_ACTIONS]
+    streams = [step for step in plan.streams if step.action is RestoreAction.REFUSE]
+    refusals = [(f"account {plan.names[step.key]}", step.reason) for step in accounts]
+    refusals += [(plan.label(step.saved.key), step.reason) for step in streams]
+    for omission in plan.omitted:
+        label = plan.label((omission.account, omission.stream or "*"))
+        refusals.append((label, f"Not in the backup: {omission.reason}"))
+    if refusals:
+        yield "Cannot restore:"
+        yield from _group_by_reason(refusals)
+
+
+class _Offers(Struct, frozen=True):
+    """The last part of a plan's text. Its commands are variants of the ``typed`` command line."""
+
+    backup: Backup
+    plan: RestorePlan
+    typed: Sequence[str]
+
+    def lines(self) -> Iterator[str]:
+        """Yield the data that can stay missing after the restore, with the commands that bring it back."""
+        unconfirmed = [step for step in self.plan.streams if step.action is RestoreAction.UNCONFIRMED]
+        yield from self._offer_diff()
+        yield from self._offer_other_backups()
+        if unconfirmed:
+            yield from self._list_unconfirmed(unconfirmed)
+        yield from self._offer_key_restore()
+        if unconfirmed:
+            yield from self._offer_replacement(unconfirmed)
+
+    def _offer_diff(self) -> Iterator[str]:
+        """Name the kept streams that may have lost data, and offer ``backup diff`` for the buckets among them."""
+        streams = [step.saved for step in self.plan.streams if step.may_lack_data and step.action is RestoreAction.KEEP]
+        if not streams:
+            return
+        labels = [self.plan.label(stream.key) for stream in streams]
+        yield f"Only counts and sequences were compared for {first_few(labels, 2)}."
+        buckets = [stream for stream in streams if stream.is_bucket]
+        advice = " To compare the keys, run:" if buckets else ""
+        yield f"They do not show what was deleted.{advice}"
+        yield from self._commands(buckets, self.backup.folder, verb="diff")
+
+    def _offer_other_backups(self) -> Iterator[str]:
+        """Name the first few other backups that have better copies of streams, with commands to restore those."""
+        copies = self.plan.other_copies
+        backups = list(dict.fromkeys((copy.folder, copy.is_newer) for copy in copies))
+        for folder, is_newer in backups[:_MAX_LISTED]:
+            streams = [copy.saved for copy in copies if copy.folder == folder]
+            contents = first_few((f"{stream.name} with {stream.messages:,} messages" for stream in streams), 2)
+            age = "A newer" if is_newer else "An older"
+            yield f"{age} backup has {contents}. To use it, run:"
+            yield from self._commands(streams, folder)
+        if len({copy.folder for copy in copies}) > _MAX_LISTED:
+            yield "Further backups have other streams: see --json."
+
+    def _list_unconfirmed(self, unconfirmed: Sequence[StreamStep]) -> Iterator[str]:
+        """List the existing streams that are skipped. Those that Symphony has created again share one reason."""
+        yield f"Skip {plural(len(unconfirmed), 'existing stream')}:"
+        recreated = [step for step in unconfirmed if step.confirm_with == RECREATED]
+        messages = sum(step.existing.messages for step in recreated if step.existing)
+        shared_reason = f"They were created after the backup, and have {messages:,} messages"
+        reasons = []
+        for step in unconfirmed:
+            reason = shared_reason if step.confirm_with == RECREATED else step.reason
+            reasons.append((self.plan.label(step.saved.key), reason))
+        yield from _group_by_reason(reasons)
+
+    def _offer_key_restore(self) -> Iterator[str]:
+        """Offer ``--missing`` as the alternative to replacing a bucket that clients have written to."""
+        buckets = []
+        for step in self.plan.streams:
+            if step.action not in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}:
+                continue
+            is_in_use = step.existing and step.existing.last and step.confirm_with != RECREATED
+            can_restore_keys = step.saved.is_bucket and not step.saved.config.get("allow_msg_counter")
+            if is_in_use and can_restore_keys:
+                buckets.append(step.saved)
+        if buckets:
+            yield "To bring back only deleted keys (or, with --keys PATTERN, changed ones), run:"
+            yield from self._commands(buckets, self.backup.folder, "--missing")
+
+    def _offer_replacement(self, unconfirmed: Sequence[StreamStep]) -> Iterator[str]:
+        """Offer the command that confirms all replacements, including those that are confirmed already."""
+        actions = {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE}
+        words = [step.confirm_with for step in self.plan.streams if step.confirm_with and step.action in actions]
+        options = " ".join(confirmation(word) for word in dict.fromkeys(words))
+        noun = "streams" if len(unconfirmed) > 1 else "stream"
+        yield f"To save and then replace the whole {noun}, run:"
+        yield f"  {retyped(self.typed, self.backup, self.backup.folder)} {options}"
+
+    def _commands(self, streams: Sequence[SavedStream], folder: Path, *options: str, verb: str = "") -> Iterator[str]:
+        """Yield commands that select these streams in the backup at ``folder``: one for each of the first accounts."""
+        names_by_account = by_key((stream.account, stream.name) for stream in streams)
+        accounts = list(names_by_account)
+        for account in accounts[:_MAX_LISTED]:
+            selection = ["--account", self.plan.names.get(account, account)]
+            # an account that the plan does not know was deleted, and would not be restored with --stream
+            if account in self.plan.names:
+                for name in names_by_account[account]:
+                    selection += ["--stream", name]
+            yield "  " + retyped(self.typed, self.backup, folder, *selection, *options, verb=verb)
+        if len(accounts) > _MAX_LISTED:
+            yield f"  Likewise for {plural(len(accounts) - _MAX_LISTED, 'more account')}: see --json"
 
 
 def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
     """Yield the lines of a result. The verdict comes last."""
-    copies = [(plan.label(key), each) for key, folders in result.copies.items() for each in folders]
-    yield from (f"The former stream {label} is saved in {folder}" for label, folder in copies[:2])
-    yield from [f"{len(copies) - 2} more are beside them: see {doctor_command('fix log')}."] if copies[2:] else ()
-    for key in [each for each in result.copies if each in result.restored][:1]:
-        yield f"To go back to the former {plan.label(key)}, run:"
-        yield f"  {retyped(typed, backup, Path(result.copies[key][0]), '--stream', key[1])}"
+    yield from _replaced_stream_lines(backup, plan, result, typed)
     yield from result.notes
-    yield from (gap_warning(plan.label(key), gap) for key, gap in result.gaps.items())
+    for key, gap in result.gaps.items():
+        yield gap_warning(plan.label(key), gap)
     if result.failed:
         yield "Failed:"
-        yield from _grouped(result.failed.items())
-    done = f"Restored {plural(len(result.restored), 'stream')} with {sum(result.restored.values()):,} messages"
-    done += f", and {plural(len(result.accounts), 'account')}." if result.accounts else "."
-    verdict = " Expired messages are not restored." if result.has_expired else " Every replica matches the backup."
+        yield from _group_by_reason(result.failed.items())
     if result.gaps:
         yield "Another backup can have the missing keys: use `backup restore --missing --at TIME`."
-        verdict = f" The backup lacks data of {plural(len(result.gaps), 'stream')}."
-    yield done + (verdict if result.restored else "")
+    yield _summary_line(result)
     if result.failed:
         yield f"The restore is incomplete: {len(result.failed)} failed. Remove the cause, and run it again."
     elif not plan.is_complete:
         yield "The restore is incomplete: the plan above names what it leaves out."
 
 
+def _replaced_stream_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
+    """Yield the folders in which replaced streams were saved, and the command that undoes the first replacement."""
+    copies = []
+    for key, folders in result.copies.items():
+        copies += [(plan.label(key), folder) for folder in folders]
+    for label, folder in copies[:_MAX_LISTED_COPIES]:
+        yield f"The former stream {label} is saved in {folder}"
+    if len(copies) > _MAX_LISTED_COPIES:
+        yield f"{len(copies) - _MAX_LISTED_COPIES} more are beside them: see {doctor_command('fix log')}."
+
+    for key, folders in result.copies.items():
+        if key in result.restored:
+            _, name = key
+            yield f"To go back to the former {plan.label(key)}, run:"
+            yield f"  {retyped(typed, backup, Path(folders[0]), '--stream', name)}"
+            break
+
+
+def _summary_line(result: Result) -> str:
+    """Return the counts of restored streams, messages and accounts, with a sentence on their completeness."""
+    summary = f"Restored {plural(len(result.restored), 'stream')} with {sum(result.restored.values()):,} messages"
+    if result.accounts:
+        summary += f", and {plural(len(result.accounts), 'account')}"
+    if not result.restored:
+        return f"{summary}."
+    if result.gaps:
+        return f"{summary}. The backup lacks data of {plural(len(result.gaps), 'stream')}."
+    if result.has_expired:
+        return f"{summary}. Expired messages are not restored."
+    return f"{summary}. Every replica matches the backup."
+
+
 def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[str, Any]:
     """Return plan and result for ``--json``. Without a result, nothing was changed."""
-    done = result or Result()
+    is_applied = result is not None
+    if result is None:
+        result = Result()
+    has_pending_changes = not is_applied and plan.changes
     return {
         "backup": str(backup.folder),
         "started_at": backup.manifest.started_at.isoformat(),
-        "applied": result is not None,
-        "complete": plan.is_complete and not done.failed and (result is not None or not plan.changes),
-        "accounts": [
-            {
-                "account": each.key,
-                "name": plan.names[each.key],
-                "action": each.action.value,
-                "reason": each.reason,
-                "restored": each.key in done.accounts,
-                "error": done.failed.get(plan.names[each.key]),
-            }
-            for each in plan.accounts
+        "applied": is_applied,
+        "complete": plan.is_complete and not result.failed and not has_pending_changes,
+        "accounts": [_account_document(step, plan, result) for step in plan.accounts],
+        "streams": [_stream_document(step, plan, result) for step in plan.streams],
+        "omitted": [
+            {"account": omission.account, "name": omission.stream, "reason": omission.reason}
+            for omission in plan.omitted
         ],
-        "streams": [
-            {
-                "account": each.saved.account,
-                "name": each.saved.name,
-                "action": each.action.value,
-                "reason": each.reason,
-                "may_lack_data": each.may_lack,
-                "gap": done.gaps.get(each.saved.key) or plan.gaps.get(each.saved.key),
-                "confirm_with": each.word or None,
-                "replicas": done.replicas.get(each.saved.key, each.replicas) or None,
-                "messages": done.restored.get(each.saved.key, each.saved.messages),
-                "restored": each.saved.key in done.restored,
-                "error": done.failed.get(plan.label(each.saved.key)),
-                "replaced_copies": done.copies.get(each.saved.key, []),
-            }
-            for each in plan.streams
-        ],
-        "omitted": [{"account": each.account, "name": each.stream, "reason": each.reason} for each in plan.omitted],
         "other_backups": [
-            {"backup": str(it.folder), "account": it.saved.account, "name": it.saved.name, "newer": it.is_newer}
-            for it in plan.others
+            {"backup": str(copy.folder), "account": copy.saved.account, "name": copy.saved.name, "newer": copy.is_newer}
+            for copy in plan.other_copies
         ],
-        "notes": [*plan.notes, *done.notes],
+        "notes": [*plan.notes, *result.notes],
+    }
+
+
+def _account_document(step: AccountStep, plan: RestorePlan, result: Result) -> dict[str, Any]:
+    """Return the decision and the outcome for one account, for ``--json``."""
+    name = plan.names[step.key]
+    return {
+        "account": step.key,
+        "name": name,
+        "action": step.action.value,
+        "reason": step.reason,
+        "restored": step.key in result.accounts,
+        "error": result.failed.get(name),
+    }
+
+
+def _stream_document(step: StreamStep, plan: RestorePlan, result: Result) -> dict[str, Any]:
+    """Return one stream for ``--json``: with the actual counts if it was restored, else with the planned ones."""
+    key = step.saved.key
+    return {
+        "account": step.saved.account,
+        "name": step.saved.name,
+        "action": step.action.value,
+        "reason": step.reason,
+        "may_lack_data": step.may_lack_data,
+        "gap": result.gaps.get(key) or plan.gaps.get(key),
+        "confirm_with": step.confirm_with or None,
+        "replicas": result.replicas.get(key, step.replicas) or None,
+        "messages": result.restored.get(key, step.saved.messages),
+        "restored": key in result.restored,
+        "error": result.failed.get(plan.label(key)),
+        "replaced_copies": result.copies.get(key, []),
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from itertools import chain
 from pathlib import Path
@@ -23,7 +23,7 @@ from symphony_doctor.backup.restore.nodes import FileStep, State, plan_files, sa
 from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.backup.restore.plan import (
     RECREATED,
-    Action,
+    RestoreAction,
     RestorePlan,
     Selection,
     Situation,
@@ -32,6 +32,7 @@ from symphony_doctor.backup.restore.plan import (
     select,
     with_pushed,
 )
+from symphony_doctor.backup.restore.result import Result
 from symphony_doctor.backup.restore.run import LOGIN_LASTS, Restore, upload_size
 from symphony_doctor.backup.restore.text import document, plan_lines, result_lines, retyped
 from symphony_doctor.backup.saved_gaps import find_gaps
@@ -69,17 +70,21 @@ from symphony_doctor.workflows.access_step import (
     ssh_option,
 )
 
-_KEYS = 50_000
-_BYTES = 32 * 2**20
-_READING = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*")
+_SLOW_VERIFICATION_BYTES = 2**30
+_MAX_CLIENT_LINES = 9
+_MAX_COMPARED_MESSAGES = 50_000
+_MAX_COMPARED_BYTES = 32 * 2**20
+_READ_SUBJECTS = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*")
 
 
 def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
     """Raise ``BadBackupError`` if one of the files differs from the manifest."""
-    if damaged := damaged_files(backup, files):
-        path, why = next(iter(damaged.items()))
-        more = f" {doctor_command('backup verify')} lists all {len(damaged)} damaged files." if len(damaged) > 1 else ""
-        raise BadBackupError(f"{backup.folder / path} is damaged: {why}.{more} Nothing was changed")
+    damaged = damaged_files(backup, files)
+    if not damaged:
+        return
+    first_path, reason = next(iter(damaged.items()))
+    hint = f" {doctor_command('backup verify')} lists all {len(damaged)} damaged files." if len(damaged) > 1 else ""
+    raise BadBackupError(f"{backup.folder / first_path} is damaged: {reason}.{hint} Nothing was changed")
 
 
 def select_or_offer(
@@ -89,13 +94,16 @@ def select_or_offer(
     try:
         return select(backup.manifest, selection)
     except UsageError as error:
-        own = {*(each.id for each in backup.manifest.accounts), *(each.key for each in backup.manifest.streams)}
+        saved_accounts = {account.id for account in backup.manifest.accounts}
+        saved_streams = {stream.key for stream in backup.manifest.streams}
         for other in other_backups(backup):
             try:
-                keys, streams = select(other.manifest, selection)
+                account_keys, streams = select(other.manifest, selection)
             except UsageError:
                 continue
-            if not own >= {*keys, *(each.key for each in streams)}:
+            has_further_accounts = any(key not in saved_accounts for key in account_keys)
+            has_further_streams = any(stream.key not in saved_streams for stream in streams)
+            if has_further_accounts or has_further_streams:
                 command = retyped(session.options.typed, backup, other.folder)
                 raise UsageError(f"{error}. Another backup has it:\n  {command}") from None
         raise
@@ -103,13 +111,18 @@ def select_or_offer(
 
 async def restore(backup: Backup, selection: Selection, session: ChangeSession) -> int:
     """Restore accounts and streams into a running cluster, and return the exit status."""
-    keys, streams = select_or_offer(backup, selection, session)
-    accounts = [each for each in backup.manifest.accounts if each.id in set(keys) and each.jwt is not None]
-    files = [*(each.jwt for each in accounts if each.jwt), *(file for each in streams for file in each.files)]
-    if (size := sum(each.size for each in files)) > 2**30:
-        session.dialogue.warn(f"Verifying {size_words(size)} of the backup")
+    account_keys, streams = select_or_offer(backup, selection, session)
+    selected_keys = set(account_keys)
+    accounts = [account for account in backup.manifest.accounts if account.id in selected_keys]
+    files = [account.jwt for account in accounts if account.jwt]
+    for stream in streams:
+        files.extend(stream.files)
+    total_bytes = sum(file.size for file in files)
+    if total_bytes > _SLOW_VERIFICATION_BYTES:
+        session.dialogue.warn(f"Verifying {size_words(total_bytes)} of the backup")
     _, cluster = await asyncio.gather(asyncio.to_thread(require_intact, backup, files), session.observe())
-    jwts = {each.id: read_jwt(backup, each.jwt) for each in accounts if each.jwt}
+    jwts = {account.id: read_jwt(backup, account.jwt) for account in accounts if account.jwt}
+
     if not any(node.is_up for node in cluster.nodes):
         raise InputError(
             f"no node is up. Start Symphony. On new hosts, run {doctor_command('backup restore-node')} first"
@@ -117,12 +130,14 @@ async def restore(backup: Backup, selection: Selection, session: ChangeSession) 
     require_same_installation(backup.manifest, cluster)
     propose_keys(session)
     try:
-        then = f"Then restore up to {plural(len(streams), 'stream')} and their accounts from {backup.folder}."
-        await get_system_account(session, then, [each.account for each in streams])
-        has_waited = await _wait_until_formed(session)
-        if await session.remove_left_keys() or has_waited:
+        next_step = f"Then restore up to {plural(len(streams), 'stream')} and their accounts from {backup.folder}."
+        await get_system_account(session, next_step, [stream.account for stream in streams])
+        has_waited = await _wait_for_meta_group(session)
+        has_removed_keys = await session.remove_left_keys()
+        if has_removed_keys or has_waited:
             await session.observe()
-        return await _restore(backup, jwts, selection, session)
+        situation = await _read_situation(backup, jwts, session)
+        return await _RestoreWorkflow(backup, situation, selection, session).run()
     except RepairRefused as error:
         raise InputError(str(error)) from None
 
@@ -136,24 +151,26 @@ def read_jwt(backup: Backup, file: SavedFile) -> Jwt:
 
 
 @asynccontextmanager
-async def _system(session: ChangeSession) -> AsyncIterator[JetStream]:
-    access = session.access
-    cluster = session.cluster
-    async with connect(
-        endpoints_of(cluster, access), await system_user(access, cluster), session.request.seconds
-    ) as system:
+async def _system_client(session: ChangeSession) -> AsyncIterator[JetStream]:
+    """Connect to the cluster as a user of the system account."""
+    endpoints = endpoints_of(session.cluster, session.access)
+    user = await system_user(session.access, session.cluster)
+    async with connect(endpoints, user, session.request.seconds) as system:
         yield system
 
 
-async def _wait_until_formed(session: ChangeSession) -> bool:
-    """Wait until the meta leader knows every node that is up; tell whether that took time. Raises ``RequestFailed``."""
+async def _wait_for_meta_group(session: ChangeSession) -> bool:
+    """Wait until the meta leader knows every running node. Return whether that took time. Raises ``RequestFailed``."""
     names = [node.peer_name for node in session.cluster.nodes if node.is_up]
-    async with _system(session) as system:
+    async with _system_client(session) as system:
         async for attempt in poll(timing.ELECTION, 0.5):
-            states = [each for each in await asyncio.gather(*(read_state(system, name) for name in names)) if each]
-            reached = ({each.name, *each.peers} for each in states if each.leader == each.name or not each.is_clustered)
-            if any(each >= set(names) for each in reached):
-                return attempt.count > 1
+            states = await asyncio.gather(*(read_state(system, name) for name in names))
+            for state in states:
+                if state is None:
+                    continue
+                is_leader = state.leader == state.name or not state.is_clustered
+                if is_leader and {state.name, *state.peers}.issuperset(names):
+                    return attempt.count > 1
             if attempt.count == 1:
                 session.dialogue.warn("Waiting for the meta group to form")
     raise RequestFailed(
@@ -162,150 +179,286 @@ async def _wait_until_formed(session: ChangeSession) -> bool:
     )
 
 
-async def _situation(backup: Backup, jwts: dict[str, Jwt], session: ChangeSession) -> Situation:
+async def _read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: ChangeSession) -> Situation:
+    """Read the evidence for a plan: the existing streams, earlier restores in the journal, and account imports."""
     access = session.access
     cluster = session.cluster
 
-    def obstacle(account: str, future: Cluster) -> str:
-        if access.can(account, future):
+    def login_obstacle(account: str, future_cluster: Cluster) -> str:
+        """Return why the doctor cannot log in to an account after the saved JWTs are pushed; empty if it can."""
+        if access.can(account, future_cluster):
             return ""
-        keys = "--temporary-keys, or " if has_seed(trusted_signers(future), future) else ""
-        return f"No credentials for its account. Use {keys}--repair-creds FILE"
+        can_add_key = has_seed(trusted_signers(future_cluster), future_cluster)
+        alternative = "--temporary-keys, or " if can_add_key else ""
+        return f"No credentials for its account. Use {alternative}--repair-creds FILE"
 
-    async with _system(session) as system:
+    async with _system_client(session) as system:
         streams = await read_all_streams(system, [node.peer_name for node in cluster.nodes if node.is_up])
     history = History.read(session.journal.entries(), backup_id(backup.manifest))
-    live = {each.key: each for each in streams}
-    deleted = frozenset(deleted_accounts(cluster))
-    lacks = {it.key: lacks_messages(backup, it, live[it.key]) for it in backup.manifest.streams if it.key in live}
-    situation = Situation(backup.manifest, jwts, cluster, live, history, deleted, obstacle, lacks)
-    async with _system(session) as system:
-        return replace(situation, index=await read_imports(system, situation))
+    live_streams = {stream.key: stream for stream in streams}
+    lacks_data = {}
+    for saved in backup.manifest.streams:
+        if saved.key in live_streams:
+            lacks_data[saved.key] = lacks_messages(backup, saved, live_streams[saved.key])
+    situation = Situation(
+        manifest=backup.manifest,
+        jwts=jwts,
+        cluster=cluster,
+        streams=live_streams,
+        history=history,
+        deleted=frozenset(deleted_accounts(cluster)),
+        obstacle=login_obstacle,
+        lacks_data=lacks_data,
+    )
+    async with _system_client(session) as system:
+        index = await read_imports(system, situation)
+        return replace(situation, index=index)
 
 
 async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSession) -> dict[Key, bool | None]:
-    """Tell which small buckets in doubt lack saved keys. In the counts, a deletion looks like a new value."""
-    found: dict[Key, bool | None] = {}
-    unsure = (each.saved for each in plan.streams if each.may_lack and not each.action.changes)
-    small = [each for each in unsure if each.is_bucket and each.messages <= _KEYS and each.bytes <= _BYTES]
-    accounts = {each.account for each in small if session.access.can(each.account, session.cluster)}
-    # a temporary key is not confirmed yet
-    accounts -= set() if session.options.yes and not session.options.dry_run else needing_keys(session, accounts)
-    session.dialogue.show(pushes := keys_lines(session, accounts))
-    async with (
-        session.locks.held() if pushes else nullcontext(),
-        session.keys.clients(session.cluster, LOGIN_LASTS) as every,
-    ):
+    """Return whether each small bucket that stays, and may have lost data, lacks saved keys.
+
+    Counts cannot show that, because a deletion looks like a new value. A bucket that cannot be read gets no entry.
+    """
+    doubtful = [step.saved for step in plan.streams if step.may_lack_data and not step.action.changes]
+    buckets = [saved for saved in doubtful if _is_small_bucket(saved)]
+    accounts = {saved.account for saved in buckets if session.access.can(saved.account, session.cluster)}
+    # the operator has not confirmed a temporary signing key yet, except by --yes
+    may_add_signing_keys = session.options.yes and not session.options.dry_run
+    if not may_add_signing_keys:
+        accounts -= needing_keys(session, accounts)
+    signing_key_lines = keys_lines(session, accounts)
+    session.dialogue.show(signing_key_lines)
+
+    lacks_keys: dict[Key, bool | None] = {}
+    lock = session.locks.held() if signing_key_lines else nullcontext()
+    async with lock, session.keys.clients(session.cluster, LOGIN_LASTS) as clients:
         for account in accounts:
+            account_buckets = [saved for saved in buckets if saved.account == account]
             with suppress(*FAILURES):
-                async with every.client(Access(account, _READING)) as client:
-                    for saved in (each for each in small if each.account == account):
+                async with clients.client(Access(account, _READ_SUBJECTS)) as client:
+                    for saved in account_buckets:
                         keys = await Comparison(backup, saved).compare(client)
-                        found[saved.key] = any(each.state in MISSING for each in keys)
-    return found
+                        lacks_keys[saved.key] = any(key.state in MISSING for key in keys)
+    return lacks_keys
 
 
-def _show_and_ask(
-    backup: Backup, situation: Situation, selection: Selection, session: ChangeSession
-) -> tuple[RestorePlan, Selection, bool]:
-    """Show the plan, and ask for existing streams. Also tell whether one word has yet to confirm them all."""
-    dialogue = session.dialogue
-    typed = session.options.typed
-    plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
-    skipped = {each.word for each in plan.streams if each.action is Action.UNCONFIRMED}
-    if skipped and not session.options.temporary_keys:
-        # the offered replacement must reach the mirrors in other accounts
-        offered = whole_plan(situation, replace(selection, confirmed=selection.confirmed | skipped))
-        typed += ("--temporary-keys",) if needing_keys(session, (key[0] for key in offered.mirrors)) else ()
-    can_ask = not session.options.dry_run and dialogue.can_ask
-    # after the loss of all nodes, one word confirms the whole plan
-    is_one = can_ask and skipped == {RECREATED}
-    dialogue.show(() if is_one else plan_lines(backup, plan, typed))
-    if can_ask and (words := {RECREATED} if is_one else _ask_names(plan, dialogue)):
-        selection = replace(selection, confirmed=selection.confirmed | words)
-        plan = with_other_copies(backup, whole_plan(situation, selection), situation, selection)
-        dialogue.show(plan_lines(backup, plan, typed))
-    return plan, selection, is_one
+def _is_small_bucket(saved: SavedStream) -> bool:
+    """Tell whether a stream is a bucket that is small enough to compare key by key during planning."""
+    return saved.is_bucket and saved.messages <= _MAX_COMPARED_MESSAGES and saved.bytes <= _MAX_COMPARED_BYTES
 
 
-async def _restore(backup: Backup, jwts: dict[str, Jwt], selection: Selection, session: ChangeSession) -> int:  # noqa: PLR0915
-    dialogue = session.dialogue
-    is_dry = session.options.dry_run
-    result = None
-    situation = await _situation(backup, jwts, session)
-    recorder = Recorder(session.journal, backup_id(backup.manifest))
-    compared = await _compare_keys(backup, whole_plan(situation, selection), session)
-    gaps = find_gaps(backup, select(backup.manifest, selection)[1])
-    situation = replace(situation, lacks={**situation.lacks, **compared}, gaps=gaps)
-    plan, selection, is_one = _show_and_ask(backup, situation, selection, session)
-    async with _system(session) as system:
-        readers = await client_notes(system, situation, plan, [*session.request.options, *ssh_option(session)])
-    dialogue.show([*readers[:6], "  (--dry-run lists all)", *readers[-2:]] if readers[9:] and not is_dry else readers)
-    plan = replace(plan, notes=(*plan.notes, *readers))
-    pushed = {each.key: each.jwt for each in plan.accounts if each.action.changes and each.jwt}
-    used = {each.saved.account for each in plan.streams if each.action.changes}
-    dialogue.show(keys_lines(session, used - {key for key, jwt in pushed.items() if jwt.key_salt}, pushed))
-    if is_one and not dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
-        raise Declined("nothing was changed. To restore only the other streams, add --yes")
-    is_plain = plan.is_complete and not plan.others and all(each.action is not Action.REPLACE for each in plan.accounts)
-    session.is_confirmed = is_one or (session.is_confirmed and is_plain and not gaps)
-    if not plan.changes:
-        # the streams can be those of a restore that still runs
-        async with nullcontext() if is_dry else session.locks.held((), session.shells.values()):
-            is_sure = is_plain and not any(each.may_lack for each in plan.streams)
-            dialogue.show(["Nothing to restore." if is_sure else "Nothing was restored."])
-            if situation.history.unfinished and plan.is_complete and not is_dry:
-                recorder.write(restore_history.RESTORE, f"Restore the backup {backup.folder.name}")
-    elif not is_dry:
+class _RestoreWorkflow:
+    """One restore from the plan to the exit status. The operator's answers change its selection and its plan."""
+
+    def __init__(self, backup: Backup, situation: Situation, selection: Selection, session: ChangeSession) -> None:
+        self._backup = backup
+        self._situation = situation
+        self._selection = selection
+        self._session = session
+        self._dialogue = session.dialogue
+        self._recorder = Recorder(session.journal, backup_id(backup.manifest))
+        self._plan = whole_plan(situation, selection)
+        self._result: Result | None = None
+
+    async def run(self) -> int:
+        """Show the plan, get it confirmed, apply it, and return the exit status."""
+        is_dry_run = self._session.options.dry_run
+        await self._find_missing_data()
+        needs_bucket_confirmation = self._show_plan_and_ask()
+        client_lines = await self._show_clients()
+        self._show_signing_keys()
+
+        if needs_bucket_confirmation:
+            if not self._dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
+                raise Declined("nothing was changed. To restore only the other streams, add --yes")
+            self._session.is_confirmed = True
+        elif _has_surprises(self._plan) or self._situation.gaps:
+            # an earlier confirmation of the access does not cover such a plan
+            self._session.is_confirmed = False
+
+        if not self._plan.changes:
+            await self._finish_without_changes()
+        elif not is_dry_run:
+            await self._apply(client_lines)
+        self._offer_missing_options()
+
+        report = document(self._backup, self._plan, self._result)
+        if self._dialogue.is_json:
+            write_json(report, self._dialogue.secrets)
+        is_complete_dry_run = is_dry_run and self._plan.is_complete
+        return 0 if report["complete"] or is_complete_dry_run else 1
+
+    async def _find_missing_data(self) -> None:
+        """Add to the situation which existing buckets lack saved keys, and which saved streams are incomplete."""
+        lacks_keys = await _compare_keys(self._backup, self._plan, self._session)
+        _, streams = select(self._backup.manifest, self._selection)
+        gaps = find_gaps(self._backup, streams)
+        self._situation = replace(self._situation, lacks_data={**self._situation.lacks_data, **lacks_keys}, gaps=gaps)
+
+    def _show_plan_and_ask(self) -> bool:
+        """Show the plan, and ask which existing streams to replace. Return whether a confirmation is still due.
+
+        It is due if only Symphony's new buckets are in the way, as after the loss of all nodes. The plan is then shown
+        as if they were confirmed, and the caller must ask for the one word that confirms the whole plan.
+        """
+        typed = self._session.options.typed
+        self._update_plan()
+        unconfirmed = {step.confirm_with for step in self._plan.streams if step.action is RestoreAction.UNCONFIRMED}
+        if unconfirmed and not self._session.options.temporary_keys:
+            # the command that the plan offers for the replacement must reach the mirrors in other accounts
+            offered_plan = whole_plan(self._situation, _with_confirmed(self._selection, unconfirmed))
+            if needing_keys(self._session, (account for account, _ in offered_plan.mirrors)):
+                typed += ("--temporary-keys",)
+
+        can_ask = not self._session.options.dry_run and self._dialogue.can_ask
+        needs_bucket_confirmation = can_ask and unconfirmed == {RECREATED}
+        if needs_bucket_confirmation:
+            confirmed = frozenset({RECREATED})
+        else:
+            self._dialogue.show(plan_lines(self._backup, self._plan, typed))
+            confirmed = _ask_names(self._plan, self._dialogue) if can_ask else frozenset()
+        if confirmed:
+            self._selection = _with_confirmed(self._selection, confirmed)
+            self._update_plan()
+            self._dialogue.show(plan_lines(self._backup, self._plan, typed))
+        return needs_bucket_confirmation
+
+    def _update_plan(self) -> None:
+        """Plan again for the current situation and selection, and add the better copies that other backups have."""
+        plan = whole_plan(self._situation, self._selection)
+        self._plan = with_other_copies(self._backup, plan, self._situation, self._selection)
+
+    async def _show_clients(self) -> list[str]:
+        """Show the clients that must restart after the restore. Add all lines to the plan's notes, and return them."""
+        session = self._session
+        async with _system_client(session) as system:
+            restart_options = [*session.request.options, *ssh_option(session)]
+            lines = await client_notes(system, self._situation, self._plan, restart_options)
+        if len(lines) > _MAX_CLIENT_LINES and not session.options.dry_run:
+            # the last two lines can be the advice to restart Symphony
+            self._dialogue.show([*lines[:6], "  (--dry-run lists all)", *lines[-2:]])
+        else:
+            self._dialogue.show(lines)
+        self._plan = replace(self._plan, notes=(*self._plan.notes, *lines))
+        return lines
+
+    def _show_signing_keys(self) -> None:
+        """Show the signing keys that the restore adds to accounts, and the side effects of pushing JWTs."""
+        pushed_jwts = {step.key: step.jwt for step in self._plan.accounts if step.action.changes and step.jwt}
+        needing_login = {step.saved.account for step in self._plan.streams if step.action.changes}
+        # a JWT with a salt already has a signing key that the doctor can derive
+        having_key = {account for account, jwt in pushed_jwts.items() if jwt.key_salt}
+        self._dialogue.show(keys_lines(self._session, needing_login - having_key, pushed_jwts))
+
+    async def _finish_without_changes(self) -> None:
+        """Report that the plan changes nothing. If an interrupted run has left nothing to do, record it as done."""
+        session = self._session
+        plan = self._plan
+        is_dry_run = session.options.dry_run
+        # the lock is needed because the streams can be those of a restore that still runs
+        lock = nullcontext() if is_dry_run else session.locks.held((), session.shells.values())
+        async with lock:
+            has_doubts = _has_surprises(plan) or any(step.may_lack_data for step in plan.streams)
+            self._dialogue.show(["Nothing was restored." if has_doubts else "Nothing to restore."])
+            completes_earlier_run = self._situation.history.unfinished and plan.is_complete
+            if completes_earlier_run and not is_dry_run:
+                self._recorder.write(restore_history.RESTORE, f"Restore the backup {self._backup.folder.name}")
+
+    async def _apply(self, client_lines: Sequence[str]) -> None:
+        """Ask for confirmation, lock the cluster, and carry out the plan if it is still valid. Show the outcome."""
+        session = self._session
         try:
             async with session.change(nodes=()):
-                situation = replace(await _situation(backup, jwts, session), lacks=situation.lacks, gaps=gaps)
-                plan = _confirmed_part(plan, whole_plan(situation, selection), dialogue)
-                sizes = [upload_size(each.saved) for each in plan.streams if each.action.changes]
-                progress = Progress(len(sizes), sum(sizes), tell=dialogue.warn)
-                future = with_pushed(session.cluster, plan.accounts)
-                async with _system(session) as system, session.keys.clients(future, LOGIN_LASTS) as clients:
-                    run = Restore(backup, plan, future, clients, system, recorder, progress, situation.history)
-                    result = await run.carry_out()
-            result.notes += readers if result.restored else ()
-            dialogue.show(result_lines(backup, plan, result, session.options.typed))
+                await self._refresh_plan()
+                sizes = [upload_size(step.saved) for step in self._plan.streams if step.action.changes]
+                progress = Progress(len(sizes), sum(sizes), tell=self._dialogue.warn)
+                future_cluster = with_pushed(session.cluster, self._plan.accounts)
+                async with (
+                    _system_client(session) as system,
+                    session.keys.clients(future_cluster, LOGIN_LASTS) as clients,
+                ):
+                    execution = Restore(
+                        backup=self._backup,
+                        plan=self._plan,
+                        cluster=future_cluster,
+                        clients=clients,
+                        system=system,
+                        recorder=self._recorder,
+                        progress=progress,
+                        history=self._situation.history,
+                    )
+                    self._result = await execution.carry_out()
+            if self._result.restored:
+                self._result.notes.extend(client_lines)
+            self._dialogue.show(result_lines(self._backup, self._plan, self._result, session.options.typed))
         except asyncio.CancelledError:
-            dialogue.tell("A stream can be closed or missing now. Run the same command again to finish the restore.")
+            self._dialogue.tell(
+                "A stream can be closed or missing now. Run the same command again to finish the restore."
+            )
             raise
         except (Declined, Outdated) as error:
-            dialogue.tell(f"{error}.")
-    refused = (each.saved.account for each in plan.streams if each.action is Action.REFUSE)
-    more = ["--temporary-keys"] if not session.options.temporary_keys and needing_keys(session, refused) else []
-    stale = (it for it in plan.streams if it.action is Action.UNCONFIRMED and it.saved.key in plan.mirrors)
-    if more := more + [f"--yes-destructive={each.word}" for each in stale if result]:
-        dialogue.tell(offer(session, more))
-    content = document(backup, plan, result)
-    if dialogue.is_json:
-        write_json(content, dialogue.secrets)
-    return 0 if content["complete"] or (is_dry and plan.is_complete) else 1
+            self._dialogue.tell(f"{error}.")
+
+    async def _refresh_plan(self) -> None:
+        """Read the cluster and plan again. Raises ``Outdated`` if the new plan does more than the confirmed one."""
+        earlier = self._situation
+        current = await _read_situation(self._backup, earlier.jwts, self._session)
+        self._situation = replace(current, lacks_data=earlier.lacks_data, gaps=earlier.gaps)
+        fresh_plan = whole_plan(self._situation, self._selection)
+        _require_within_confirmed(self._plan, fresh_plan, self._dialogue)
+        self._plan = replace(fresh_plan, other_copies=self._plan.other_copies)
+
+    def _offer_missing_options(self) -> None:
+        """Print a command with the options that refused streams and unconfirmed mirrors need, if there are any."""
+        plan = self._plan
+        options = []
+        refused_accounts = [step.saved.account for step in plan.streams if step.action is RestoreAction.REFUSE]
+        if not self._session.options.temporary_keys and needing_keys(self._session, refused_accounts):
+            options.append("--temporary-keys")
+        if self._result is not None:
+            unconfirmed = [step for step in plan.streams if step.action is RestoreAction.UNCONFIRMED]
+            stale_mirrors = [step for step in unconfirmed if step.saved.key in plan.mirrors]
+            options += [f"--yes-destructive={step.confirm_with}" for step in stale_mirrors]
+        if options:
+            self._dialogue.tell(offer(self._session, options))
 
 
-def _confirmed_part(confirmed: RestorePlan, fresh: RestorePlan, dialogue: Dialogue) -> RestorePlan:
-    """Return a new plan if it does no more than the confirmed one, and name what it leaves out. Raises ``Outdated``."""
-    pushed = {each.key for each in confirmed.accounts if each.action.changes}
+def _with_confirmed(selection: Selection, words: Iterable[str]) -> Selection:
+    """Return the selection as if the operator had also passed these words to ``--yes-destructive``."""
+    return replace(selection, confirmed=selection.confirmed.union(words))
+
+
+def _has_surprises(plan: RestorePlan) -> bool:
+    """Tell whether a plan is incomplete, names better copies in other backups, or replaces an account's JWT."""
+    if not plan.is_complete or plan.other_copies:
+        return True
+    return any(step.action is RestoreAction.REPLACE for step in plan.accounts)
+
+
+def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialogue: Dialogue) -> None:
+    """Raise ``Outdated`` if a fresh plan does more than the confirmed one. Warn of each stream that it drops."""
+    confirmed_accounts = {step.key for step in confirmed.accounts if step.action.changes}
     for account in fresh.accounts:
-        if account.action.changes and account.key not in pushed:
+        if account.action.changes and account.key not in confirmed_accounts:
             raise Outdated(f"account {fresh.names.get(account.key, account.key)} has another JWT")
-    before = {each.saved.key: each.action for each in confirmed.streams}
+
+    confirmed_actions = {step.saved.key: step.action for step in confirmed.streams}
     for step in fresh.streams:
-        was = before.get(step.saved.key, Action.KEEP)
+        confirmed_action = confirmed_actions.get(step.saved.key, RestoreAction.KEEP)
         label = fresh.label(step.saved.key)
-        if step.action is not was and (step.action is Action.REPLACE or (step.action.changes and not was.changes)):
+        is_new_replacement = step.action is RestoreAction.REPLACE and confirmed_action is not RestoreAction.REPLACE
+        is_new_change = step.action.changes and not confirmed_action.changes
+        if is_new_replacement or is_new_change:
             raise Outdated(f"stream {label} was changed")
-        if was.changes and not step.action.changes:
+        if confirmed_action.changes and not step.action.changes:
             dialogue.warn(f"Stream {label} was changed since the plan, and stays as it is")
-    return replace(fresh, others=confirmed.others)
 
 
 def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
-    """Ask for the name of each existing stream, until an answer is empty. Return the confirmed names."""
+    """Ask the operator to type the name of each stream to replace, until an answer is empty. Return those names."""
     confirmed = set()
-    for word in dict.fromkeys(each.word for each in plan.streams if each.action is Action.UNCONFIRMED):
+    for word in dict.fromkeys(step.confirm_with for step in plan.streams if step.action is RestoreAction.UNCONFIRMED):
         answer = dialogue.ask(f"Type {one_line(word)} to save and replace it, - to skip it, or nothing to skip all:  ")
         if not answer:
             break
@@ -315,67 +468,112 @@ def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
 
 
 async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShell, session: ChangeSession) -> int:
-    """Write the configuration of the node of a shell to its directory, and return the exit status."""
+    """Write a node's saved configuration to the directory of ``shell``, and return the exit status.
+
+    ``secret`` returns the passphrase or the private key that decrypts the saved files.
+    """
     manifest = backup.manifest
     options = session.options
     dialogue = session.dialogue
     session.journal.cluster = manifest.cluster
-    every = (each for each in chain([backup], other_backups(backup)) if each.manifest.identity)
-    best = next((each for each in every for it in each.manifest.nodes if it.name == shell.name and it.files), backup)
-    if best is not backup or manifest.identity is None:
-        way = f"Run:\n  {retyped(options.typed, backup, best.folder)}" if best is not backup else "Use another copy"
-        raise InputError(f"{backup.folder} lacks the identity of {shell.name} (symphony.config, nats.config). {way}")
+    identity_file = _require_identity(backup, shell.name, options.typed)
     node = saved_node(backup, shell.name)
-    system = (each.jwt for each in manifest.accounts if each.id == manifest.system_account and each.jwt)
-    require_intact(backup, [manifest.identity.file, *system])
+    system_jwts = [
+        account.jwt for account in manifest.accounts if account.id == manifest.system_account and account.jwt
+    ]
+    require_intact(backup, [identity_file, *system_jwts])
     steps = await plan_files(backup, node, decrypt_identity(backup, secret()), shell)
     suffix = f".before-restore-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     dialogue.show(_file_lines(steps, shell, suffix))
-    is_allowed = node.name in options.confirmed or all(each.state is not State.DIFFERENT for each in steps)
+
+    replaces_files = any(step.state is State.DIFFERENT for step in steps)
+    is_allowed = node.name in options.confirmed or not replaces_files
     if not is_allowed and not options.dry_run:
         is_allowed = dialogue.agrees_to_loss(f"This replaces the configuration in {shell.directory}", node.name)
     is_applied = False
-    is_needed = any(each.changes for each in steps)
+    is_needed = any(step.changes for step in steps)
     if not is_allowed:
         dialogue.show([f"Nothing was changed. To replace the existing files, add {confirmation(node.name)}"])
-    elif is_needed and not options.dry_run and dialogue.agrees():
-        async with session.change("", nodes=[shell] if await shell.exists(shell.directory) else []):
-            await write_files(steps, shell, suffix)
-            Recorder(session.journal, backup_id(manifest)).write(
-                restore_history.NODE, f"Restore the configuration of {node.name}", words=f"in {shell.directory}"
-            )
-        is_applied = True
+    elif is_needed and not options.dry_run:
+        is_applied = await _ask_and_write_files(backup, steps, suffix, shell, session)
+
+    is_restored = is_applied or not is_needed
     if options.dry_run:
         dialogue.show(["This is a dry run. Nothing was changed."])
-    elif is_applied or not is_needed:
-        dialogue.show(_next_lines(steps, shell, backup.folder))
-    files = [{"path": shell.path(each.path), "origin": each.origin, "existing": each.state.value} for each in steps]
+    elif is_restored:
+        dialogue.show(_next_step_lines(steps, shell, backup.folder))
+    files = [{"path": shell.path(step.path), "origin": step.origin, "existing": step.state.value} for step in steps]
     if dialogue.is_json:
-        write_json(
-            {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}, dialogue.secrets
+        report = {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}
+        write_json(report, dialogue.secrets)
+    would_succeed = options.dry_run and is_allowed
+    return 0 if is_restored or would_succeed else 1
+
+
+def _require_identity(backup: Backup, node_name: str, typed: Sequence[str]) -> SavedFile:
+    """Return the encrypted file with the configuration of the nodes.
+
+    Raises ``InputError`` if the backup lacks it, or if only another backup has the files of this node.
+    """
+    suitable = _find_backup_with_node(backup, node_name)
+    problem = f"{backup.folder} lacks the identity of {node_name} (symphony.config, nats.config)"
+    if suitable is not None and suitable is not backup:
+        raise InputError(f"{problem}. Run:\n  {retyped(typed, backup, suitable.folder)}")
+    if backup.manifest.identity is None:
+        raise InputError(f"{problem}. Use another copy")
+    return backup.manifest.identity.file
+
+
+def _find_backup_with_node(backup: Backup, node_name: str) -> Backup | None:
+    """Return this backup if it has the files of a node, or else the newest one in its directory that has them."""
+    for candidate in chain([backup], other_backups(backup)):
+        manifest = candidate.manifest
+        if manifest.identity and any(node.name == node_name and node.files for node in manifest.nodes):
+            return candidate
+    return None
+
+
+async def _ask_and_write_files(
+    backup: Backup, steps: Sequence[FileStep], suffix: str, shell: NodeShell, session: ChangeSession
+) -> bool:
+    """If the operator agrees, write the files of a node and record that in the journal. Return whether it was done."""
+    if not session.dialogue.agrees():
+        return False
+    has_directory = await shell.exists(shell.directory)
+    nodes_to_lock = [shell] if has_directory else []
+    async with session.change("", nodes=nodes_to_lock):
+        await write_files(steps, shell, suffix)
+        recorder = Recorder(session.journal, backup_id(backup.manifest))
+        recorder.write(
+            restore_history.NODE, f"Restore the configuration of {shell.name}", words=f"in {shell.directory}"
         )
-    return 0 if is_applied or not is_needed or (options.dry_run and is_allowed) else 1
+    return True
 
 
 def _file_lines(steps: Iterable[FileStep], shell: NodeShell, suffix: str) -> Iterator[str]:
-    words = {
+    """Yield the plan of ``restore-node``: a heading, and the action for each file."""
+    templates = {
         State.ABSENT: "Write {}",
         State.SAME: "Keep {}: it is identical",
         State.NEWER: "Keep {}: it is newer",
         State.DIFFERENT: f"Replace {{}}, and keep a copy as *{suffix}",
     }
-    yield f"Configuration of {shell.name} in {shell.directory}" + (f" on {shell.host}" if shell.host else "")
-    yield from (f"  {words[each.state].format(each.path)}" for each in steps)
+    on_host = f" on {shell.host}" if shell.host else ""
+    yield f"Configuration of {shell.name} in {shell.directory}{on_host}"
+    for step in steps:
+        yield f"  {templates[step.state].format(step.path)}"
 
 
-def _next_lines(steps: Iterable[FileStep], shell: NodeShell, folder: Path) -> Iterator[str]:
+def _next_step_lines(steps: Iterable[FileStep], shell: NodeShell, folder: Path) -> Iterator[str]:
+    """Yield the instructions for the operator after ``restore-node`` has restored the backup in ``folder``."""
     yield f"The configuration of {shell.name} is restored."
     yield "The files belong to the owner of the directory. That must be the user of the service."
-    if outside := [each for each in steps if each.is_outside]:
+    if outside := [step for step in steps if step.is_outside]:
         yield "These files were outside its directory. Check their paths, then copy them:"
-        yield from (f"  {shell_line('cp', '-pi', '--', shell.path(each.path), each.origin)}" for each in outside)
+        for step in outside:
+            yield f"  {shell_line('cp', '-pi', '--', shell.path(step.path), step.origin)}"
     yield f"If any node still has its data, do not start this one: use {doctor_command('join')}."
     yield "If all nodes are new, start Symphony on each, then run on one of them:"
-    # the newest backup can be another one than that with the identity
+    # name the directory of all backups, because the newest may not be the one with the identity
     directory = folder.parent if WHOLE_NAME.fullmatch(folder.name) else folder
     yield f"  {shell_line('symphony-doctor', 'backup', 'restore', str(directory), '--temporary-keys')}"

@@ -6,7 +6,7 @@ import json
 import secrets
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -23,7 +23,7 @@ from symphony_doctor.backup.restore.stream import Loaded, Loader
 from symphony_doctor.backup.save.text import reasons_document
 from symphony_doctor.backup.saved_gaps import Gaps
 from symphony_doctor.errors import InputError
-from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, SavedStream
+from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, Manifest, SavedStream
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
@@ -43,13 +43,19 @@ from symphony_doctor.safety.ledger import Kind, Record
 from symphony_doctor.sources.backups import Backup
 from symphony_doctor.sources.nats.credentials import Credentials
 
-_STARTS: Final = 120.0
+_START_SECONDS: Final = 120.0
 _MAX_SERVERS: Final = 5
-_SYSTEM: Final = "SYS"
-_SMALL: Final = 16 * 1024 * 1024
-_UNLIMITED: Final = 2**60
-_MAX_PAYLOAD: Final = 64 * 1024 * 1024
-_OF_ACCOUNTS: Final = ("max_ack_pending", "max_bytes_required", "mem_max_stream_bytes", "disk_max_stream_bytes")
+_SYSTEM_ACCOUNT: Final = "SYS"
+_SMALL_STREAM_BYTES: Final = 16 * 1024 * 1024
+_UNLIMITED_BYTES: Final = 2**60
+_MAX_PAYLOAD_BYTES: Final = 64 * 1024 * 1024
+_COPIED_ACCOUNT_LIMITS: Final = (
+    "max_ack_pending",
+    "max_bytes_required",
+    "mem_max_stream_bytes",
+    "disk_max_stream_bytes",
+)
+"""The limits that have the same name in an account JWT and in a server's configuration."""
 
 
 class Trial(Struct, frozen=True):
@@ -67,8 +73,12 @@ class Trial(Struct, frozen=True):
     def lines(self, backup: Backup) -> Iterator[str]:
         """Yield the result as text. The verdict comes last."""
         names = account_names(backup.manifest)
-        yield from map(one_line, (*self.notes, *(f"Not tested: {each}." for each in self.not_tested)))
-        yield from (one_line(f"{names[account]}/{name}: {why}") for (account, name), why in sorted(self.failed.items()))
+        for note in self.notes:
+            yield one_line(note)
+        for aspect in self.not_tested:
+            yield one_line(f"Not tested: {aspect}.")
+        for (account, name), reason in sorted(self.failed.items()):
+            yield one_line(f"{names[account]}/{name}: {reason}")
         if self.failed:
             yield f"The restore test on NATS {self.server_version} failed for {plural(len(self.failed), 'stream')}."
         elif self.gaps:
@@ -86,139 +96,202 @@ class Trial(Struct, frozen=True):
 
 
 async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int], None] = lambda _: None) -> Trial:
-    """Restore each archive, compare it with the manifest, and delete it. ``advance`` gets the bytes that are sent.
+    """Restore each archive into temporary servers, compare it with the manifest, and delete it.
 
-    Raises ``InputError`` if the test cannot run here.
+    ``advance`` gets the bytes that are sent. Raises ``InputError`` if the test cannot run here.
     """
     manifest = backup.manifest
     failed = dict[Key, str]()
     passed = list[Loaded]()
-    # each stream has an account of its own, so that equal names do not meet, and none copies from another
-    streams = {f"A{at}": each for at, each in enumerate(manifest.streams) if each.archive is not None}
-    accounts = {key: _account(account_limits(backup, each.account), each) for key, each in streams.items()}
-    # a consumer can demand replicas, and with them more than one server
-    count = min(_MAX_SERVERS, max((1, *map(consumer_replicas, streams.values()))))
-    with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as name:
-        _require_space(Path(name), [*streams.values()])
-        async with _servers(Path(name), count, manifest.limits, accounts) as log_in, log_in(user=_SYSTEM) as system:
-            found = system.nats.connected_server_version
-            version = (found.major or 0, found.minor or 0)
-            text = f"{found.major}.{found.minor}.{found.patch}"
-            if any(needs_new_server(each, version) for each in streams.values()):
-                raise InputError(f"the backup needs nats-server 2.15 or later for the restore test; found {text}")
+    # each stream gets a separate account, so that equal names do not collide, and none copies from another
+    streams = {f"A{index}": saved for index, saved in enumerate(manifest.streams) if saved.archive is not None}
+    accounts = {name: _account_config(account_limits(backup, saved.account), saved) for name, saved in streams.items()}
+    max_replicas = max((_required_replicas(saved) for saved in streams.values()), default=1)
+    server_count = min(_MAX_SERVERS, max_replicas)
 
-            async def work(account: str) -> None:
+    with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as directory:
+        _require_space(Path(directory), list(streams.values()))
+        async with (
+            _temporary_servers(Path(directory), server_count, manifest.limits, accounts) as log_in,
+            log_in(user=_SYSTEM_ACCOUNT) as system,
+        ):
+            reported = system.nats.connected_server_version
+            version = (reported.major or 0, reported.minor or 0)
+            version_text = f"{reported.major}.{reported.minor}.{reported.patch}"
+            if any(needs_new_server(saved, version) for saved in streams.values()):
+                raise InputError(
+                    f"the backup needs nats-server 2.15 or later for the restore test; found {version_text}"
+                )
+
+            async def test_account(account: str) -> None:
+                """Test the one stream of a temporary account, and add it to ``passed`` or ``failed``."""
                 try:
                     async with log_in(user=account) as client:
-                        await client.read(ACCOUNT_INFO, object, patience=_STARTS)
+                        await client.read(ACCOUNT_INFO, object, patience=_START_SECONDS)  # waits for JetStream
                         loader = Loader(client.for_new_streams(), backup, version, advance)
-                        passed.append(await _try(loader, streams[account], account, Servers(system, count)))
+                        loaded = await _test_stream(loader, streams[account], account, Servers(system, server_count))
+                        passed.append(loaded)
                 except FAILURES as error:
                     failed[streams[account].key] = str(error)
 
-            await for_each(work, (key for key, each in streams.items() if each.bytes <= _SMALL), at_once=8)
-            await for_each(work, (key for key, each in streams.items() if each.bytes > _SMALL), at_once=1)
+            small = [account for account, saved in streams.items() if saved.bytes <= _SMALL_STREAM_BYTES]
+            large = [account for account, saved in streams.items() if saved.bytes > _SMALL_STREAM_BYTES]
+            await for_each(test_account, small, at_once=8)
+            await for_each(test_account, large, at_once=1)
+
+    return Trial(
+        server_version=version_text,
+        streams=len(passed),
+        messages=sum(loaded.messages for loaded in passed),
+        consumers=sum(len(loaded.saved.consumers) for loaded in passed),
+        failed=failed,
+        notes=sorted(_stream_notes(manifest, passed)),
+        not_tested=list(_untested_aspects(manifest, version_text, accounts.values())),
+        gaps=known_gaps | {loaded.saved.key: loaded.gap for loaded in passed if loaded.gap},
+    )
+
+
+def _required_replicas(saved: SavedStream) -> int:
+    """Return the replicas with which a stream is tested: one, unless a consumer demands more."""
+    return max(1, consumer_replicas(saved))
+
+
+def _stream_notes(manifest: Manifest, streams: Iterable[Loaded]) -> Iterator[str]:
+    """Yield the notes on loaded streams, each prefixed with ``ACCOUNT/STREAM``."""
     names = account_names(manifest)
-    versions = {each.version for each in manifest.nodes} - {text, ""}
-    notes = sorted(f"{names[it.saved.account]}/{it.saved.name}: {note}." for it in passed for note in it.notes)
-    gaps = known_gaps | {loaded.saved.key: loaded.gap for loaded in passed if loaded.gap}
-    untested = {
-        "replicas, placement, and the room for all streams together": True,
-        f"the cluster's version of NATS, {', '.join(sorted(versions))}": versions,
-        "the servers' limits, which this backup lacks": not manifest.limits,
-        "jetstream.limits, because no nats.config was read": not any(each.files for each in manifest.nodes),
-        "the limits of accounts without a saved JWT": any("limits" not in each for each in accounts.values()),
-    }
-    counts = len(passed), sum(each.messages for each in passed), sum(len(each.saved.consumers) for each in passed)
-    return Trial(text, *counts, failed, notes, [each for each in untested if untested[each]], gaps)
+    for loaded in streams:
+        for note in loaded.notes:
+            yield f"{names[loaded.saved.account]}/{loaded.saved.name}: {note}."
 
 
-def _account(limits: dict[str, Any], saved: SavedStream) -> dict[str, object]:
-    """Return the settings of an account with the limits of a JWT, in the tier of a stream."""
+def _untested_aspects(manifest: Manifest, tested_version: str, accounts: Iterable[dict[str, object]]) -> Iterator[str]:
+    """Yield the aspects of a real restore that the test does not cover. ``accounts`` are those of its servers."""
+    yield "replicas, placement, and the room for all streams together"
+    other_versions = {node.version for node in manifest.nodes} - {tested_version, ""}
+    if other_versions:
+        yield f"the cluster's version of NATS, {', '.join(sorted(other_versions))}"
+    if not manifest.limits:
+        yield "the servers' limits, which this backup lacks"
+    if not any(node.files for node in manifest.nodes):
+        yield "jetstream.limits, because no nats.config was read"
+    if any("limits" not in account for account in accounts):
+        yield "the limits of accounts without a saved JWT"
+
+
+def _account_config(limits: dict[str, Any], saved: SavedStream) -> dict[str, object]:
+    """Return a server's settings for an account that has the ``limits`` of a JWT, in the tier of a stream."""
+    if not limits:
+        return {"jetstream": True}
     tiers = limits.get("tiered_limits") or {}
-    tier = tiers.get(f"R{saved_replicas(saved)}") or next(iter(tiers.values()), None) or limits
-    # the storage of a tier counts one replica
-    copies = max(1, consumer_replicas(saved)) if tiers else 1
-    own = {key: max(-1, (tier.get(f"{key}_storage") or 0) * copies) for key in ("mem", "disk")}
-    own |= {key: tier[key] for key in _OF_ACCOUNTS if tier.get(key)} | {"consumers": tier.get("consumer") or -1}
-    return {"jetstream": own, "limits": {"max_payload": limits.get("payload") or -1}} if limits else {"jetstream": True}
+    tier = tiers.get(f"R{saved_replicas(saved)}")
+    if not tier:
+        first_tier = next(iter(tiers.values()), None)
+        tier = first_tier or limits
+    # the storage limit of a tier counts one replica, but that of a configured account counts all
+    factor = _required_replicas(saved) if tiers else 1
+    jetstream = {}
+    for storage in ("mem", "disk"):
+        limit = tier.get(f"{storage}_storage") or 0
+        jetstream[storage] = max(-1, limit * factor)  # -1 means unlimited
+    jetstream.update({key: tier[key] for key in _COPIED_ACCOUNT_LIMITS if tier.get(key)})
+    jetstream["consumers"] = tier.get("consumer") or -1
+    return {"jetstream": jetstream, "limits": {"max_payload": limits.get("payload") or -1}}
 
 
 def _require_space(folder: Path, streams: Sequence[SavedStream]) -> None:
-    largest = max((each.bytes * max(1, consumer_replicas(each)) for each in streams), default=0)
-    if (free := shutil.disk_usage(folder).free) < largest * 1.1:
+    """Raise ``InputError`` unless the largest stream fits into a folder, with its replicas and a margin of 10 %."""
+    largest_bytes = max((saved.bytes * _required_replicas(saved) for saved in streams), default=0)
+    needed_bytes = largest_bytes * 1.1
+    free_bytes = shutil.disk_usage(folder).free
+    if free_bytes < needed_bytes:
         raise InputError(
-            f"the restore test needs {size_words(int(largest * 1.1))} in {folder.parent}, "
-            f"which has {size_words(free)}. Set TMPDIR to another directory"
+            f"the restore test needs {size_words(int(needed_bytes))} in {folder.parent}, "
+            f"which has {size_words(free_bytes)}. Set TMPDIR to another directory"
         )
 
 
-async def _try(loader: Loader, saved: SavedStream, account: str, servers: Servers) -> Loaded:
-    """Restore one stream, open it, and delete it. Raises one of ``FAILURES``."""
+async def _test_stream(loader: Loader, saved: SavedStream, account: str, servers: Servers) -> Loaded:
+    """Restore one stream, compare its replicas with the backup, open it, and delete it. Raises one of ``FAILURES``."""
     # the temporary servers have no tags
     saved = replace(saved, config={key: value for key, value in saved.config.items() if key != "placement"})
-    remove = partial(loader.client.delete_stream, saved.name)
+    delete_stream = partial(loader.client.delete_stream, saved.name)
     try:
-        loaded = await loader.load(saved, max(1, consumer_replicas(saved)), remove)
+        loaded = await loader.load(saved, _required_replicas(saved), delete_stream)
         ledger = Ledger(loader.client, servers)
         differences = await ledger.compare(Record(account, (loaded.expected,)), {})
-        if differences := [each for each in differences if each.kind is not Kind.FULL]:
-            raise InputError(differences[0].text)
+        for difference in differences:
+            if difference.kind is not Kind.FULL:
+                raise InputError(difference.text)
         await loader.client.update_stream(loaded.config)
     finally:
-        await remove()
+        await delete_stream()
     return loaded
 
 
 @asynccontextmanager
-async def _servers(
+async def _temporary_servers(
     root: Path, count: int, limits: dict[str, int], accounts: dict[str, dict[str, object]]
 ) -> AsyncIterator[Callable[..., AbstractAsyncContextManager[JetStream]]]:
-    """Start servers that only this process can log in to. Yield a function that logs in the ``user`` of an account."""
+    """Run servers that only this process can log in to, and kill them on exit. Raises ``InputError``.
+
+    Yields a function that logs in as a ``user``. Each account has one user, with the name of the account.
+    """
     password = secrets.token_hex(16)
-    started = []
-    users = {
-        key: {**it, "users": [{"user": key, "password": password}]} for key, it in {**accounts, _SYSTEM: {}}.items()
-    }
+    accounts_with_users = {}
+    for name, settings in {**accounts, _SYSTEM_ACCOUNT: {}}.items():
+        accounts_with_users[name] = {**settings, "users": [{"user": name, "password": password}]}
+    servers = []
     try:
         binary = find_server()
         with Reservation(2 * count) as reservation:
             ports = reservation.ports
-        for at in range(count):
-            path = root / f"server{at}.conf"
-            config = _config(root / str(at), at, ports, password, limits)
-            path.write_text(json.dumps({**config, "accounts": users}, indent=1))
+        for index in range(count):
+            path = root / f"server{index}.conf"
+            config = _server_config(root / str(index), index, ports, password, limits)
+            path.write_text(json.dumps({**config, "accounts": accounts_with_users}, indent=1))
             command = (str(binary), "-c", str(path))
-            started.append(processes.start(command, directory=root, output=root / "output", detached=False))
+            servers.append(processes.start(command, directory=root, output=root / "output", detached=False))
+
         log_in = partial(connect, [Endpoint(f"{HOST}:{ports[0]}")], Credentials(), RESPONSE, password=password)
+        # wait until the first server accepts a login
         async for attempt in poll(every=0.05):
-            if attempt.waited > _STARTS or not all(each.alive for each in started):
+            if attempt.waited > _START_SECONDS or not all(server.alive for server in servers):
                 raise InputError("the temporary server for the restore test has exited, or does not respond")
             with suppress(RepairRefused):
-                async with log_in(user=_SYSTEM):
+                async with log_in(user=_SYSTEM_ACCOUNT):
                     break
         yield log_in
     except LabError as error:
         raise InputError(f"cannot start a temporary server for the restore test: {error}") from None
     finally:
-        processes.kill(started)
+        processes.kill(servers)
 
 
-def _config(store: Path, at: int, ports: Sequence[int], password: str, limits: dict[str, int]) -> dict[str, object]:
-    stores = {key: limits.get(key, _UNLIMITED) for key in ("max_file", "max_mem")}
-    more = {key: f"{it}ms" if key == "duplicate_window" else it for key in JETSTREAM_LIMITS if (it := limits.get(key))}
-    routes = ports[len(ports) // 2 :]
-    cluster = {
-        "name": "restore-test",
-        "listen": f"{HOST}:{routes[at]}",
-        "authorization": {"user": "route", "password": password},
-        "routes": [f"nats-route://route:{password}@{HOST}:{port}" for port in routes],
+def _server_config(
+    store: Path, index: int, ports: Sequence[int], password: str, limits: dict[str, int]
+) -> dict[str, object]:
+    """Return the configuration of a temporary server, with the ``limits`` of the saved cluster, and without accounts.
+
+    The first half of ``ports`` has the client port of each server, and the second half their route ports.
+    """
+    storage_limits = {key: limits.get(key, _UNLIMITED_BYTES) for key in ("max_file", "max_mem")}
+    jetstream_limits = {}
+    for key in JETSTREAM_LIMITS:
+        if limit := limits.get(key):
+            jetstream_limits[key] = f"{limit}ms" if key == "duplicate_window" else limit
+    config: dict[str, object] = {
+        "server_name": f"restore-test-{index}",
+        "listen": f"{HOST}:{ports[index]}",
+        "max_payload": min(limits.get("max_payload", _MAX_PAYLOAD_BYTES), _MAX_PAYLOAD_BYTES),
+        "jetstream": {"store_dir": str(store), **storage_limits, "limits": jetstream_limits},
+        "system_account": _SYSTEM_ACCOUNT,
     }
-    return {
-        "server_name": f"restore-test-{at}",
-        "listen": f"{HOST}:{ports[at]}",
-        "max_payload": min(limits.get("max_payload", _MAX_PAYLOAD), _MAX_PAYLOAD),
-        "jetstream": {"store_dir": str(store), **stores, "limits": more},
-        "system_account": _SYSTEM,
-        **({"cluster": cluster} if len(routes) > 1 else {}),
-    }
+    route_ports = ports[len(ports) // 2 :]
+    if len(route_ports) > 1:
+        config["cluster"] = {
+            "name": "restore-test",
+            "listen": f"{HOST}:{route_ports[index]}",
+            "authorization": {"user": "route", "password": password},
+            "routes": [f"nats-route://route:{password}@{HOST}:{port}" for port in route_ports],
+        }
+    return config

@@ -15,7 +15,7 @@ from typing import Any, cast
 import pytest
 from nats.aio.client import Client
 
-from symphony_doctor.backup.restore.plan import Action, StreamStep
+from symphony_doctor.backup.restore.plan import RestoreAction, StreamStep
 from symphony_doctor.backup.restore.replacing import StreamInTheWay, make_way
 from symphony_doctor.backup.restore.stream import Loader
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
@@ -197,7 +197,7 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
     async def scenario() -> None:
         async with saved.lab.client("alice") as client:
             await ask(client, "STREAM.PURGE.RACED")
-            step = StreamStep(stream_of(saved.backup, "RACED"), Action.REPLACE_EMPTY)
+            step = StreamStep(stream_of(saved.backup, "RACED"), RestoreAction.REPLACE_EMPTY)
             with pytest.raises(StreamInTheWay):
                 await make_way(JetStream(cast("Client", Racing(client))), step, never, _nothing)
 
@@ -209,7 +209,7 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
 def test_a_bucket_that_is_created_again_meanwhile_gives_way(saved: Saved) -> None:
     async def scenario() -> None:
         async with saved.lab.client("alice") as client:
-            step = StreamStep(stream_of(saved.backup, "AGAIN"), Action.RESTORE)
+            step = StreamStep(stream_of(saved.backup, "AGAIN"), RestoreAction.RESTORE)
             calls = []
 
             async def create() -> None:
