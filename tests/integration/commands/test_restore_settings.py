@@ -40,7 +40,7 @@ def test_a_stream_that_cannot_be_replicated_comes_back(is_foreseen, start, tmp_p
     assert doctor("backup", "save", *options).status == 0
     request(lab, "STREAM.DELETE.FAST")
     if not is_foreseen:
-        monkeypatch.setattr(restore_room, "_is_single_by_rule", lambda _: False)
+        monkeypatch.setattr(restore_room, "is_single_by_rule", lambda _: False)
     done = call("backup", "restore", *options, "--account", "alice", "--stream", "FAST", "--json")
     assert done.returncode == 0, done.stderr
     assert ("can have only one replica" if is_foreseen else "the servers refused 3") in done.stderr
