@@ -37,8 +37,7 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 LIFETIME = 180
 """Seconds for which a temporary user is valid."""
 
-_CONFIG_LIMIT = 4 * 1024 * 1024
-_OR_KEYS = "--temporary-keys, or "
+_MAX_CONFIG_BYTES = 4 * 1024 * 1024
 
 
 class RepairAccess(Struct, frozen=True):
@@ -80,48 +79,57 @@ class RepairAccess(Struct, frozen=True):
         """Return a seed that signs users of an account. Raises ``RepairRefused`` if no node has one."""
         token = newest_token(account, cluster)
         for node in self._signing_nodes(account, cluster):
-            content = await self.symphony_config(node.name)
-            if token and content and (seed := signer_in(content, token, user_signers(token, operators_of(cluster)))):
+            config = await self.symphony_config(node.name)
+            if not token or not config:
+                continue
+            accepted_signers = user_signers(token, operators_of(cluster))
+            if seed := signer_in(config, token, accepted_signers):
                 return seed
         raise RepairRefused(missing_credentials(account, cluster))
 
     def can_make_key(self, account: str, cluster: Cluster) -> bool:
         """Tell whether the account can get a temporary signing key."""
         system = system_account(cluster)
-        return (
-            self.makes_keys
-            and system not in {None, account}
-            and self.has_key(str(system), cluster)
-            and bool(self.holders(trusted_signers(cluster), cluster))
-        )
+        if not self.makes_keys:
+            return False
+        if system is None or system == account:
+            return False
+        # a system user pushes the changed JWT, and a seed of the operator signs it
+        if not self.has_key(system, cluster):
+            return False
+        return bool(self.holders(trusted_signers(cluster), cluster))
 
     def holders(self, keys: frozenset[str], cluster: Cluster) -> list[tuple[Node, frozenset[str]]]:
         """Return each node whose symphony.config contains seeds of ``keys``, with the keys that it has seeds for."""
-        found = []
+        if not self.uses_seeds:
+            return []
+        holders = []
         for node in cluster.nodes:
             config = node.symphony_config
-            if self.uses_seeds and self.has_files(node.name) and isinstance(config, Seen):
-                held = frozenset(seed.public_key for seed in config.value.seeds) & keys
-                if held:
-                    found.append((node, held))
-        return found
+            if not self.has_files(node.name) or not isinstance(config, Seen):
+                continue
+            held_keys = frozenset(seed.public_key for seed in config.value.seeds) & keys
+            if held_keys:
+                holders.append((node, held_keys))
+        return holders
 
-    async def read(self, node: str, path: str, limit: int = _CONFIG_LIMIT) -> bytes | None:
+    async def read(self, node: str, path: str, limit: int = _MAX_CONFIG_BYTES) -> bytes | None:
         """Read a file of a node; ``None`` if it cannot be read. Raises ``NodeFailed``."""
         if node in self.remote:
             return await self.remote[node].read(path)
-        found = local_files(self.directories[node]).read_file(Path(path), limit)
-        return None if isinstance(found, Missing) else found.value
+        content = local_files(self.directories[node]).read_file(Path(path), limit)
+        return None if isinstance(content, Missing) else content.value
 
     async def account_files(self, account: str, nodes: Iterable[Node]) -> list[bytes]:
         """Read the files of some nodes that can contain an account's JWT: the resolver's file and nats.config."""
-        found = []
-        for node in (each for each in nodes if self.has_files(each.name)):
-            preload = node.preload.value if isinstance(node.preload, Seen) else ()
-            paths = [f"{node.account_files.where}/{account}.jwt"] if isinstance(node.account_files, Seen) else []
-            paths += [node.nats_config.where] if any(each.account == account for each in preload) else []
-            found += [await self.read(node.name, path) or b"" for path in paths]
-        return found
+        contents = []
+        for node in nodes:
+            if not self.has_files(node.name):
+                continue
+            for path in _account_jwt_paths(account, node):
+                content = await self.read(node.name, path)
+                contents.append(content or b"")
+        return contents
 
     async def symphony_config(self, node: str) -> bytes | None:
         """Read the symphony.config of a node."""
@@ -130,26 +138,43 @@ class RepairAccess(Struct, frozen=True):
         return await self.read(node, f"{self.directories[node]}/symphony.config")
 
 
+def _account_jwt_paths(account: str, node: Node) -> list[str]:
+    """Return the account's file in the node's resolver directory, and nats.config if that preloads the account."""
+    paths = []
+    if isinstance(node.account_files, Seen):
+        paths.append(f"{node.account_files.where}/{account}.jwt")
+    preloads = node.preload.value if isinstance(node.preload, Seen) else ()
+    if any(preload.account == account for preload in preloads):
+        paths.append(node.nats_config.where)
+    return paths
+
+
 async def log_in(
     access: Access, repair_access: RepairAccess, cluster: Cluster, now: float, lifetime: float = LIFETIME
 ) -> Credentials:
     """Return the supplied credentials, else a temporary user. Raises ``RepairRefused`` if neither is available."""
     if access.account in repair_access.given:
         return repair_access.given[access.account]
-    return temporary_user(access, await repair_access.signer(access.account, cluster), now, lifetime)
+    seed = await repair_access.signer(access.account, cluster)
+    return temporary_user(access, seed, now, lifetime)
 
 
 def missing_credentials(account: str, cluster: Cluster) -> str:
     """Return the error message that names the credentials needed for an account."""
-    if account == system_account(cluster) and has_seed(trusted_signers(cluster), cluster):
-        return f"no access to the system account. Run {doctor_command('credentials')} once"
+    has_operator_seed = has_seed(trusted_signers(cluster), cluster)
     if account == system_account(cluster):
+        if has_operator_seed:
+            return f"no access to the system account. Run {doctor_command('credentials')} once"
         return "no access to the system account. Use --creds FILE"
-    found = cluster.account(account)
-    shown = f"{found.name} ({account})" if found is not None and found.name else account
+
+    label = account
+    details = cluster.account(account)
+    if details is not None and details.name:
+        label = f"{details.name} ({account})"
+    keys_option = "--temporary-keys, or " if has_operator_seed else ""
     return (
-        f"no credentials for account {shown}, and no symphony.config of the nodes contains a key of it. "
-        f"Use {_OR_KEYS if has_seed(trusted_signers(cluster), cluster) else ''}--repair-creds FILE"
+        f"no credentials for account {label}, and no symphony.config of the nodes contains a key of it. "
+        f"Use {keys_option}--repair-creds FILE"
     )
 
 
@@ -158,25 +183,31 @@ def temporary_user(access: Access, signer: str, now: float, lifetime: float = LI
     inbox = new_inbox()
     subscribe = [f"{inbox}.>"]
     if access.publish and Subjects(access.publish).permits(UPDATE):
+        # a user that pushes JWTs also watches for the pushes of others
         subscribe += update_subjects("*")
-    return Credentials(
-        made=make_user(access.account, signer, access.publish, subscribe, now, lifetime), inbox_prefix=inbox
-    )
+    user = make_user(access.account, signer, access.publish, subscribe, now, lifetime)
+    return Credentials(made=user, inbox_prefix=inbox)
 
 
 def endpoints_of(cluster: Cluster, repair_access: RepairAccess) -> list[Endpoint]:
     """Return the client addresses of the servers that are up, with their TLS settings."""
-    endpoints = []
-    for node in cluster.nodes:
-        if node.is_up and node.client_url is not None:
-            greeting = node.greeting.value if isinstance(node.greeting, Seen) else None
-            wanted = greeting is not None and greeting.tls_required
-            first = greeting is not None and greeting.tls_first
-            url = node.client_url
-            pod = repair_access.pods.get(node.name)
-            tls = repair_access.tls if pod is None else replace(repair_access.tls, forwarded=frozenset({url}))
-            endpoint = Endpoint(url, tls.context(url) if wanted else None, first)
-            if pod is not None and isinstance(pod.place.host, ContainerHost):
-                endpoint = replace(endpoint, pod=pod.place.host, environment=pod.environment)
-            endpoints.append(endpoint)
-    return endpoints
+    up_nodes = [node for node in cluster.nodes if node.is_up]
+    return [_endpoint_of(node, node.client_url, repair_access) for node in up_nodes if node.client_url is not None]
+
+
+def _endpoint_of(node: Node, url: str, repair_access: RepairAccess) -> Endpoint:
+    """Return how to connect to a node: with TLS if its greeting requires that, and by port forwarding for a pod."""
+    greeting = node.greeting.value if isinstance(node.greeting, Seen) else None
+    requires_tls = greeting is not None and greeting.tls_required
+    is_tls_first = greeting is not None and greeting.tls_first
+
+    pod_shell = repair_access.pods.get(node.name)
+    tls = repair_access.tls
+    if pod_shell is not None:
+        tls = replace(tls, forwarded=frozenset({url}))
+    tls_context = tls.context(url) if requires_tls else None
+
+    endpoint = Endpoint(address=url, tls=tls_context, tls_first=is_tls_first)
+    if pod_shell is not None and isinstance(pod_shell.place.host, ContainerHost):
+        return replace(endpoint, pod=pod_shell.place.host, environment=pod_shell.environment)
+    return endpoint

@@ -38,7 +38,7 @@ from symphony_doctor.model.action import Access
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.key_owners import process_id
 
-_API: Final = ("$JS.API.>", "$JS.SNAPSHOT.>")
+_API_SUBJECTS: Final = ("$JS.API.>", "$JS.SNAPSHOT.>")
 """The subjects of JetStream requests and of backup chunks."""
 
 
@@ -48,6 +48,9 @@ class AccountLogins:
     ``note`` is called with the account and its temporary public key before the key is pushed, so that it can be removed
     after an interruption. ``files`` returns the contents of files that may contain a JWT which no running resolver has,
     such as those of a node that is down.
+
+    In all methods, ``system`` is a client of the system account, and ``servers`` is the number of servers that must
+    respond before a JWT is changed.
     """
 
     def __init__(
@@ -63,16 +66,16 @@ class AccountLogins:
     ) -> None:
         self._ended_edits = ended_edits
         self._lifetime = lifetime
-        self._symphony = symphony.encode("ascii", "replace")
-        self._files = files
-        self._given = given
-        self._seeds = {nkey.public_of_seed(seed): seed for seed in nkey.seeds_of(symphony, nkey.Kind.ACCOUNT)}
-        self._operators = {nkey.public_of_seed(seed): seed for seed in nkey.seeds_of(symphony, nkey.Kind.OPERATOR)}
+        self._symphony_config = symphony.encode("ascii", "replace")
+        self._read_account_files = files
+        self._given_credentials = given
+        self._account_seeds = _by_public_key(nkey.seeds_of(symphony, nkey.Kind.ACCOUNT))
+        self._operator_seeds = _by_public_key(nkey.seeds_of(symphony, nkey.Kind.OPERATOR))
         self._makes_keys = makes_keys
-        self._note = note
-        self._temporary: dict[str, str] = {}
-        self._with_lasting_key: set[str] = set()
-        self._turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._record_key = note
+        self._temporary_seeds: dict[str, str] = {}
+        self._accounts_with_lasting_key: set[str] = set()
+        self._edit_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     def __repr__(self) -> str:
         """Return a representation without secrets."""
@@ -80,90 +83,131 @@ class AccountLogins:
 
     async def obstacle(self, system: JetStream, account: str) -> str:
         """Return the reason why a login to the account is impossible, or an empty string. Changes nothing."""
-        if account in self._given or account in self._temporary:
+        if account in self._given_credentials or account in self._temporary_seeds:
             return ""
         copies = await read_copies(system, account)
-        if self._signer(copies) is not None:
+        if self._existing_signer(copies) is not None:
             return ""
         if not self._makes_keys:
             return "symphony.config has no seed of the account"
         try:
-            await self._usable(copies, 1)
+            await self._editable_jwt(copies, servers=1)
         except JwtChangeError as error:
             return f"cannot add a temporary key to its JWT: {error}"
         return ""
 
-    def _signer(self, copies: Copies) -> str | None:
+    def _existing_signer(self, copies: Copies) -> str | None:
+        """Return an available seed that the account's newest JWT accepts as a signer of users, or ``None``."""
         jwt = max(copies.jwts(), key=issued_at, default=None)
         if jwt is None:
             return None
-        keys = {*jwt.signing_keys, *(() if copies.is_strict else (jwt.subject,))} - {*jwt.scoped_keys}
-        own = [derived_seed(each, jwt.subject, jwt.key_salt) for each in self._operators.values() if jwt.key_salt]
-        own += filter(None, [self._temporary.get(jwt.subject)])
-        seeds = self._seeds | {nkey.public_of_seed(each): each for each in own}
-        return next((seed for key, seed in seeds.items() if key in keys), None)
+        accepted_keys = set(jwt.signing_keys)
+        if not copies.is_strict:
+            accepted_keys.add(jwt.subject)
+        accepted_keys.difference_update(jwt.scoped_keys)
+
+        seeds = self._account_seeds | _by_public_key(self._seeds_of_added_keys(jwt))
+        for public_key, seed in seeds.items():
+            if public_key in accepted_keys:
+                return seed
+        return None
+
+    def _seeds_of_added_keys(self, jwt: Jwt) -> list[str]:
+        """Return the seeds of the keys that the doctor may have added to an account: lasting first, then temporary."""
+        seeds = []
+        if jwt.key_salt:
+            seeds = [derived_seed(operator, jwt.subject, jwt.key_salt) for operator in self._operator_seeds.values()]
+        if temporary_seed := self._temporary_seeds.get(jwt.subject):
+            seeds.append(temporary_seed)
+        return seeds
 
     async def log_in(
-        self, system: JetStream, account: str, servers: int, publish: tuple[str, ...] = _API
+        self, system: JetStream, account: str, servers: int, publish: tuple[str, ...] = _API_SUBJECTS
     ) -> Credentials | None:
         """Return credentials for an account; ``None`` if none are available. Raises as ``signer`` does."""
-        if account in self._given:
-            return self._given[account]
-        seed = self._temporary.get(account) or await self.signer(system, account, servers)
-        return temporary_user(Access(account, publish), seed, time.time(), self._lifetime) if seed else None
+        if account in self._given_credentials:
+            return self._given_credentials[account]
+        seed = self._temporary_seeds.get(account)
+        if not seed:
+            seed = await self.signer(system, account, servers)
+        if not seed:
+            return None
+        return temporary_user(Access(account, publish), seed, time.time(), self._lifetime)
 
     def renewal(self, system: JetStream, account: str, servers: int) -> Renew | None:
-        """Return the means to repeat a login of ``log_in`` that has lost its key, if the doctor may add one."""
+        """Return a function that makes a new user after the account's JWT has lost the key that ``log_in`` used.
+
+        Return ``None`` if the credentials were supplied, or if the doctor may not or cannot add a key.
+        """
+        if account in self._given_credentials:
+            return None
+        may_add_key = self._makes_keys or account in self._accounts_with_lasting_key
+        if not may_add_key or not self._operator_seeds:
+            return None
 
         async def renew() -> Credentials:
             seed = await self.restore_signer(system, account, servers)
-            return temporary_user(Access(account, _API), seed, time.time(), self._lifetime)
+            return temporary_user(Access(account, _API_SUBJECTS), seed, time.time(), self._lifetime)
 
-        may_add = self._makes_keys or account in self._with_lasting_key
-        return renew if may_add and self._operators and account not in self._given else None
+        return renew
 
     async def signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str | None:
-        """Return a seed that the account's newest JWT lists, if need be after adding it.
+        """Return a seed that signs users of the account. Add a key to its JWT if needed, a lasting one with ``lasts``.
 
-        Raises ``RequestFailed`` if a key is needed, and the JWT cannot be changed safely.
+        Return ``None`` if a key is needed, but the permission, the operator's seed or the JWT is missing. Raises
+        ``RequestFailed`` if the JWT cannot be changed safely.
         """
         async with self._editing(system, account) as edit:
             copies = await edit.read()
             if any(jwt.key_salt for jwt in copies.jwts()):
-                self._with_lasting_key.add(account)
-            if (seed := self._signer(copies)) or not (self._makes_keys and self._operators and any(copies.held)):
+                self._accounts_with_lasting_key.add(account)
+            if seed := self._existing_signer(copies):
                 return seed
+            can_add_key = self._makes_keys and self._operator_seeds and any(copies.held)
+            if not can_add_key:
+                return None
             return await self._add_key(edit, copies, servers, lasts=lasts)
 
     async def restore_signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str:
-        """Return a seed for a login that the servers no longer accept. Raises ``RequestFailed``."""
+        """Return a valid seed after the servers rejected a login. Add a key if needed. Raises ``RequestFailed``."""
         async with self._editing(system, account) as edit:
             copies = await edit.read()
             copies.require_all(servers)
-            return self._signer(copies) or await self._add_key(edit, copies, servers, lasts=lasts)
+            if seed := self._existing_signer(copies):
+                return seed
+            return await self._add_key(edit, copies, servers, lasts=lasts)
 
     async def _add_key(self, edit: AccountEdit, copies: Copies, servers: int, *, lasts: bool) -> str:
+        """Add a lasting or a temporary signing key to the account's JWT on all servers, and return its seed."""
         account = copies.account
-        jwt = await self._usable(copies, servers)
-        operator = operator_seed(jwt, self._operators, copies.trusted)
+        jwt = await self._editable_jwt(copies, servers)
+        operator = operator_seed(jwt, self._operator_seeds, copies.trusted)
         if lasts:
             salt = secrets.token_hex(8)
-            await self._push(edit, jwt, copies, servers, partial(with_lasting_key, operator=operator, salt=salt))
+            add_lasting_key = partial(with_lasting_key, operator=operator, salt=salt)
+            await self._push(edit, jwt, copies, servers, add_lasting_key)
             return derived_seed(operator, account, salt)
-        seed = self._temporary.get(account) or nkey.create_seed(nkey.Kind.ACCOUNT)
-        self._note(account, public := nkey.public_of_seed(seed))
-        change = partial(with_temporary_key, operator=operator, public=public, owner=process_id())
-        await self._push(edit, jwt, copies, servers, change)
-        self._temporary[account] = seed
+
+        seed = self._temporary_seeds.get(account)
+        if not seed:
+            seed = nkey.create_seed(nkey.Kind.ACCOUNT)
+        public_key = nkey.public_of_seed(seed)
+        # before the push, so that the key can be removed after an interruption
+        self._record_key(account, public_key)
+        add_temporary_key = partial(with_temporary_key, operator=operator, public=public_key, owner=process_id())
+        await self._push(edit, jwt, copies, servers, add_temporary_key)
+        self._temporary_seeds[account] = seed
         return seed
 
     async def remove_lasting_key(self, system: JetStream, account: str, servers: int) -> None:
         """Remove the lasting key from an account on all servers. Raises ``RequestFailed``."""
         async with self._editing(system, account) as edit:
             copies = await edit.read()
-            jwt = copies.newest(servers, await self._read_files(account))
-            operator = operator_seed(jwt, self._operators, copies.trusted)
-            await self._push(edit, jwt, copies, servers, partial(with_lasting_key, operator=operator, salt=""))
+            files = await self._read_files(account)
+            jwt = copies.newest(servers, files)
+            operator = operator_seed(jwt, self._operator_seeds, copies.trusted)
+            remove_key = partial(with_lasting_key, operator=operator, salt="")
+            await self._push(edit, jwt, copies, servers, remove_key)
 
     async def remove_key(self, system: JetStream, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep the other current claims.
@@ -171,39 +215,57 @@ class AccountLogins:
         Return true if the removal is confirmed. Raises ``RequestFailed``.
         """
         async with self._editing(system, account) as edit:
-            self._temporary.pop(account, None)
+            self._temporary_seeds.pop(account, None)
             copies = await edit.read()
             if not any(copies.held):
                 return False
             files = await self._read_files(account)
-            if not any(public.lower() in str(claims_of(each)["nats"]).lower() for each in copies.jwts(files)):
+            if not any(_mentions_key(jwt, public) for jwt in copies.jwts(files)):
+                # a server that did not respond may still have the key
                 return copies.responded >= max(servers, copies.servers)
             # even a JWT without the key is pushed: an interrupted removal has reached only some resolvers
             jwt = copies.newest(servers, files)
-            operator = operator_seed(jwt, self._operators, copies.trusted)
+            operator = operator_seed(jwt, self._operator_seeds, copies.trusted)
             change = partial(without_temporary_keys, operator=operator, keys=[public])
             await self._push(edit, jwt, copies, servers, change)
         return True
 
     @asynccontextmanager
     async def _editing(self, system: JetStream, account: str) -> AsyncIterator[AccountEdit]:
-        """Edit an account, after any other edit of this command."""
+        """Open an edit of an account's JWT, once this command's other edits of that account have ended."""
         try:
-            async with self._turns[account], editing(system, account, ended=self._ended_edits) as edit:
+            async with self._edit_locks[account], editing(system, account, ended=self._ended_edits) as edit:
                 yield edit
         except JwtChangeError as error:
             raise RequestFailed(f"cannot change the JWT of account {account}: {error}") from None
 
     async def _push(self, edit: AccountEdit, jwt: Jwt, copies: Copies, servers: int, change: Change) -> None:
-        await edit.push(change(jwt), max(servers, copies.servers), change, self._operators)
+        """Apply a change to a JWT, and push the result to all servers."""
+        expected_servers = max(servers, copies.servers)
+        await edit.push(change(jwt), expected_servers, change, self._operator_seeds)
 
     async def _read_files(self, account: str) -> tuple[bytes, ...]:
-        return (self._symphony, *(await self._files(account) if self._files else ()))
+        """Return the contents of the files that may contain the account's JWT, symphony.config first."""
+        if self._read_account_files is None:
+            return (self._symphony_config,)
+        account_files = await self._read_account_files(account)
+        return (self._symphony_config, *account_files)
 
-    async def _usable(self, copies: Copies, servers: int) -> Jwt:
+    async def _editable_jwt(self, copies: Copies, servers: int) -> Jwt:
         """Return the newest JWT, if a key added to it would allow a login. Raises ``JwtChangeError``."""
-        jwt = copies.newest(servers, await self._read_files(copies.account))
-        operator_seed(jwt, self._operators, copies.trusted)
+        files = await self._read_files(copies.account)
+        jwt = copies.newest(servers, files)
+        operator_seed(jwt, self._operator_seeds, copies.trusted)  # raises if no seed can sign the JWT
         if untimely(jwt.expires_at, jwt.not_before, time.time()):
             raise JwtChangeError("it has expired, or is not valid yet")
         return jwt
+
+
+def _by_public_key(seeds: Iterable[str]) -> dict[str, str]:
+    return {nkey.public_of_seed(seed): seed for seed in seeds}
+
+
+def _mentions_key(jwt: Jwt, public_key: str) -> bool:
+    """Tell whether a key appears anywhere in the NATS claims of a JWT, in upper or lower case."""
+    claims_text = str(claims_of(jwt)["nats"])
+    return public_key.lower() in claims_text.lower()

@@ -16,11 +16,12 @@ ACTION: Final = "account.lasting-keys"
 
 
 def record(session: ChangeSession) -> str:
-    """Return the step whose undo removes the keys. It is written if the journal lacks it, as on a new host."""
+    """Return the ID of the step whose undo removes the keys. Write it if the journal lacks it, as on a new host."""
     system = system_account(session.cluster) or ""
-    for each in journals.last_of_each(session.journal.entries()).values():
-        if each.action == ACTION and each.parameters["system"] == system and each.phase != journals.UNDONE:
-            return each.step
+    for entry in journals.last_of_each(session.journal.entries()).values():
+        is_key_step_of_cluster = entry.action == ACTION and entry.parameters["system"] == system
+        if is_key_step_of_cluster and entry.phase != journals.UNDONE:
+            return entry.step
     title = "Add a lasting signing key to accounts"
     step = session.journal.step(f"{secrets.token_hex(3)}-1", ACTION, title, "account JWTs", system=system)
     session.journal.append(step.entry(journals.BEGAN), step.entry(journals.DONE))
@@ -30,22 +31,29 @@ def record(session: ChangeSession) -> str:
 async def remove(entry: journals.Entry, session: ChangeSession) -> str:
     """Remove the keys from all accounts, and return a message. Raises ``RepairRefused`` or ``RepairFailed``."""
     cluster = session.cluster
-    left = []
-    if (system := system_account(cluster)) != entry.parameters["system"]:
+    system = system_account(cluster)
+    if system != entry.parameters["system"]:
         raise RepairRefused("this cluster has another system account")
-    accounts = [each.key for each in cluster.accounts if each.token.key_salt and each.key != system]
-    session.dialogue.show(cost := push_cost(accounts, cluster))
-    if cost and not session.dialogue.agrees("Continue?"):
+
+    # only a JWT with a lasting key has a salt
+    accounts = [account.key for account in cluster.accounts if account.token.key_salt and account.key != system]
+    cost_lines = push_cost(accounts, cluster)
+    session.dialogue.show(cost_lines)
+    if cost_lines and not session.dialogue.agrees("Continue?"):
         raise RepairRefused("it was not confirmed")
+
+    up_nodes = [node for node in cluster.nodes if node.is_up]
+    failures = []
     async with session.keys.clients(cluster) as clients:
         logins, client = await clients.open()
         for account in accounts:
             try:
-                await logins.remove_lasting_key(client, account, sum(each.is_up for each in cluster.nodes))
+                await logins.remove_lasting_key(client, account, len(up_nodes))
             except FAILURES as error:
-                left.append(str(error))
-    if left:
-        raise RepairFailed(first_few(left, 3))
-    words = f"removed the lasting signing key from {plural(len(accounts), 'account')}"
-    journals.StepRecord(session.journal, entry).write(journals.UNDONE, words)
-    return words
+                failures.append(str(error))
+    if failures:
+        raise RepairFailed(first_few(failures, 3))
+
+    message = f"removed the lasting signing key from {plural(len(accounts), 'account')}"
+    journals.StepRecord(session.journal, entry).write(journals.UNDONE, message)
+    return message

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -16,82 +17,115 @@ from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.sources.nats.credentials import Credentials, by_account
+from symphony_doctor.sources.nats.credentials import Credentials, Tls, by_account
 from symphony_doctor.sources.nats.own_users import REPAIR_SUBJECTS
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import split_location
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.containers import pod_of
 
-_JOIN_LASTS: Final = 24 * 3600.0
-"""Seconds: a server closes the connection of a user that expires, and a join can copy stores for hours."""
+_JOIN_USER_SECONDS: Final = 24 * 3600.0
+"""The lifetime of a join's user. A server disconnects a user that expires, and a join can copy stores for hours."""
 
 
 def repair_access_of(request: Request, repair_options: RepairOptions, cluster: Cluster) -> RepairAccess:
-    """Return the accounts that were given credentials for, and the nodes whose files can be changed."""
-    given = [*repair_options.credentials, *filter(None, (request.credentials, *request.further_credentials))]
-    directories: dict[str, Path] = {}
-    remote: dict[str, NodeShell] = {}
-    reachable = shells_of(request, repair_options, cluster)
+    """Collect the means of a repair: the supplied credentials, and the nodes whose files and services it can change."""
+    credentials = list(repair_options.credentials)
+    credentials.extend(user for user in (request.credentials, *request.further_credentials) if user)
+
+    shells = shells_of(request, repair_options, cluster)
+    local_directories: dict[str, Path] = {}
+    remote_shells: dict[str, NodeShell] = {}
     for node in cluster.nodes:
-        for each in request.directories:
-            symphony = each.directory / "symphony.config" if each.host is None else each.symphony_config
-            files = (str(each.directory / "nats.config"), str(symphony))
-            # a directory of another host may have the same path
-            if node.directory != each.place or (node.nats_config.where, node.symphony_config.where) != files:
+        for place in request.directories:
+            if not _was_read_from(node, place):
                 continue
-            if each.host is None:
-                directories[node.name] = each.directory
+            if place.host is None:
+                local_directories[node.name] = place.directory
             else:
-                remote[node.name] = reachable[node.name]
-    stoppable = {name: each for name, each in reachable.items() if each.works_while_stopped}
-    shells = stoppable if repair_options.restart else {}
-    named = {node.name for node in cluster.nodes if any(node.client_url == each.text for each in request.servers)}
-    pods = {name: each for name, each in reachable.items() if each.pod is not None and name not in named}
-    # the TLS files that a bundle names are not those of this machine
-    own = [node for node in cluster.nodes if node.name in directories and not request.bundles]
+                remote_shells[node.name] = shells[node.name]
+
+    stoppable_shells = {}
+    if repair_options.restart:
+        stoppable_shells = {name: shell for name, shell in shells.items() if shell.works_while_stopped}
+
     return RepairAccess(
-        by_account(given),
-        directories,
-        request.tls.with_nodes(node.nats_config.value for node in own if isinstance(node.nats_config, Seen)),
-        shells,
-        remote,
-        repair_options.temporary_keys,
-        pods,
-        request.uses_seeds,
-        tuple(
-            split_location(node.directory or "")[0] + node.account_files.where
-            for node in cluster.nodes
-            if node.name in {*directories, *remote} and isinstance(node.account_files, Seen)
-        ),
+        given=by_account(credentials),
+        directories=local_directories,
+        tls=_tls_with_local_nodes(request, cluster, local_directories),
+        shells=stoppable_shells,
+        remote=remote_shells,
+        makes_keys=repair_options.temporary_keys,
+        pods=_forwarded_pods(request, cluster, shells),
+        uses_seeds=request.uses_seeds,
+        resolvers=_resolver_directories(cluster, {*local_directories, *remote_shells}),
     )
 
 
+def _was_read_from(node: Node, place: NodeDirectory) -> bool:
+    """Tell whether the diagnosis read both configuration files of a node from this directory."""
+    # a directory of another host may have the same path
+    if node.directory != place.place:
+        return False
+    nats_config = place.directory / "nats.config"
+    symphony_config = place.directory / "symphony.config" if place.host is None else place.symphony_config
+    return node.nats_config.where == str(nats_config) and node.symphony_config.where == str(symphony_config)
+
+
+def _tls_with_local_nodes(request: Request, cluster: Cluster, local_names: Collection[str]) -> Tls:
+    """Return the TLS settings of the request, completed from the nats.config of the nodes on this machine."""
+    local_nodes = []
+    # the TLS files that a bundle names are not those of this machine
+    if not request.bundles:
+        local_nodes = [node for node in cluster.nodes if node.name in local_names]
+    return request.tls.with_nodes(node.nats_config.value for node in local_nodes if isinstance(node.nats_config, Seen))
+
+
+def _forwarded_pods(request: Request, cluster: Cluster, shells: Mapping[str, NodeShell]) -> dict[str, NodeShell]:
+    """Return the shells of the pods that need port forwarding, because the request does not name their servers."""
+    server_urls = {server.text for server in request.servers}
+    directly_reached = {node.name for node in cluster.nodes if node.client_url in server_urls}
+    return {name: shell for name, shell in shells.items() if shell.pod is not None and name not in directly_reached}
+
+
+def _resolver_directories(cluster: Cluster, names: Collection[str]) -> tuple[str, ...]:
+    """Return the resolver directories of the named nodes, each prefixed with its host."""
+    directories = []
+    for node in cluster.nodes:
+        if node.name in names and isinstance(node.account_files, Seen):
+            host, _ = split_location(node.directory or "")
+            directories.append(host + node.account_files.where)
+    return tuple(directories)
+
+
 def shells_of(request: Request, repair_options: RepairOptions, cluster: Cluster) -> dict[str, NodeShell]:
-    """Return the nodes whose files and service can be reached, by name."""
-    services = repair_options.services
-    places = {each.place: each for each in request.directories}
-    found = services_in(cluster, request)
-    return {
-        node.name: shell_of(
-            node.name,
-            with_working_directory(replace(places[node.directory], name=node.name), node),
-            request.environment,
-            services.get(node.name) or services.get("") or found[node.directory] or likely_service(node, cluster.nodes),
-            pod_of(node),
-        )
-        for node in cluster.nodes
-        if node.directory in places
-    }
+    """Return a shell for each node whose directory is in the request, by node name."""
+    places = {directory.place: directory for directory in request.directories}
+    default_service = repair_options.services.get("")
+    detected_services = services_in(cluster, request)
+    shells = {}
+    for node in cluster.nodes:
+        if node.directory not in places:
+            continue
+        named_place = replace(places[node.directory], name=node.name)
+        place = with_working_directory(named_place, node)
+        # --service takes precedence
+        service = repair_options.services.get(node.name) or default_service
+        if not service:
+            service = detected_services[node.directory] or likely_service(node, cluster.nodes)
+        shells[node.name] = shell_of(node.name, place, request.environment, service, pod_of(node))
+    return shells
 
 
 def with_working_directory(place: NodeDirectory, node: Node) -> NodeDirectory:
-    """Return the directory of a node with that of its server. Containers have their own paths."""
-    working = node.working_directory if place.container is None and pod_of(node) is None else None
-    return replace(place, working_directory=Path(working)) if working else place
+    """Return ``place`` with the working directory of the node's server, except for a container, whose paths differ."""
+    is_in_container = place.container is not None or pod_of(node) is not None
+    if is_in_container or not node.working_directory:
+        return place
+    return replace(place, working_directory=Path(node.working_directory))
 
 
 async def system_user(repair_access: RepairAccess, cluster: Cluster) -> Credentials:
     """Return a user of the system account for a join: the given one, else a new one. Raises ``RepairRefused``."""
     access = Access(system_account(cluster) or "", REPAIR_SUBJECTS)
-    return await log_in(access, repair_access, cluster, time.time(), _JOIN_LASTS)
+    return await log_in(access, repair_access, cluster, time.time(), _JOIN_USER_SECONDS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from symphony_doctor.changes.restarter import Restarter, operation_for
 from symphony_doctor.changes.session import Change, ChangeSession, Outdated
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats import nkey
+from symphony_doctor.jetstream.login import Endpoint
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, doctor_line
@@ -38,14 +39,14 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.lost_machines import is_host_unreachable
 from symphony_doctor.safety.recovery import server_id
 
-_STARTS_WITHIN: Final = 15.0
+_START_SECONDS: Final = 15.0
 """Seconds for which a node is awaited right after its start. They begin again while it loads streams."""
 
-_KEY: Final = (
+_ADD_KEY_LINE: Final = (
     "Add a signing key to the system account, with the operator's seed. It stays until `fix undo`. "
     "Open JetStream requests can time out."
 )
-_PAUSE: Final = "A peer is missing already, so writes can fail until the restart is over."
+_PAUSE_LINE: Final = "A peer is missing already, so writes can fail until the restart is over."
 
 
 class KeyFailed(NotDoneError):  # noqa: N818 - named by what it is
@@ -64,8 +65,18 @@ class KeyPlan(Struct, frozen=True):
     """false if the other nodes get the JWT in another way, as in a join"""
 
 
-PUSH_ONLY: Final = KeyPlan("", is_extra=True, lines=(_KEY, "Some servers have it already, so no node restarts for it."))
-"""The rest of an interrupted attempt."""
+PUSH_ONLY: Final = KeyPlan(
+    "", is_extra=True, lines=(_ADD_KEY_LINE, "Some servers have it already, so no node restarts for it.")
+)
+"""The plan that completes an interrupted attempt."""
+
+
+class _Candidate(NamedTuple):
+    """A node whose files and service the doctor can reach. ``why_unsuitable`` is empty if it can take the key."""
+
+    node: Node
+    shell: NodeShell
+    why_unsuitable: str
 
 
 def lacks_system_account(cluster: Cluster, access: RepairAccess) -> bool:
@@ -74,18 +85,34 @@ def lacks_system_account(cluster: Cluster, access: RepairAccess) -> bool:
     token = newest_token(account, cluster)
     if not access.has_key(account, cluster):
         return True
-    if account in access.given or token is None or not token.key_salt:
+    has_doctor_key = token is not None and bool(token.key_salt)
+    if account in access.given or not has_doctor_key:
         return False
-    up = [node for node in cluster.nodes if node.is_up]
-    rejecting = sum(isinstance(each.server, Missing) and each.server.reason is Reason.IDENTITY_REFUSED for each in up)
-    # a push cannot reach a minority that is cut off, or that has another identity
-    reached = (node for node in up if isinstance(node.server, Seen) or not _has_login(cluster))
-    held = (each.token for node in reached for each in items_of(node.account_files) if each.account == account)
-    return 2 * rejecting > len(up) or any(isinstance(each, Token) and not each.key_salt for each in held)
+
+    up_nodes = [node for node in cluster.nodes if node.is_up]
+    rejecting_nodes = [node for node in up_nodes if _has_rejected_login(node)]
+    if len(rejecting_nodes) > len(up_nodes) / 2:
+        return True
+    reachable_nodes = up_nodes
+    if _has_system_login(cluster):
+        # a push cannot reach a minority that is cut off, or that has another identity
+        reachable_nodes = [node for node in up_nodes if isinstance(node.server, Seen)]
+    return any(_has_jwt_without_key(node, account) for node in reachable_nodes)
 
 
-def _has_login(cluster: Cluster) -> bool:
-    return any(each.means.is_system and each.failure is None for each in cluster.access)
+def _has_rejected_login(node: Node) -> bool:
+    return isinstance(node.server, Missing) and node.server.reason is Reason.IDENTITY_REFUSED
+
+
+def _has_jwt_without_key(node: Node, account: str) -> bool:
+    """Tell whether a node's resolver directory has a JWT of the account that lacks the doctor's signing key."""
+    tokens = (file.token for file in items_of(node.account_files) if file.account == account)
+    return any(isinstance(token, Token) and not token.key_salt for token in tokens)
+
+
+def _has_system_login(cluster: Cluster) -> bool:
+    """Tell whether a login to the system account has succeeded during the diagnosis."""
+    return any(login.means.is_system and login.failure is None for login in cluster.access)
 
 
 def plan_key(
@@ -103,103 +130,162 @@ def plan_key(
         system_key.seed_holder(access, cluster)
     except RepairRefused as error:
         return Refusal(str(error))
-    if _has_login(cluster):
+    if _has_system_login(cluster):
         return PUSH_ONLY
-    nodes = {each.name: each for each in cluster.nodes if each.name in shells and access.has_files(each.name)}
-    flaws = {name: _flaw(cluster, node, shells[name]) for name, node in nodes.items()}
-    unshared = [each.name for each in cluster.nodes if each.is_up and _has_no_full_resolver(each)]
-    # the caller's edit can give such a node its resolver before the restart
-    if name := next((each for each in restarting if flaws.get(each) == "" or each in unshared), ""):
-        lines: tuple[str, ...] = (_KEY, f"{name} reads it at its next start, so it needs no further restart.")
-        return KeyPlan(name, is_extra=False, lines=lines)
-    if unshared:
-        # its streams may lack that replica too, and would lose their quorum with another node
-        return Refusal(f"the system account cannot get a key: {unshared[0]} has no full resolver. Repair CF004 first")
+
+    candidates = {}
+    for node in cluster.nodes:
+        if node.name in shells and access.has_files(node.name):
+            shell = shells[node.name]
+            candidates[node.name] = _Candidate(node, shell, why_unsuitable=_why_unsuitable(cluster, node, shell))
+    without_resolver = [node.name for node in cluster.nodes if node.is_up and _has_no_full_resolver(node)]
+
+    for name in restarting:
+        is_suitable = name in candidates and not candidates[name].why_unsuitable
+        # the caller's edit can give a node its resolver before the restart
+        if is_suitable or name in without_resolver:
+            lines = (_ADD_KEY_LINE, f"{name} reads it at its next start, so it needs no further restart.")
+            return KeyPlan(name, is_extra=False, lines=lines)
+    if without_resolver:
+        # streams may lack their replica on that node, and would lose their quorum while another node restarts
+        name = without_resolver[0]
+        return Refusal(f"the system account cannot get a key: {name} has no full resolver. Repair CF004 first")
+    return _plan_extra_restart(cluster, access, candidates, lost)
+
+
+def _plan_extra_restart(
+    cluster: Cluster, access: RepairAccess, candidates: Mapping[str, _Candidate], lost: Collection[str] | None
+) -> KeyPlan | Refusal:
+    """Plan the cheapest safe restart for the key. Accept a pause of writes only if the missing peers are ``lost``."""
     gate = Gate(cluster, is_preview=True)
+    cheapest_first = sorted(candidates.values(), key=lambda candidate: _restart_cost(gate, access, candidate.node))
 
-    def cost(node: Node) -> tuple[bool, int, bool]:
-        stop = gate.stopping((node.name,))
-        is_idle = node.is_down or is_cut_off(cluster, node)
-        return not is_idle, len(stop.unavailable) + len(stop.stopped_consumers), node.name in access.remote
+    obstacles = []
+    for node, shell, why_unsuitable in cheapest_first:
+        obstacle = why_unsuitable or restart_obstacle(gate, node, operation_for(node))
+        if not obstacle:
+            return KeyPlan(node.name, is_extra=True, lines=(_ADD_KEY_LINE, *_restart_lines(gate, node, shell)))
+        obstacles.append(obstacle)
 
-    reasons = []
-    for node in sorted(nodes.values(), key=cost):
-        if not (why := flaws[node.name] or restart_obstacle(gate, node, operation_for(node))):
-            return KeyPlan(node.name, is_extra=True, lines=(_KEY, *_costs(gate, node, shells[node.name])))
-        reasons.append(why)
-    for node in sorted(nodes.values(), key=cost) if lost is not None and needs_pause(cluster, lost) else ():
-        if node.is_up and not (flaws[node.name] or restart_obstacle(gate, node, Operation.RESTART, pauses=True)):
-            lines = (_KEY, *_costs(gate, node, shells[node.name]), _PAUSE)
-            return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
-    return _refusal(gate, access, flaws, reasons, lost or ())
+    if lost is not None and needs_pause(cluster, lost):
+        for node, shell, why_unsuitable in cheapest_first:
+            if not node.is_up or why_unsuitable:
+                continue
+            if not restart_obstacle(gate, node, Operation.RESTART, pauses=True):
+                lines = (_ADD_KEY_LINE, *_restart_lines(gate, node, shell), _PAUSE_LINE)
+                return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
+    return _refusal(gate, access, candidates, obstacles, lost or ())
+
+
+def _restart_cost(gate: Gate, access: RepairAccess, node: Node) -> tuple[bool, int, bool]:
+    """Return a sort key that prefers idle nodes, then few paused streams and consumers, then local nodes."""
+    impact = gate.stopping((node.name,))
+    is_serving = not node.is_down and not is_cut_off(gate.cluster, node)
+    paused_count = len(impact.unavailable) + len(impact.stopped_consumers)
+    is_remote = node.name in access.remote
+    return is_serving, paused_count, is_remote
 
 
 def _has_no_full_resolver(node: Node) -> bool:
-    config = node.nats_config
-    return isinstance(config, Seen) and config.value.resolver is not None and config.value.resolver.directory is None
+    """Tell whether a node's nats.config has a resolver without a directory, such as a memory resolver."""
+    if not isinstance(node.nats_config, Seen):
+        return False
+    resolver = node.nats_config.value.resolver
+    return resolver is not None and resolver.directory is None
 
 
 def _refusal(
-    gate: Gate, access: RepairAccess, flaws: Mapping[str, str], reasons: Sequence[str], lost: Collection[str]
+    gate: Gate,
+    access: RepairAccess,
+    candidates: Mapping[str, _Candidate],
+    obstacles: Sequence[str],
+    lost: Collection[str],
 ) -> Refusal:
+    """Explain why no node can restart for the key: the first two obstacles, the nodes that are cut off, and advice."""
     cluster = gate.cluster
-    step = "Repair that first" if flaws else "Use --service for the command that restarts a node"
-    if name := next((each for each in flaws if not flaws[each] and gate.stopping((each,)).lost), ""):
-        step = f"Let the owners scale that data to 3 replicas, or give it up with `restart {name} --system-key`"
-    if others := [name for name in unread_takers(cluster, access) if name not in lost]:
-        step = f"With --ssh or --node, the doctor could use {join_names(others)}"
-    away = [f"{each.name} is cut off" for each in cluster.nodes if each.name not in flaws and is_cut_off(cluster, each)]
-    return Refusal(". ".join(("access to the system account needs one restart of a node", *reasons[:2], *away, step)))
+    sentences = ["access to the system account needs one restart of a node", *obstacles[:2]]
+    other_nodes = [node for node in cluster.nodes if node.name not in candidates]
+    sentences.extend(f"{node.name} is cut off" for node in other_nodes if is_cut_off(cluster, node))
+    sentences.append(_refusal_advice(gate, access, candidates, lost))
+    return Refusal(". ".join(sentences))
+
+
+def _refusal_advice(
+    gate: Gate, access: RepairAccess, candidates: Mapping[str, _Candidate], lost: Collection[str]
+) -> str:
+    """Return the user's best next step if none of the ``candidates`` can restart for the key."""
+    alternatives = [name for name in unread_takers(gate.cluster, access) if name not in lost]
+    if alternatives:
+        return f"With --ssh or --node, the doctor could use {join_names(alternatives)}"
+    if not candidates:
+        return "Use --service for the command that restarts a node"
+    for name, candidate in candidates.items():
+        if not candidate.why_unsuitable and gate.stopping((name,)).lost:
+            return f"Let the owners scale that data to 3 replicas, or give it up with `restart {name} --system-key`"
+    return "Repair that first"
 
 
 def unread_takers(cluster: Cluster, access: RepairAccess) -> list[str]:
-    """Return the nodes that could probably take the key, if their files were reached."""
+    """Return the nodes whose files were not read, but which could probably restart for the system account's key."""
     gate = Gate(cluster, is_preview=True)
-    has_seed = access.holders(trusted_signers(cluster), cluster)
-    unread = (each for each in cluster.nodes if each.directory is None and has_seed)
-    unread = (each for each in unread if not is_host_unreachable(cluster, each))
-    return [each.name for each in unread if each.is_down or not restart_obstacle(gate, each, Operation.RESTART)]
+    nodes_with_operator_seed = access.holders(trusted_signers(cluster), cluster)
+    if not nodes_with_operator_seed:
+        return []
+    names = []
+    for node in cluster.nodes:
+        if node.directory is not None or is_host_unreachable(cluster, node):
+            continue
+        if node.is_down or not restart_obstacle(gate, node, Operation.RESTART):
+            names.append(node.name)
+    return names
 
 
-def _flaw(cluster: Cluster, node: Node, shell: NodeShell) -> str:
+def _why_unsuitable(cluster: Cluster, node: Node, shell: NodeShell) -> str:
     """Return why a node cannot take the key even if it restarts anyway; empty if it can."""
-    if not system_key.has_resolver(node) or not (node.is_up or shell.works_while_stopped):
+    can_write_resolver = system_key.has_resolver(node) and (node.is_up or shell.works_while_stopped)
+    if not can_write_resolver:
         return f"{node.name} has no resolver directory that the doctor can write"
     if streams := lacking_files(cluster, node):
         return f"{node.name} must not restart, because it may lead {first_few(streams, 3)} without having the files"
     return ""
 
 
-def _costs(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
+def _restart_lines(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
+    """Yield the lines of a plan on the restart of a node: its commands, and its effect on clients."""
     name = node.name
     size = gate.cluster.size
     operation = operation_for(node)
-    stop = gate.stopping((node.name,))
+    impact = gate.stopping((name,))
     yield f"{operation.capitalize()} {name}: {'; '.join(shell.control_commands(operation))}"
-    if node.is_up and size == 1:
+    if not node.is_up:
+        return
+    if size == 1:
         yield f"Symphony is unavailable while {name} restarts, and streams in memory lose their messages."
-    elif node.is_up:
-        yield f"The clients of {name} reconnect; {stop.peers_left} of {size} nodes remain up."
-        paused = [each.stream.name for each in stop.unavailable]
-        if paused := paused + [f"{each.stream.name} > {each.name}" for each in stop.stopped_consumers]:
-            yield f"Unavailable during the restart: {first_few(paused, 5)}."
-        if stop.unknown:
-            yield "Without the system account, it is unknown whether all replicas on the other nodes are in sync."
+        return
+    yield f"The clients of {name} reconnect; {impact.peers_left} of {size} nodes remain up."
+    paused = [unavailable.stream.name for unavailable in impact.unavailable]
+    paused.extend(f"{consumer.stream.name} > {consumer.name}" for consumer in impact.stopped_consumers)
+    if paused:
+        yield f"Unavailable during the restart: {first_few(paused, 5)}."
+    if impact.unknown:
+        yield "Without the system account, it is unknown whether all replicas on the other nodes are in sync."
 
 
 @asynccontextmanager
 async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
-    """Add the key: at once if it ``is_extra``, else when the block starts its node. An interrupted attempt continues.
+    """Add the signing key to the system account, or continue an interrupted attempt.
 
-    Only the former raises a ``DoctorError``. The latter reports a failure, and the block continues without the account.
+    If the plan ``is_extra``, that happens before the block, with a restart if needed, and a failure raises a
+    ``DoctorError``. Otherwise it happens when the block starts the plan's node. A failure is then only reported, and
+    the block continues without the system account.
     """
     session = change.session
-    addition = _Addition(change.session, plan)
+    addition = _KeyAddition(change.session, plan)
     try:
         await addition.begin()
         if plan.is_extra:
             if plan.node in session.key_starts:
-                await _restart(change, plan)
+                await _restart_for_key(change, plan)
             await addition.finish()
         yield
         await addition.finish()
@@ -207,16 +293,20 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
         session.key_starts.pop(plan.node, None)
 
 
-async def _restart(change: Change, plan: KeyPlan) -> None:
+async def _restart_for_key(change: Change, plan: KeyPlan) -> None:
+    """Restart the plan's node so that it reads the key, and wait for it. Raises ``Outdated`` if it is unsuitable."""
     session = change.session
     name = plan.node
     _, cluster = await session.diagnose()
     node = cluster.node(name) or Node(name)
     shells = session.shells
-    if why := _flaw(cluster, node, shells[name]) if name in shells else f"{name} is unreachable":
-        raise Outdated(why)
+    if name not in shells:
+        raise Outdated(f"{name} is unreachable")
+    if reason := _why_unsuitable(cluster, node, shells[name]):
+        raise Outdated(reason)
     restarter = Restarter(change, consent_to_restart(cluster, node, pauses=plan.pauses))
     operation = operation_for(node)
+    # without a quorum the node cannot become healthy, so wait only until it is up
     is_up_enough = not Gate(cluster).has_quorum
     async with session.locks.held(others=[shells[name]]):
         before = await restarter.control(shells[name], operation)
@@ -225,117 +315,150 @@ async def _restart(change: Change, plan: KeyPlan) -> None:
         )
 
 
-class _Addition:
+class _KeyAddition:
     """One attempt to add the key, with its step in the journal."""
 
     _key: system_key.SystemKey
     _record: journals.StepRecord | None = None
-    _is_due = False
+    _needs_push = False
     """the key was written, and a node that was down may lack it"""
-    _told = ""
+    _last_message = ""
 
     def __init__(self, session: ChangeSession, plan: KeyPlan) -> None:
         self._session = session
         self._plan = plan
 
     async def begin(self) -> None:
-        """Spread the key if a server accepts it already. Otherwise, leave it to the next start of the node."""
-        async with self._reporting():
+        """Push the key if a server accepts it already. Otherwise, schedule it for the next start of the plan's node."""
+        async with self._reporting_failure():
             node = self._session.cluster.node(self._plan.node)
             if node is not None and _has_no_full_resolver(node):
+                # the key has no place yet: the caller gives the node its resolver directory before that start
                 self._session.key_starts[node.name] = self._around_start
                 return
-            await self._find()
+            await self._load_key()
             if await self._key.accepting():
                 self._begin_step()
-                self._is_due = True
+                self._needs_push = True
                 with suppress(RepairFailed):
-                    if await self._spread(0.0):
+                    if await self._push_when_accepted(seconds=0.0):
                         await self._session.diagnose()
                         return
             if self._plan.node:
                 self._session.key_starts[self._plan.node] = self._around_start
-            elif not self._is_due:
+            elif not self._needs_push:
                 raise Outdated("no server accepts the key")
 
     async def finish(self) -> None:
-        """Spread the key to the nodes that have started since it was written, and diagnose with it."""
-        if self._is_due:
-            async with self._reporting():
-                try:
-                    if not await self._spread(0.0):
-                        raise RepairRefused(f"{self._key.node.name} has not started with it")
-                except RepairFailed as error:
-                    await self._take_back(str(error))
-                    raise
-            self._is_due = False
-            await self._session.diagnose()
+        """Push the key to the nodes that have started since it was written, and diagnose with it."""
+        if not self._needs_push:
+            return
+        async with self._reporting_failure():
+            try:
+                is_accepted = await self._push_when_accepted(seconds=0.0)
+                if not is_accepted:
+                    raise RepairRefused(f"{self._key.node.name} has not started with it")
+            except RepairFailed as error:
+                await self._remove_if_isolated(str(error))
+                raise
+        self._needs_push = False
+        await self._session.diagnose()
 
     @asynccontextmanager
     async def _around_start(self) -> AsyncIterator[None]:
-        async with self._reporting():
-            await self._find()
+        """Write the JWT with the key before the block starts the node, and push it to the other servers afterwards."""
+        async with self._reporting_failure():
+            await self._load_key()
             self._begin_step()
             await self._key.write()
-            self._is_due = True
+            self._needs_push = True
         yield
-        if self._is_due:
+        if self._needs_push:
             with suppress(RepairRefused, RepairFailed):  # ``finish`` tries again, and reports
-                await self._spread(_STARTS_WITHIN)
+                await self._push_when_accepted(_START_SECONDS)
 
-    async def _take_back(self, why: str) -> None:
-        """Remove a key that only one server accepts: a diagnosis with it would see that server alone."""
-        key = replace(self._key, cluster=await self._session.observe())
-        if self._record is not None and len(await key.accepting()) == 1:
+    async def _remove_if_isolated(self, push_failure: str) -> None:
+        """Remove the key and raise ``RepairFailed`` if only one server accepts it: a diagnosis would see no other."""
+        cluster = await self._session.observe()
+        key = replace(self._key, cluster=cluster)
+        if self._record is None:
+            return
+        accepting_servers = await key.accepting()
+        if len(accepting_servers) == 1:
             await key.remove(self._record.entry(journals.FAILED), self._session.journal)
             self._record = None
-            raise RepairFailed(f"{key.node.name} could not pass it on, so it was removed again ({why})")
+            raise RepairFailed(f"{key.node.name} could not pass it on, so it was removed again ({push_failure})")
 
-    async def _find(self) -> None:
+    async def _load_key(self) -> None:
+        """Read the system account's JWT and the operator's seed from the files of the nodes."""
         session = self._session
         self._key = await system_key.find(session.access, session.cluster, session.request.seconds, self._plan.node)
 
     def _begin_step(self) -> None:
+        """Add the key to the JWT in memory, and record in the journal that the step has begun."""
         journal = self._session.journal
-        issued_at = self._key.jwt.issued_at
-        key = self._key = self._key.with_key()
-        public = nkey.public_of_seed(key.seed or "")
-        earlier = (each for each in journal.entries() if each.action == system_key.ACTION)
-        step = next((each.step for each in earlier if each.parameters["key"] == public), f"{secrets.token_hex(3)}-1")
+        former_issued_at = self._key.jwt.issued_at
+        key = self._key.with_key()
+        self._key = key
+        public_key = nkey.public_of_seed(key.seed or "")
+        step_id = _step_id_for_key(journal, public_key)
         title = "Add a signing key to the system account"
-        parameters = {"key": public, "node": key.node.name}
-        self._record = journal.step(step, system_key.ACTION, title, key.path, account=key.jwt.subject, **parameters)
-        self._record.began({"issued_at": issued_at, "jwt": key.path})
+        parameters = {"account": key.jwt.subject, "key": public_key, "node": key.node.name}
+        self._record = journal.step(step_id, system_key.ACTION, title, key.path, **parameters)
+        self._record.began({"issued_at": former_issued_at, "jwt": key.path})
 
-    async def _spread(self, seconds: float) -> bool:
+    async def _push_when_accepted(self, seconds: float) -> bool:
         """Push the key as soon as a server accepts it. Return false if none does in time."""
         without_login = self._session.at(replace(self._session.request, uses_seeds=False))
-        async for attempt in poll(seconds, 0.5):
-            key = replace(self._key, cluster=await without_login.observe())
-            if self._record is not None and (through := await key.accepting()):
-                count = await key.push(through) if self._plan.spreads else len(through)
-                words = f"{plural(count, 'server')} accepted the key"
-                self._is_due = self._plan.spreads and len(key.endpoints) < self._key.cluster.size
-                self._record.write(journals.DONE, words)
-                if words != self._told:
-                    undo = doctor_line("fix undo", self._record.template.step)
-                    self._session.dialogue.tell(f"{words}. To remove it: {undo}")
-                self._told = words
-                return True
-            if any(each.loading for each in key.cluster.nodes):
+        async for attempt in poll(seconds, every=0.5):
+            cluster = await without_login.observe()
+            key = replace(self._key, cluster=cluster)
+            if self._record is not None:
+                accepting_servers = await key.accepting()
+                if accepting_servers:
+                    await self._complete_step(self._record, key, accepting_servers)
+                    return True
+            if any(node.loading for node in cluster.nodes):
                 attempt.extend(seconds)
         return False
 
+    async def _complete_step(
+        self, record: journals.StepRecord, key: system_key.SystemKey, accepting_servers: list[Endpoint]
+    ) -> None:
+        """Push the key to the other servers if the plan includes that. Record the result, and print it if new."""
+        if self._plan.spreads:
+            accepted_count = await key.push(accepting_servers)
+            # a node that is down needs another push later
+            self._needs_push = len(key.endpoints) < self._key.cluster.size
+        else:
+            accepted_count = len(accepting_servers)
+            self._needs_push = False
+        message = f"{plural(accepted_count, 'server')} accepted the key"
+        record.write(journals.DONE, message)
+        if message != self._last_message:
+            undo_command = doctor_line("fix undo", record.template.step)
+            self._session.dialogue.tell(f"{message}. To remove it: {undo_command}")
+        self._last_message = message
+
     @asynccontextmanager
-    async def _reporting(self) -> AsyncIterator[None]:
+    async def _reporting_failure(self) -> AsyncIterator[None]:
+        """Record a failure of the block. Raise it as ``KeyFailed`` if the plan ``is_extra``, else only print it."""
         try:
             yield
         except (RepairRefused, RepairFailed, NodeFailed) as error:
-            self._is_due = False
-            words = f"The system account did not get its key: {error}"
+            self._needs_push = False
+            message = f"The system account did not get its key: {error}"
             if self._record is not None:
                 self._record.write(journals.FAILED, str(error))
-                words += f". To remove what was written: {doctor_line('fix undo', self._record.template.step)}"
+                message += f". To remove what was written: {doctor_line('fix undo', self._record.template.step)}"
             if self._plan.is_extra:
-                raise KeyFailed(words) from None
-            self._session.dialogue.tell(words)
+                raise KeyFailed(message) from None
+            self._session.dialogue.tell(message)
+
+
+def _step_id_for_key(journal: journals.Journal, public_key: str) -> str:
+    """Return the step ID of an earlier attempt to add this key, else a new ID."""
+    for entry in journal.entries():
+        if entry.action == system_key.ACTION and entry.parameters["key"] == public_key:
+            return entry.step
+    return f"{secrets.token_hex(3)}-1"

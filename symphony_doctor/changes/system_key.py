@@ -46,7 +46,7 @@ from symphony_doctor.sources.nats.credentials import Credentials
 
 ACTION: Final = "account.system-key"
 
-_SPREADS_WITHIN: Final = 10.0
+_PROPAGATION_SECONDS: Final = 10.0
 """Seconds in which a JWT that was pushed must take effect on every server."""
 
 
@@ -71,8 +71,12 @@ class SystemKey(Struct, frozen=True):
     @property
     def seed(self) -> str | None:
         """Return the seed of the doctor's key, if the JWT lists one."""
-        seed = derived_seed(self.operator, self.jwt.subject, self.jwt.key_salt) if self.jwt.key_salt else None
-        return seed if seed and nkey.public_of_seed(seed) in self.jwt.signing_keys else None
+        if not self.jwt.key_salt:
+            return None
+        seed = derived_seed(self.operator, self.jwt.subject, self.jwt.key_salt)
+        if nkey.public_of_seed(seed) not in self.jwt.signing_keys:
+            return None
+        return seed
 
     @property
     def endpoints(self) -> list[Endpoint]:
@@ -80,66 +84,86 @@ class SystemKey(Struct, frozen=True):
         return endpoints_of(self.cluster, self.repair_access)
 
     @property
-    def _seeds(self) -> dict[str, str]:
+    def _operator_seeds(self) -> dict[str, str]:
+        """Return the operator's seed by its public key."""
         return {nkey.public_of_seed(self.operator): self.operator}
 
     def with_key(self) -> SystemKey:
-        """Return a copy whose JWT lists the doctor's key. A new salt keeps the users of a removed key invalid."""
-        return self if self.seed else replace(self._reissued(secrets.token_hex(8)), former=self.jwt)
+        """Return a copy whose JWT lists the doctor's key, or this object if its JWT does so already."""
+        if self.seed:
+            return self
+        # a new salt keeps the users of a removed key invalid
+        salt = secrets.token_hex(8)
+        return replace(self._reissued(salt), former=self.jwt)
 
     def _reissued(self, salt: str) -> SystemKey:
-        """Return a copy whose JWT has the key derived from ``salt`` instead of the current one; none if it is empty."""
+        """Return a copy in whose JWT the doctor's key is derived from ``salt``. An empty salt removes the key."""
         return replace(self, jwt=with_lasting_key(self.jwt, self.operator, salt))
 
-    def _newest(self, copies: resolvers.Copies, servers: int) -> SystemKey:
-        """Return a copy with the newest JWT of all resolvers. Raises ``JwtChangeError``."""
-        copies.require_all(servers)
-        operator_seed(self.jwt, self._seeds, copies.trusted)
-        others = [
-            each for each in copies.jwts() if each.text != self.jwt.text and issued_at(each) >= issued_at(self.jwt)
-        ]
-        return replace(self, jwt=newest(others)) if others else self
+    def _with_newest_jwt(self, copies: resolvers.Copies, servers: int) -> SystemKey:
+        """Return a copy with the newest JWT of the resolvers, or this object if all their other JWTs are older.
 
-    def _user(self) -> Credentials:
+        Raises ``JwtChangeError``, for example if fewer than ``servers`` have responded.
+        """
+        copies.require_all(servers)
+        operator_seed(self.jwt, self._operator_seeds, copies.trusted)  # raises if the seed cannot sign the JWT
+        different_jwts = [jwt for jwt in copies.jwts() if jwt.text != self.jwt.text]
+        candidates = [jwt for jwt in different_jwts if issued_at(jwt) >= issued_at(self.jwt)]
+        if not candidates:
+            return self
+        return replace(self, jwt=newest(candidates))
+
+    def _make_user(self) -> Credentials:
+        """Return a temporary system user, signed by the doctor's key, that may read and push JWTs."""
         return temporary_user(Access(self.jwt.subject, resolvers.SUBJECTS), self.seed or "", time.time())
 
     async def accepting(self) -> list[Endpoint]:
         """Return the servers that accept a user of the doctor's key."""
-        return await accepting(self.endpoints, self._user(), self.seconds) if self.seed else []
+        if not self.seed:
+            return []
+        return await accepting(self.endpoints, self._make_user(), self.seconds)
 
     async def write(self) -> None:
-        """Replace the file in the resolver directory. Raises ``RepairRefused`` or ``NodeFailed``."""
+        """Write the JWT to the node's resolver directory. Raises ``RepairRefused`` or ``NodeFailed``."""
         content = self.jwt.text.encode()
         if self.node.name in self.repair_access.remote:
             await self.repair_access.remote[self.node.name].write(self.path, content, "")
         else:
-            files.replace(Path(self.path), files.read(Path(self.path)), content, None)
+            path = Path(self.path)
+            current = files.read(path)
+            files.replace(path, current, content, None)
 
     async def push(self, through: Iterable[Endpoint]) -> int:
         """Push the JWT to all servers, and return how many accept the key. Raises ``RepairFailed``.
 
-        In the end a majority is enough: a node that is cut off gets the JWT when its resolver syncs again.
+        In the last attempt a majority is enough: a node that is cut off gets the JWT when its resolver syncs again.
         """
-        why = ""
-        up = sum(each.is_up for each in self.cluster.nodes)
-        async for attempt in poll(_SPREADS_WITHIN, every=0.5):
-            servers = up if attempt.reserve_retry() else min(up, self.cluster.majority)
+        failure = ""
+        up_count = sum(1 for node in self.cluster.nodes if node.is_up)
+        async for attempt in poll(_PROPAGATION_SECONDS, every=0.5):
+            is_last_attempt = not attempt.reserve_retry()
+            required_count = min(up_count, self.cluster.majority) if is_last_attempt else up_count
             try:
-                async with (
-                    connect(through, self._user(), self.seconds) as client,
-                    editing(client, self.jwt.subject) as edit,
-                ):
-                    found = self._newest(await edit.read(), servers)
-                    change = partial(with_lasting_key, operator=self.operator, salt=self.jwt.key_salt)
-                    await edit.push(change(found.jwt), servers, change, self._seeds)
-                accepted = {each.address for each in await self.accepting()}
-                left = [each.address for each in self.endpoints if each.address not in accepted]
-                if len(left) <= up - servers:
+                await self._push_once(through, required_count)
+                accepted = {endpoint.address for endpoint in await self.accepting()}
+                rejecting = [endpoint.address for endpoint in self.endpoints if endpoint.address not in accepted]
+                if up_count - len(rejecting) >= required_count:
                     return len(accepted)
-                why = f"{', '.join(left)} did not accept the new JWT of the system account"
+                failure = f"{', '.join(rejecting)} did not accept the new JWT of the system account"
             except (JwtChangeError, RequestFailed) as error:  # a server that has just started may lack its routes
-                why = f"cannot change the JWT of the system account: {error}"
-        raise RepairFailed(why)
+                failure = f"cannot change the JWT of the system account: {error}"
+        raise RepairFailed(failure)
+
+    async def _push_once(self, through: Iterable[Endpoint], servers: int) -> None:
+        """Log in at one of ``through``, add the key to the newest JWT, and push that to at least ``servers``."""
+        async with (
+            connect(through, self._make_user(), self.seconds) as client,
+            editing(client, self.jwt.subject) as edit,
+        ):
+            copies = await edit.read()
+            latest = self._with_newest_jwt(copies, servers)
+            add_key = partial(with_lasting_key, operator=self.operator, salt=self.jwt.key_salt)
+            await edit.push(add_key(latest.jwt), servers, add_key, self._operator_seeds)
 
     async def remove(self, entry: Entry, journal: Journal) -> str:
         """Remove the key that a journal entry added from all servers, and return a message."""
@@ -147,52 +171,71 @@ class SystemKey(Struct, frozen=True):
             raise RepairRefused("this cluster has another system account")
         if self.seed is not None and nkey.public_of_seed(self.seed) != entry.parameters["key"]:
             raise RepairRefused("the system account has the key of another step")
-        if through := await self.accepting():
-            await self._withdraw(through)
-        elif entry.phase != journals.DONE and (name := entry.parameters["node"]) != self.node.name:
-            raise RepairRefused(f"the key was written on {name}, whose files were not read. Use --ssh")
-        elif self.seed is not None and len(self.endpoints) < self.cluster.size:
-            raise RepairRefused("a node that is down may have the key. Start all nodes first")
-        elif self.seed is not None:
-            await self._reissued("").write()  # no server has read it yet
-        words = "removed the signing key from the system account; credentials with that key no longer work"
-        journal.append(replace(entry, at=journals.now(), phase=journals.UNDONE, before={}, words=words))
-        return words
+        if accepting_servers := await self.accepting():
+            await self._remove_from_servers(accepting_servers)
+        else:
+            await self._remove_from_file(entry)
+        message = "removed the signing key from the system account; credentials with that key no longer work"
+        journal.append(replace(entry, at=journals.now(), phase=journals.UNDONE, before={}, words=message))
+        return message
 
-    async def _withdraw(self, through: list[Endpoint]) -> None:
-        async with connect(through, self._user(), self.seconds) as client:
+    async def _remove_from_file(self, entry: Entry) -> None:
+        """Remove a key that no running server has read from the node's file. Refuse if another node may have it."""
+        if entry.phase != journals.DONE:
+            written_on = entry.parameters["node"]
+            if written_on != self.node.name:
+                raise RepairRefused(f"the key was written on {written_on}, whose files were not read. Use --ssh")
+        if self.seed is None:
+            return
+        if len(self.endpoints) < self.cluster.size:
+            raise RepairRefused("a node that is down may have the key. Start all nodes first")
+        without_key = self._reissued(salt="")
+        await without_key.write()
+
+    async def _remove_from_servers(self, accepting_servers: list[Endpoint]) -> None:
+        """Push a JWT without the key, and wait until no server accepts the key. Raises ``RepairFailed`` otherwise."""
+        async with connect(accepting_servers, self._make_user(), self.seconds) as client:
             try:
-                found = self._newest(await resolvers.read_copies(client, self.jwt.subject), len(through))
+                copies = await resolvers.read_copies(client, self.jwt.subject)
+                latest = self._with_newest_jwt(copies, len(accepting_servers))
             except JwtChangeError as error:
                 raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
-            # the other servers still have the former JWT, and would look outdated beside a new one
-            jwt = self.former if self.former and found is self else found._reissued("").jwt  # noqa: SLF001
+            is_jwt_unchanged = latest is self
+            if self.former and is_jwt_unchanged:
+                # the other servers still have the former JWT, and would look outdated beside a new one
+                jwt_without_key = self.former
+            else:
+                jwt_without_key = with_lasting_key(latest.jwt, self.operator, salt="")
             # no response can come: the servers close the connections of the removed key
-            await client.change_all(resolvers.UPDATE, jwt.text.encode(), 1)
-        async for _ in poll(_SPREADS_WITHIN, every=0.5):
-            if not (through := await self.accepting()):
+            await client.change_all(resolvers.UPDATE, jwt_without_key.text.encode(), 1)
+        async for _ in poll(_PROPAGATION_SECONDS, every=0.5):
+            accepting_servers = await self.accepting()
+            if not accepting_servers:
                 return
-        raise RepairFailed(f"{', '.join(each.address for each in through)} still accepts the key")
+        addresses = ", ".join(endpoint.address for endpoint in accepting_servers)
+        raise RepairFailed(f"{addresses} still accepts the key")
 
 
 async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: float) -> list[Endpoint]:
     """Return the servers at which a user can log in."""
 
-    async def tried(endpoint: Endpoint) -> Endpoint | None:
+    async def try_login(endpoint: Endpoint) -> Endpoint | None:
         try:
             async with connect((endpoint,), user, seconds):
                 return endpoint
         except RepairRefused:
             return None
 
-    return [each for each in await asyncio.gather(*map(tried, endpoints)) if each is not None]
+    results = await asyncio.gather(*(try_login(endpoint) for endpoint in endpoints))
+    return [endpoint for endpoint in results if endpoint is not None]
 
 
 def seed_holder(repair_access: RepairAccess, cluster: Cluster) -> Node:
     """Return a node with the operator's seed, preferably a local one. Raises ``RepairRefused``."""
     holders = [node for node, _ in repair_access.holders(trusted_signers(cluster), cluster)]
     if holders and system_account(cluster):
-        return min(holders, key=lambda each: each.name in repair_access.remote)
+        local_holders = [node for node in holders if node.name not in repair_access.remote]
+        return local_holders[0] if local_holders else holders[0]
     if not repair_access.uses_seeds:
         raise RepairRefused("no access to the system account. Omit --no-seeds, or use --creds FILE")
     if operator_keys(cluster) and not trusted_signers(cluster):
@@ -205,29 +248,49 @@ def seed_holder(repair_access: RepairAccess, cluster: Cluster) -> Node:
 
 def has_resolver(node: Node) -> bool:
     """Tell whether the server of a node reads account JWTs from a directory that was found."""
-    resolver = node.nats_config.value.resolver if isinstance(node.nats_config, Seen) else None
-    return isinstance(node.account_files, Seen) and resolver is not None and resolver.directory is not None
+    if not isinstance(node.nats_config, Seen) or not isinstance(node.account_files, Seen):
+        return False
+    resolver = node.nats_config.value.resolver
+    return resolver is not None and resolver.directory is not None
 
 
 async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, name: str = "") -> SystemKey:
-    """Return the system account's newest JWT for a node, by default the one with the seed. Raises ``RepairRefused``."""
+    """Read the system account's newest JWT and the operator's seed from the nodes' files. Raises ``RepairRefused``.
+
+    The result writes to the node ``name`` if its files can be changed, else to the node that has the seed.
+    """
     account = system_account(cluster) or ""
-    trusted = trusted_signers(cluster)
+    trusted_keys = trusted_signers(cluster)
     holder = seed_holder(repair_access, cluster)
-    node = (cluster.node(name) if repair_access.has_files(name) else None) or holder
+    node = holder
+    if repair_access.has_files(name):
+        node = cluster.node(name) or holder
     if not has_resolver(node):
         raise RepairRefused(f"{node.name} has no resolver directory. {repair_advice()}")
     path = f"{node.account_files.where}/{account}.jwt"
-    symphony = await repair_access.symphony_config(holder.name) or b""
-    texts = (*await repair_access.account_files(account, cluster.nodes), symphony)
-    seeds = {key: seed for key, seed in seeds_in(symphony, nkey.Kind.OPERATOR).items() if key in trusted}
-    valid = list(trusted_jwts(texts, account, trusted))
-    if not valid or not seeds:
+
+    symphony_config = await repair_access.symphony_config(holder.name) or b""
+    account_files = await repair_access.account_files(account, cluster.nodes)
+    operator_seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
+    trusted_seeds = {key: seed for key, seed in operator_seeds.items() if key in trusted_keys}
+    valid_jwts = list(trusted_jwts((*account_files, symphony_config), account, trusted_keys))
+    if not valid_jwts or not trusted_seeds:
         raise RepairRefused(f"{node.name} has no valid JWT of the system account. {doctor_command('run')} shows why")
     try:
-        jwt = newest(valid)
-        operator_seed(jwt, seeds, trusted)
+        jwt = newest(valid_jwts)
+        operator_seed(jwt, trusted_seeds, trusted_keys)  # raises if no seed can sign the JWT
     except JwtChangeError as error:
         raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
-    keys = [SystemKey(repair_access, cluster, node, path, jwt, seed, seconds) for seed in seeds.values()]
-    return max(keys, key=lambda each: (each.seed is not None, nkey.public_of_seed(each.operator) == jwt.issuer))
+
+    candidates = [
+        SystemKey(repair_access, cluster, node, path=path, jwt=jwt, operator=seed, seconds=seconds)
+        for seed in trusted_seeds.values()
+    ]
+    return max(candidates, key=_operator_rank)
+
+
+def _operator_rank(key: SystemKey) -> tuple[bool, bool]:
+    """Rank an operator's seed: highest if the doctor's key in the JWT derives from it, next if it signed the JWT."""
+    derives_listed_key = key.seed is not None
+    is_issuer = nkey.public_of_seed(key.operator) == key.jwt.issuer
+    return derives_listed_key, is_issuer

@@ -33,26 +33,29 @@ ACTION: Final = "account.temporary-key"
 
 
 class KeyRecord(Struct, frozen=True):
-    """The one record of the temporary keys of all commands."""
+    """The journal entries on temporary keys. All commands share them."""
 
     journal: Journal
 
     def added(self, account: str, public: str) -> None:
-        """Book a key before it is pushed."""
+        """Record a key. Call this before the key is pushed."""
         self._write(journals.ADDED, account, public)
 
     def removed(self, account: str, public: str) -> None:
-        """Book that no server has a key any more."""
+        """Record that no server has a key any more."""
         self._write(journals.REMOVED, account, public)
 
     def left(self) -> list[tuple[str, str]]:
-        """Return the keys of all clusters whose removal is unconfirmed, each after its account."""
-        last = last_of_each(self.journal.entries()).values()
-        return [(each.parameters["account"], each.parameters["key"]) for each in last if each.phase == journals.ADDED]
+        """Return the account and public key of each key, in any cluster, whose removal is unconfirmed."""
+        last_entries = last_of_each(self.journal.entries()).values()
+        unremoved = [entry for entry in last_entries if entry.phase == journals.ADDED]
+        return [(entry.parameters["account"], entry.parameters["key"]) for entry in unremoved]
 
     def _write(self, phase: str, account: str, public: str) -> None:
+        """Append a phase to the journal step that stands for one key."""
         title = f"Temporary signing key {public} of account {account}"
-        self.journal.step(f"key-{public[:8]}", ACTION, title, "account JWT", account=account, key=public).write(phase)
+        step = self.journal.step(f"key-{public[:8]}", ACTION, title, "account JWT", account=account, key=public)
+        step.write(phase)
 
 
 class TemporaryKeys(Struct, frozen=True):
@@ -66,31 +69,37 @@ class TemporaryKeys(Struct, frozen=True):
 
     def clients(self, cluster: Cluster, lifetime: float = LIFETIME, nodes: Collection[str] = ()) -> AccountClients:
         """Return the means to log in to many accounts, at one of ``nodes`` or else at any node."""
-        usable = replace(cluster, nodes=tuple(each for each in cluster.nodes if not nodes or each.name in nodes))
-        return AccountClients(self, cluster, endpoints_of(usable, self.repair_access), lifetime)
+        usable_nodes = cluster.nodes
+        if nodes:
+            usable_nodes = tuple(node for node in cluster.nodes if node.name in nodes)
+        endpoints = endpoints_of(replace(cluster, nodes=usable_nodes), self.repair_access)
+        return AccountClients(self, cluster, endpoints, lifetime)
 
     def left(self, cluster: Cluster) -> list[tuple[str, str]]:
-        """Return the keys that an interrupted command has left in this cluster, each after its account."""
-        return [each for each in KeyRecord(self.journal).left() if cluster.account(each[0]) is not None]
+        """Return the account and public key of each key that an interrupted command has left in this cluster."""
+        leftover_keys = KeyRecord(self.journal).left()
+        return [(account, public) for account, public in leftover_keys if cluster.account(account) is not None]
 
     async def remove_left(self, cluster: Cluster) -> None:
         """Remove the keys that an interrupted repair has left. No other repair may be running."""
-        left = self.left(cluster)
-        system = system_account(cluster)
-        if (
-            system is None
-            or not self.repair_access.has_key(system, cluster)
-            or not self.repair_access.holders(trusted_signers(cluster), cluster)
-        ):
-            for account, public in left:
+        leftover_keys = self.left(cluster)
+        if not self._can_edit_accounts(cluster):
+            for account, public in leftover_keys:
                 self.tell(
                     f"account {account} still has the temporary signing key {public} of an interrupted "
                     "repair. To remove it, run this as root on a node, with access to the system account"
                 )
             return
         async with self.clients(cluster) as clients:
-            for account, public in left:
+            for account, public in leftover_keys:
                 await clients.remove_key(account, public)
+
+    def _can_edit_accounts(self, cluster: Cluster) -> bool:
+        """Tell whether the repair has both a login to the system account and a seed of the operator."""
+        system = system_account(cluster)
+        if system is None or not self.repair_access.has_key(system, cluster):
+            return False
+        return bool(self.repair_access.holders(trusted_signers(cluster), cluster))
 
 
 class Login(Struct):
@@ -114,10 +123,11 @@ class AccountClients(AsyncExitStack):
         self._access = keys.repair_access
         self._endpoints = endpoints
         self._lifetime = lifetime
-        self._servers = sum(node.is_up for node in cluster.nodes)
-        self._added: dict[str, str] = {}
+        self._server_count = sum(1 for node in cluster.nodes if node.is_up)
+        self._added_keys: dict[str, str] = {}
+        """the temporary public keys that are still to be removed, by account"""
         self._opened: tuple[AccountLogins, JetStream] | None = None
-        self._opening = asyncio.Lock()
+        self._open_lock = asyncio.Lock()
         self._ended_edits = EndedEdits()
 
     @asynccontextmanager
@@ -128,51 +138,70 @@ class AccountClients(AsyncExitStack):
 
     async def system(self, subjects: tuple[str, ...]) -> JetStream:
         """Return a client of the system account, which lasts as long as this object."""
-        return await self.enter_async_context(self.client(Access(system_account(self.cluster) or "", subjects)))
+        access = Access(system_account(self.cluster) or "", subjects)
+        return await self.enter_async_context(self.client(access))
 
     def connect(self, login: Login, node: str = "") -> AbstractAsyncContextManager[JetStream]:
         """Connect, if possible to the server named ``node``. If the account's JWT loses the key, it is added again."""
-        address = next((each.client_url for each in self.cluster.nodes if each.peer_name == node), None)
-        endpoints = sorted(self._endpoints, key=lambda each: each.address != address)
+        preferred_url = self._client_url_of(node)
+        preferred = [endpoint for endpoint in self._endpoints if endpoint.address == preferred_url]
+        fallbacks = [endpoint for endpoint in self._endpoints if endpoint.address != preferred_url]
         renew = partial(self._renew, login) if self._may_renew(login.access.account) else None
-        return connect_renewing(endpoints, login.user, self._keys.seconds, renew)
+        return connect_renewing(preferred + fallbacks, login.user, self._keys.seconds, renew)
+
+    def _client_url_of(self, server_name: str) -> str | None:
+        for node in self.cluster.nodes:
+            if node.peer_name == server_name:
+                return node.client_url
+        return None
 
     @asynccontextmanager
     async def log_in(self, access: Access) -> AsyncIterator[Login]:
-        """Return a user. A temporary key is removed at the end of the block."""
-        with needing_cleanup() if self._may_renew(access.account) else nullcontext():
+        """Yield a login. A temporary key that it needed is removed at the end of the block, even after an interrupt."""
+        cleanup_scope = needing_cleanup() if self._may_renew(access.account) else nullcontext()
+        with cleanup_scope:
             try:
-                yield Login(access, await self._user(access))
+                user = await self._credentials_for(access)
+                yield Login(access, user)
             finally:
-                if public := self._added.pop(access.account, ""):
+                if public := self._added_keys.pop(access.account, ""):
                     await uninterrupted(self.remove_key(access.account, public))
 
-    async def _user(self, access: Access) -> Credentials:
+    async def _credentials_for(self, access: Access) -> Credentials:
+        """Return a user of an account. Without credentials or a seed, add a signing key first, if that is allowed."""
         account = access.account
         cluster = self.cluster
-        can_add = self._access.can_make_key(account, cluster) and account not in self._access.given
+        can_add_key = self._access.can_make_key(account, cluster) and account not in self._access.given
         try:
             return await log_in(access, self._access, cluster, time.time(), self._lifetime)
         except RepairRefused:
-            if not can_add:
+            if not can_add_key:
                 raise
         try:
             logins, system = await self.open()
-            seed = await logins.signer(system, account, self._servers, lasts=self._keys.are_lasting)
+            seed = await logins.signer(system, account, self._server_count, lasts=self._keys.are_lasting)
         except DoctorError as error:
             raise RepairRefused(str(error)) from None
-        return temporary_user(access, seed or await self._access.signer(account, cluster), time.time(), self._lifetime)
+        if not seed:
+            seed = await self._access.signer(account, cluster)
+        return temporary_user(access, seed, time.time(), self._lifetime)
 
     def _may_renew(self, account: str) -> bool:
-        """Tell whether a login may get a key. The consent to a lasting key covers a temporary one in its place."""
-        known = self.cluster.account(account)
-        has_lasting_key = known is not None and bool(known.token.key_salt)
+        """Tell whether the doctor may add a signing key to an account when the servers reject a login.
+
+        If the account has a lasting key, the consent to that key covers a temporary one in its place.
+        """
+        details = self.cluster.account(account)
+        has_lasting_key = details is not None and bool(details.token.key_salt)
         access = replace(self._access, makes_keys=True) if has_lasting_key else self._access
         return account not in access.given and access.can_make_key(account, self.cluster)
 
     async def _renew(self, login: Login) -> Credentials:
+        """Replace the user of a login that the servers have rejected. Add a signing key again if needed."""
         logins, system = await self.open()
-        seed = await logins.restore_signer(system, login.access.account, self._servers, lasts=self._keys.are_lasting)
+        seed = await logins.restore_signer(
+            system, login.access.account, self._server_count, lasts=self._keys.are_lasting
+        )
         login.user = temporary_user(login.access, seed, time.time(), self._lifetime)
         return login.user
 
@@ -180,42 +209,53 @@ class AccountClients(AsyncExitStack):
         """Remove a temporary key, or report why it stays."""
         try:
             logins, system = await self.open()
-            is_gone = await logins.remove_key(system, account, public, self._servers)
-            why = "not every server returned its JWT"
+            is_removed = await logins.remove_key(system, account, public, self._server_count)
+            reason_if_kept = "not every server returned its JWT"
         except FAILURES as error:
-            is_gone, why = False, str(error)
-        if is_gone:
+            is_removed = False
+            reason_if_kept = str(error)
+        if is_removed:
             KeyRecord(self._keys.journal).removed(account, public)
         else:
             self._keys.tell(
-                f"account {account} still has the temporary signing key {public}: {why}. The next repair removes it"
+                f"account {account} still has the temporary signing key {public}: {reason_if_kept}. "
+                "The next repair removes it"
             )
 
     async def open(self) -> tuple[AccountLogins, JetStream]:
-        """Return the editor of account JWTs, and its client of the system account."""
-        async with self._opening:
-            # a key must be removed even if the server of the first connection has stopped
-            if self._opened is None or self._opened[1].is_closed:
-                self._opened = self._opened[0] if self._opened else await self._logins(), await self.system(SUBJECTS)
-                self.push_async_callback(self._ended_edits.finish)
+        """Return the editor of account JWTs, and its client of the system account. Both are made at the first call."""
+        async with self._open_lock:
+            if self._opened is None:
+                logins = await self._create_logins()
+            else:
+                logins, system = self._opened
+                if not system.is_closed:
+                    return self._opened
+            # also after a lost connection: a key must be removed even if the first server has stopped
+            system = await self.system(SUBJECTS)
+            self._opened = (logins, system)
+            self.push_async_callback(self._ended_edits.finish)
             return self._opened
 
-    async def _logins(self) -> AccountLogins:
-        def note(account: str, public: str) -> None:
-            KeyRecord(self._keys.journal).added(account, public)
-            self._added[account] = public
+    async def _create_logins(self) -> AccountLogins:
+        """Read the operator's seeds from the nodes, and return an editor of account JWTs that records its keys."""
 
-        holders = self._access.holders(trusted_signers(self.cluster), self.cluster)
-        texts = [await self._access.symphony_config(node.name) or b"" for node, _ in holders]
-        # a running server reads its file for every request
-        files = partial(self._access.account_files, nodes=[node for node in self.cluster.nodes if not node.is_up])
-        symphony = b"\n".join(texts).decode("utf-8", "replace")
+        def record_key(account: str, public: str) -> None:
+            KeyRecord(self._keys.journal).added(account, public)
+            self._added_keys[account] = public
+
+        configs = []
+        for node, _ in self._access.holders(trusted_signers(self.cluster), self.cluster):
+            config = await self._access.symphony_config(node.name)
+            configs.append(config or b"")
+        # a running server returns the JWT in its file on request, so only the files of other nodes are read
+        stopped_nodes = [node for node in self.cluster.nodes if not node.is_up]
         return AccountLogins(
-            {},
-            symphony,
+            given={},
+            symphony=b"\n".join(configs).decode("utf-8", "replace"),
             makes_keys=True,
-            note=note,
+            note=record_key,
             lifetime=self._lifetime,
-            files=files,
+            files=partial(self._access.account_files, nodes=stopped_nodes),
             ended_edits=self._ended_edits,
         )
