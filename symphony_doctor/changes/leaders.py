@@ -1,7 +1,7 @@
 """Moves the leaders of streams, consumers and the meta group away from a node before it stops.
 
-A server that stops in order hands its groups over too, but does not wait for the result. So this is an improvement and
-never a condition: what cannot be moved is counted, and nothing is raised.
+A server that shuts down gracefully hands its groups over too, but does not wait for the result. So a stop never depends
+on these moves: the leaders that cannot be moved are counted, and nothing is raised.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from symphony_doctor.changes.temporary_keys import TemporaryKeys
+from symphony_doctor.changes.temporary_keys import AccountClients, TemporaryKeys
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
@@ -26,7 +28,7 @@ from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.replica_sync import ReplicaSync
 
-_ELECTION: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
+_ELECTION_SECONDS: Final = timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
 """Seconds within which a group has a new leader, even if the transfer fails."""
 
 _ACCOUNTS_AT_ONCE: Final = 8
@@ -36,6 +38,9 @@ _SUBJECTS: Final = (
     "$JS.API.CONSUMER.INFO.*.*",
     "$JS.API.CONSUMER.LEADER.STEPDOWN.*.*",
 )
+
+GroupKey = tuple[str, str, str]
+"""The account, stream and consumer of a Raft group."""
 
 
 class Lead(Struct, frozen=True):
@@ -49,6 +54,11 @@ class Lead(Struct, frozen=True):
     successors: tuple[str, ...]
     stream: str = ""
     consumer: str = ""
+
+    @property
+    def group(self) -> GroupKey:
+        """Return the key that identifies the Raft group."""
+        return self.account, self.stream, self.consumer
 
 
 class Moved(Struct, frozen=True):
@@ -73,30 +83,57 @@ def leads_of(cluster: Cluster, node: Node, avoid: Collection[str] = ()) -> Itera
 
     The nodes in ``avoid`` are the last choice as successors.
     """
+    other_servers = _other_running_servers(cluster, node)
+    avoided_servers = {other.peer_name for other in cluster.nodes if other.name in avoid}
+    for lead in _groups_led_by(cluster, node, other_servers):
+        candidates = other_servers.intersection(lead.successors)
+        if not candidates:
+            continue
+        preferred = candidates - avoided_servers
+        yield replace(lead, successors=tuple(sorted(preferred or candidates)))
+
+
+def _other_running_servers(cluster: Cluster, node: Node) -> set[str]:
+    running_servers = {other.peer_name for other in cluster.nodes if other.is_up}
+    return running_servers - {node.peer_name}
+
+
+def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> Iterator[Lead]:
+    """Yield the streams, the consumers and the meta group that a node leads, with all fit replicas as successors."""
     server = node.peer_name
-    sync = ReplicaSync(cluster)
-    up = {each.peer_name for each in cluster.nodes if each.is_up} - {server}
-    avoided = {each.peer_name for each in cluster.nodes if each.name in avoid}
-
-    def successors(servers: Collection[str]) -> tuple[str, ...]:
-        usable = up.intersection(servers)
-        return tuple(sorted(usable - avoided or usable))
-
-    for stream in cluster.streams:
-        if stream.state is not None and stream.state.leader == server and (group := sync.group(stream, {server})):
-            whole = group.in_sync | group.doubtful
-            # before 2.11 the server chooses the successor, so every follower that is up must be fit
-            if up & group.members <= whole and (found := successors(whole)):
-                yield Lead(server, stream.account, found, stream.name)
+    yield from _streams_led_by(cluster, server, running_servers)
     if not isinstance(node.jetstream, Seen):
         return
-    for each in node.jetstream.value.consumers:
-        if each.leader == server and (found := successors({*each.followers} - {*each.unheard})):
-            yield Lead(server, each.account, found, each.stream, each.name)
+    for consumer in node.jetstream.value.consumers:
+        if consumer.leader == server:
+            responding = set(consumer.followers).difference(consumer.unheard)
+            yield Lead(
+                server=server,
+                account=consumer.account,
+                successors=tuple(responding),
+                stream=consumer.stream,
+                consumer=consumer.name,
+            )
     meta = node.jetstream.value.meta
     if meta is not None and meta.leader == server:
-        found = successors([each.name for each in meta.replicas if each.current and not each.offline])
-        yield from (Lead(server, system_account(cluster) or "", found),) if found else ()
+        current_peers = tuple(replica.name for replica in meta.replicas if replica.current and not replica.offline)
+        yield Lead(server=server, account=system_account(cluster) or "", successors=current_peers)
+
+
+def _streams_led_by(cluster: Cluster, server: str, running_servers: set[str]) -> Iterator[Lead]:
+    """Yield the streams that a server leads, except those with a running follower that is out of sync."""
+    sync = ReplicaSync(cluster)
+    for stream in cluster.streams:
+        if stream.state is None or stream.state.leader != server:
+            continue
+        group = sync.group(stream, {server})
+        if not group:
+            continue
+        fit_replicas = group.in_sync | group.doubtful
+        running_followers = running_servers & group.members
+        # before 2.11 the server chooses the successor, so every follower that is up must be fit
+        if running_followers <= fit_replicas:
+            yield Lead(server=server, account=stream.account, successors=tuple(fit_replicas), stream=stream.name)
 
 
 def stalled_leads(cluster: Cluster, node: Node) -> Iterator[Lead]:
@@ -106,59 +143,101 @@ def stalled_leads(cluster: Cluster, node: Node) -> Iterator[Lead]:
     none, until a new leader sends the list (raft.go, votingMemberLocked).
     """
     problems = "\n".join(node.health.value.problems) if isinstance(node.health, Seen) else ""
-    up = {each.peer_name for each in cluster.nodes if each.is_up} - {node.peer_name}
     if not problems:
         return
+    other_servers = _other_running_servers(cluster, node)
+    yield from _stalled_streams(cluster, problems, other_servers)
+    yield from _stalled_consumers(cluster, problems, other_servers)
+
+
+def _stalled_streams(cluster: Cluster, problems: str, servers: set[str]) -> Iterator[Lead]:
+    """Yield the streams named in a health check's ``problems`` that have a leader and a successor among ``servers``."""
     for stream in cluster.streams:
-        if (
-            (state := stream.state) is not None
-            and state.leader in up
-            and f"'{stream.account} > {stream.name}'" in problems
-        ):
-            found = tuple(each.name for each in state.replicas if each.current and each.name in up)
-            yield from (Lead(state.leader, stream.account, found, stream.name),) if found else ()
-    for other in cluster.nodes:
-        for each in other.jetstream.value.consumers if isinstance(other.jetstream, Seen) else ():
-            if each.leader in up and f"'{each.account} > {each.stream} > {each.name}'" in problems:
-                found = tuple(sorted(up.intersection(each.followers).difference(each.unheard)))
-                yield from (Lead(each.leader, each.account, found, each.stream, each.name),) if found else ()
+        state = stream.state
+        if state is None or state.leader not in servers:
+            continue
+        if f"'{stream.account} > {stream.name}'" not in problems:
+            continue
+        successors = tuple(replica.name for replica in state.replicas if replica.current and replica.name in servers)
+        if successors:
+            yield Lead(server=state.leader, account=stream.account, successors=successors, stream=stream.name)
+
+
+def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> Iterator[Lead]:
+    """Yield the consumers named in a health check's ``problems`` that have a leader and a successor in ``servers``."""
+    for node in cluster.nodes:
+        if not isinstance(node.jetstream, Seen):
+            continue
+        for consumer in node.jetstream.value.consumers:
+            if consumer.leader not in servers:
+                continue
+            if f"'{consumer.account} > {consumer.stream} > {consumer.name}'" not in problems:
+                continue
+            responding = servers.intersection(consumer.followers).difference(consumer.unheard)
+            if responding:
+                yield Lead(
+                    server=consumer.leader,
+                    account=consumer.account,
+                    successors=tuple(sorted(responding)),
+                    stream=consumer.stream,
+                    consumer=consumer.name,
+                )
 
 
 async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Lead]) -> Moved:
-    """Move the leaders that the access of ``keys`` allows, and wait for the new ones."""
-    by_account = by_key((lead.account, lead) for lead in leads)
-    usable = {key: own for key, own in by_account.items() if keys.repair_access.can(key, cluster)}
-    led = Counter(each.state.leader for each in cluster.streams if each.state is not None)
-
-    async def of_account(own: Sequence[Lead]) -> int:
-        access = Access(own[0].account, _SUBJECTS if own[-1].stream else META_SUBJECTS)
-        with suppress(*FAILURES):
-            async with clients.client(access) as client:
-                return await _move_all(client, own, led)
-        return 0
+    """Move the leaders in the accounts that ``keys`` can log in to, the meta leader last. Wait for the new leaders."""
+    leads_by_account = by_key((lead.account, lead) for lead in leads)
+    batches = [batch for account, batch in leads_by_account.items() if keys.repair_access.can(account, cluster)]
+    stream_batches = [batch for batch in batches if not _ends_with_meta_group(batch)]
+    meta_batches = [batch for batch in batches if _ends_with_meta_group(batch)]
+    leader_counts = Counter(stream.state.leader for stream in cluster.streams if stream.state is not None)
 
     async with keys.clients(cluster) as clients:
-        moved = sum(await for_each(of_account, (it for it in usable.values() if it[-1].stream), _ACCOUNTS_AT_ONCE))
-        moved += sum([await of_account(each) for each in usable.values() if not each[-1].stream])
-    tried = sum(map(len, usable.values()))
-    return Moved(moved, sum(map(len, by_account.values())) - tried, tried - moved)
+        move_batch = partial(_move_in_account, clients, leader_counts=leader_counts)
+        moved = sum(await for_each(move_batch, stream_batches, _ACCOUNTS_AT_ONCE))
+        for batch in meta_batches:
+            moved += await move_batch(batch)
+
+    total = sum(len(batch) for batch in leads_by_account.values())
+    attempted = sum(len(batch) for batch in batches)
+    return Moved(moved=moved, without_access=total - attempted, failed=attempted - moved)
 
 
-async def _move_all(client: JetStream, leads: Sequence[Lead], led: Counter[str]) -> int:
-    """Spread the leaders of one account evenly, by what each server has ``led``. Return how many have moved."""
-    moved: list[bool] = []
+def _ends_with_meta_group(leads: Sequence[Lead]) -> bool:
+    return not leads[-1].stream
+
+
+async def _move_in_account(clients: AccountClients, leads: Sequence[Lead], leader_counts: Counter[str]) -> int:
+    """Log in to the one account of the ``leads``, and move them. Return how many have moved; 0 after an error."""
+    subjects = META_SUBJECTS if _ends_with_meta_group(leads) else _SUBJECTS
+    access = Access(leads[0].account, subjects)
+    with suppress(*FAILURES):
+        async with clients.client(access) as client:
+            return await _move_all(client, leads, leader_counts)
+    return 0
+
+
+async def _move_all(client: JetStream, leads: Sequence[Lead], leader_counts: Counter[str]) -> int:
+    """Move each leader to the successor that leads the fewest groups, and return how many have moved.
+
+    ``leader_counts`` has the number of leaders on each server, and is updated.
+    """
+    outcomes: list[bool] = []
 
     async def move(lead: Lead) -> None:
         # credentials without the permission get no response: do not wait for that once for each group
-        if any(moved) or len(moved) < AT_ONCE:
-            successor = min(lead.successors, key=led.__getitem__)
+        has_first_round_failed = len(outcomes) >= AT_ONCE and not any(outcomes)
+        if has_first_round_failed:
+            return
+        successor = min(lead.successors, key=lambda server: leader_counts[server])
+        leader_counts[successor] += 1
+        try:
+            has_moved = await move_leader(
+                client, lead.stream, lead.consumer, to=successor, away_from=lead.server, seconds=_ELECTION_SECONDS
+            )
+        except RequestFailed:
             has_moved = False
-            led[successor] += 1
-            with suppress(RequestFailed):
-                has_moved = await move_leader(
-                    client, lead.stream, lead.consumer, to=successor, away_from=lead.server, seconds=_ELECTION
-                )
-            moved.append(has_moved)
+        outcomes.append(has_moved)
 
     await for_each(move, leads)
-    return sum(moved)
+    return outcomes.count(True)

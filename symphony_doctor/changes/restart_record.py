@@ -41,7 +41,8 @@ class RestartRecord(Struct, frozen=True):
 
     def begin(self, order: Iterable[str]) -> None:
         """Write the nodes that no earlier call has planned, in the order of their restarts."""
-        self.journal.append(*(self._entry(name, journals.PLANNED) for name in order if name not in self.last))
+        entries = [self._entry(name, journals.PLANNED) for name in order if name not in self.last]
+        self.journal.append(*entries)
 
     def note(self, name: str, phase: str, server: str = "") -> None:
         """Write the phase of a node, with the id of the server that is about to stop."""
@@ -49,13 +50,18 @@ class RestartRecord(Struct, frozen=True):
 
     def fail(self, name: str, why: str) -> None:
         """Add the reason of a failure to the last phase of a node."""
-        last = last_of_each(self.journal.entries())[self._entry(name, "").step]
-        self.journal.append(replace(last, at=journals.now(), words=why))
+        last_entry = last_of_each(self.journal.entries())[self._step_id(name)]
+        self.journal.append(replace(last_entry, at=journals.now(), words=why))
 
     def _entry(self, name: str, phase: str, server: str = "") -> Entry:
+        """Return the journal entry for a phase of a node, without writing it."""
         parameters = {"node": name, "identity": self.identity, "job": self.job, "server": server}
-        number = f"{self.plan}-{self.names.index(name) + 1}"
-        return self.journal.step(number, ACTION, f"Restart {name}", name, **parameters).entry(phase)
+        step = self.journal.step(self._step_id(name), ACTION, f"Restart {name}", name, **parameters)
+        return step.entry(phase)
+
+    def _step_id(self, name: str) -> str:
+        """Return the ID of a node's step in the journal: the plan's ID, and the node's position from 1."""
+        return f"{self.plan}-{self.names.index(name) + 1}"
 
 
 def open_record(
@@ -63,26 +69,42 @@ def open_record(
 ) -> RestartRecord:
     """Return the last restart of the cluster if it is the same job, unfinished and recent; else a new one."""
     nodes = tuple(sorted(names))
-    job = hashlib.sha256(json.dumps([nodes, command]).encode()).hexdigest()[:16]
-    own = [each for each in journal.entries() if each.action == ACTION and each.parameters.get("identity") == identity]
-    plans = [each.step.rpartition("-")[0] for each in own if each.parameters.get("job") == job]
-    if resumes and plans:
-        entries = tuple(each for each in own if each.step.startswith(f"{plans[-1]}-"))
-        last = {each.where: each for each in last_of_each(entries).values()}
-        for each in own[own.index(entries[-1]) :]:
-            # another job has brought back the node that did not start
-            if each.phase == journals.DONE and each.where in last and last[each.where].phase == STARTING:
-                last[each.where] = each
-        is_open = any(each.phase != journals.DONE for each in last.values())
-        if is_open and _is_recent(entries, now):
-            return RestartRecord(journal, plans[-1], nodes, identity, job, last)
-    return RestartRecord(journal, secrets.token_hex(3), nodes, identity, job)
+    job_json = json.dumps([nodes, command])
+    job = hashlib.sha256(job_json.encode()).hexdigest()[:16]
+    restart_entries = [entry for entry in journal.entries() if entry.action == ACTION]
+    cluster_entries = [entry for entry in restart_entries if entry.parameters.get("identity") == identity]
+    job_entries = [entry for entry in cluster_entries if entry.parameters.get("job") == job]
+    if resumes and job_entries:
+        plan, _, _ = job_entries[-1].step.rpartition("-")
+        plan_entries = tuple(entry for entry in cluster_entries if entry.step.startswith(f"{plan}-"))
+        last_entries = _last_entry_by_node(plan_entries, cluster_entries)
+        is_unfinished = any(entry.phase != journals.DONE for entry in last_entries.values())
+        if is_unfinished and _is_recent(plan_entries, now):
+            return RestartRecord(journal=journal, plan=plan, names=nodes, identity=identity, job=job, last=last_entries)
+    return RestartRecord(journal=journal, plan=secrets.token_hex(3), names=nodes, identity=identity, job=job)
+
+
+def _last_entry_by_node(plan_entries: tuple[Entry, ...], cluster_entries: Sequence[Entry]) -> dict[str, Entry]:
+    """Return each node's last entry in a plan. A node that did not start is done if a later job has restarted it."""
+    last_entries = {entry.where: entry for entry in last_of_each(plan_entries).values()}
+    end_of_plan = cluster_entries.index(plan_entries[-1])
+    for entry in cluster_entries[end_of_plan:]:
+        node = entry.where
+        was_starting = node in last_entries and last_entries[node].phase == STARTING
+        if was_starting and entry.phase == journals.DONE:
+            last_entries[node] = entry
+    return last_entries
 
 
 def _is_recent(entries: Sequence[Entry], now: float) -> bool:
-    """Judge by the last node that was finished, else by the start: a job that fails every hour must expire too."""
-    progress = next((each for each in reversed(entries) if each.phase == journals.DONE), entries[0])
+    """Tell whether a restart has finished a node, or else has begun, recently enough to be continued.
+
+    Other entries do not count, because a job that fails every hour must expire too.
+    """
+    done_entries = [entry for entry in entries if entry.phase == journals.DONE]
+    last_progress = done_entries[-1] if done_entries else entries[0]
     try:
-        return abs(now - datetime.fromisoformat(progress.at).timestamp()) < VALID
+        progress_time = datetime.fromisoformat(last_progress.at).timestamp()
     except ValueError:
         return False
+    return abs(now - progress_time) < VALID

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from symphony_doctor import polling
 from symphony_doctor.changes import restart_record
-from symphony_doctor.changes.leaders import Moved, leads_of, meta_leader, move_leaders, stalled_leads
+from symphony_doctor.changes.leaders import GroupKey, Moved, leads_of, meta_leader, move_leaders, stalled_leads
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session import Change, Diagnosis, GateRefused
 from symphony_doctor.errors import NotDoneError
@@ -33,16 +33,16 @@ from symphony_doctor.steps.containers import pod_of
 WITHIN: Final = 180.0
 """Seconds in which a node must be healthy again. They begin again whenever it loads or fetches more data."""
 
-_EXITED: Final = 10.0
-"""Seconds for which a log must end with a new fatal line: the next attempt of the service manager can succeed."""
+_GIVE_UP_SECONDS: Final = 10.0
+"""Seconds for which a restart must look hopeless. After a crash, the service manager's next attempt can succeed."""
 
-_STALLED: Final = 20.0
+_STALL_SECONDS: Final = 20.0
 """Seconds without progress after which a replica gets another leader."""
 
-_PROGRESS: Final = 15.0
+_PROGRESS_SECONDS: Final = 15.0
 """Seconds between two messages during a wait."""
 
-_HEALTH: Final = frozenset(Goal.CURRENT.value.split(","))
+_HEALTH_CHECKS: Final = frozenset(Goal.CURRENT.value.split(","))
 """Checks that must find nothing new before the next node is restarted."""
 
 
@@ -88,7 +88,7 @@ class Restarter:
         return self._session.cluster
 
     @property
-    def seen(self) -> Diagnosis:
+    def diagnosis(self) -> Diagnosis:
         """Return the newest report and the newest state."""
         return self._session.report, self.cluster
 
@@ -98,43 +98,57 @@ class Restarter:
         ``command`` runs while a node is down. The nodes that have ``begun`` were stopped by an earlier call, which has
         also run the command: they are only started and awaited.
         """
-        left = list(names)
-        known = _missing_accounts(self._session.report)
-        while left:
-            name = self.current = in_order(self.cluster, left, begun)[0]
-            left.remove(name)
-            # without the others, it may have no quorum
-            is_up_enough = any(node_of(self.cluster, each).is_down for each in left)
-            if name in begun and node_of(self.cluster, name).is_up:
+        remaining = list(names)
+        missing_before = _missing_account_findings(self._session.report)
+        while remaining:
+            name = in_order(self.cluster, remaining, begun)[0]
+            self.current = name
+            remaining.remove(name)
+            # while other nodes are down, this one may have no quorum, so wait only until it is up
+            is_up_enough = any(node_of(self.cluster, other).is_down for other in remaining)
+            if name not in begun:
+                await self._restart(name, command, is_up_enough=is_up_enough)
+            elif node_of(self.cluster, name).is_up:
                 self.tell(f"{name}: wait until it is healthy ...")
-                await self.recover(name, _without_findings_on(self.seen, name), is_up_enough=is_up_enough)
+                await self.recover(name, _without_findings_on(self.diagnosis, name), is_up_enough=is_up_enough)
             else:
-                await self._restart(name, "" if name in begun else command, is_up_enough=is_up_enough)
+                await self._restart(name, command="", is_up_enough=is_up_enough)
             self.note(name, Phase.DONE)
-        await self._await_accounts(_missing_accounts(self._session.report) - known)
+        newly_missing = _missing_account_findings(self._session.report) - missing_before
+        await self._await_accounts(newly_missing)
 
-    async def _await_accounts(self, missing: set[str]) -> None:
+    async def _await_accounts(self, finding_ids: set[str]) -> None:
         """Wait for the accounts that were created while a node was down. Its resolver gets them at its next sync."""
-        if not missing:
+        if not finding_ids:
             return
-        self.tell(f"Waiting up to {self.within:g} s until all nodes have {plural(len(missing), 'new account')} ...")
-        if not await self._session.wait_for(lambda report: missing.isdisjoint(_missing_accounts(report)), self.within):
+
+        def have_accounts_arrived(report: Report) -> bool:
+            return finding_ids.isdisjoint(_missing_account_findings(report))
+
+        self.tell(f"Waiting up to {self.within:g} s until all nodes have {plural(len(finding_ids), 'new account')} ...")
+        if not await self._session.wait_for(have_accounts_arrived, self.within):
             self.tell(f"Some nodes still lack new accounts. {repair_advice()}")
 
     async def _restart(self, name: str, command: str, *, is_up_enough: bool) -> None:
-        operation = operation_for(node_of(self.cluster, name), command)
+        """Restart one node, and wait for its recovery. A ``command`` runs between its stop and its start."""
+        operation = Operation.STOP if command else operation_for(node_of(self.cluster, name))
         shell = self._shell(name)
-        before = await self.control(shell, Operation.STOP if command else operation)
-        if not node_of(before[1], name).is_up:
+        before = await self.control(shell, operation)
+        _, cluster_before = before
+        if not node_of(cluster_before, name).is_up:
             before = _without_findings_on(before, name)
         if command:
-            await self._while_down(shell, command)
-        await self.recover(name, before, is_up_enough=is_up_enough, former=server_id(before[1], name))
+            await self._run_command_and_start(shell, command)
+        await self.recover(name, before, is_up_enough=is_up_enough, former=server_id(cluster_before, name))
 
-    async def _while_down(self, shell: NodeShell, command: str) -> None:
+    async def _run_command_and_start(self, shell: NodeShell, command: str) -> None:
+        """Run the operator's command on a node that was stopped, and start the node if the gate agrees."""
         name = shell.name
-        if node_of(await self._session.observe(), name).is_up:
-            raise RestartFailed(f"{name} is still up, so the command was not run. {_wrong_service(shell, 'stop')}")
+        cluster = await self._session.observe()
+        if node_of(cluster, name).is_up:
+            advice = _wrong_service_advice(shell, "stop")
+            raise RestartFailed(f"{name} is still up, so the command was not run. {advice}")
+
         self.note(name, Phase.RUNNING)
         self.tell(f"{name}: run the command ...")
         try:
@@ -143,32 +157,35 @@ class Restarter:
             raise RestartFailed(
                 f"{error}\n{name} is down. To only start it, use `restart {name}` without --run."
             ) from None
+
         self.note(name, Phase.STARTING)
         # the command can have changed the configuration or the store
-        if found := Gate(await self._session.observe()).without_consent((name,), Operation.START, self.consent):
-            raise RestartFailed(f"{name} is down, and was not started: {found[0].sentence}")
+        cluster = await self._session.observe()
+        if objections := Gate(cluster).without_consent((name,), Operation.START, self.consent):
+            raise RestartFailed(f"{name} is down, and was not started: {objections[0].sentence}")
         await self._operate(shell, Operation.START)
 
     async def control(self, shell: NodeShell, operation: Operation) -> Diagnosis:
         """Move the leaders away from a node, and start, stop or restart it. Return the state right before that."""
         name = shell.name
-        # no leader moves for a stop that would be refused
-        if found := await self._session.objections((name,), operation, self.consent):
-            raise GateRefused((name,), operation, found[0])
+        # ask the gate first, so that no leader is moved for a stop that it refuses
+        if objections := await self._session.objections((name,), operation, self.consent):
+            raise GateRefused((name,), operation, objections[0])
         gate = Gate(self.cluster)
         node = node_of(self.cluster, name)
         if operation is Operation.START:
             self.note(name, Phase.STARTING)
         elif node.is_up and gate.has_quorum and gate.serves((name,)):
             moved = await move_leaders(self._session.keys, self.cluster, leads_of(self.cluster, node))
-            if moved != Moved():
-                self.tell(f"{name}: {_moved_words(moved)}")
+            if description := _describe_moves(moved):
+                self.tell(f"{name}: {description}")
         return await self._operate(shell, operation)
 
     async def _operate(self, shell: NodeShell, operation: Operation) -> Diagnosis:
+        """Start, stop or restart a node's service, and return the state right before that. Raises ``RestartFailed``."""
         name = shell.name
 
-        async def ready() -> None:
+        async def announce_stop() -> None:
             self.note(name, Phase.STOPPING)
             self.tell(f"{name}: {operation} ...")
 
@@ -177,26 +194,28 @@ class Restarter:
                 self.tell(f"{name}: start ...")
                 await self._change.start(shell)
             else:
-                await self._change.stop([shell], self.consent, operation, ready=ready)
+                await self._change.stop([shell], self.consent, operation, ready=announce_stop)
         except NodeFailed as error:
-            before = self.seen
+            before = self.diagnosis
             after = await self._session.diagnose()
-            is_up = node_of(self.cluster, name).is_up
-            # something else has started it: the operator's command, or a doctor that was killed
-            if is_up and operation is Operation.START:
+            if not node_of(self.cluster, name).is_up:
+                raise _failure_with_causes(str(error), after, name) from None
+            if operation is Operation.START:
+                # something else has started it: the operator's command, or a doctor that was killed
                 return before
-            raise RestartFailed("\n".join((str(error), *(() if is_up else _causes(after, name))))) from None
-        return self.seen
+            raise RestartFailed(str(error)) from None
+        return self.diagnosis
 
-    async def _renew_leaders(self, name: str, renewed: set[tuple[str, str, str]]) -> None:
-        """Change the leader of each group in which a node is stalled, unless it is among the ``renewed``."""
-        found = stalled_leads(self.cluster, node_of(self.cluster, name))
-        leads = {key: each for each in found if (key := (each.account, each.stream, each.consumer)) not in renewed}
+    async def _move_stalled_leaders(self, name: str, tried_groups: set[GroupKey]) -> None:
+        """Change the leader of each group in which a node is stalled. Skip the ``tried_groups``, and add to them."""
+        stalled = stalled_leads(self.cluster, node_of(self.cluster, name))
+        leads = {lead.group: lead for lead in stalled if lead.group not in tried_groups}
         if not leads:
             return
-        renewed.update(leads)
+        tried_groups.update(leads)
         self.tell(f"{name}: {plural(len(leads), 'replica')} stalled; change the leaders ...")
-        if (await move_leaders(self._session.keys, self.cluster, leads.values())).without_access:
+        moved = await move_leaders(self._session.keys, self.cluster, leads.values())
+        if moved.without_access:
             self.tell(f"{name}: no credentials for that. Use --temporary-keys or --repair-creds FILE")
 
     async def recover(
@@ -204,217 +223,341 @@ class Restarter:
     ) -> bool:
         """Wait until a node is up, its replicas have their messages, and nothing is worse than ``before``.
 
-        Return false if findings on the node remain that it had before. Raises ``RestartFailed``. ``former`` is the id
-        of the server that must have ended. In a repair, the replicas of a node that was not healthy are not awaited:
-        they can depend on the restart of another node.
+        Return false if findings on the node remain that it had before. Raises ``RestartFailed``.
+
+        With ``is_up_enough``, replicas and findings are not awaited. ``former`` is the id of the server that must have
+        ended. In a repair, the replicas of a node that was not healthy are not awaited: they can depend on the restart
+        of another node.
         """
-        gate = Gate(before[1])
-        is_excused = is_repair and (_concerns(before[0], name) or not gate.has_quorum or not gate.serves((name,)))
-        wait = _Recovery(name, before, former, self.within, compares=not is_excused)
+        awaits_replicas = not is_repair or _is_healthy_and_serving(before, name)
+        recovery = _Recovery(name, before, former, self.within, awaits_replicas=awaits_replicas)
         reported_at = 0.0
-        renewed = set[tuple[str, str, str]]()
+        tried_groups: set[GroupKey] = set()
         obstacle = ""
         await asyncio.sleep(1)
         async for attempt in polling.poll(every=1):
-            obstacle = wait.obstacle(await self._session.diagnose(), is_up_enough=is_up_enough)
-            remains = _concerns(self._session.report, name)
-            is_old = wait.sees_more(self.cluster) and attempt.waited > timing.ELECTION
-            if not obstacle and (is_up_enough or not remains or wait.is_over or is_old):
-                self.tell(f"{name}: {'restarted; some findings remain' if remains else 'healthy'}")
-                return not remains
-            if wait.is_over:
+            diagnosis = await self._session.diagnose()
+            obstacle = recovery.assess(diagnosis, is_up_enough=is_up_enough)
+            if not obstacle:
+                if not _has_health_error(self._session.report, name):
+                    self.tell(f"{name}: healthy")
+                    return True
+                reveals_old_faults = recovery.has_gained_access(self.cluster) and attempt.waited > timing.ELECTION
+                if is_up_enough or recovery.is_over or reveals_old_faults:
+                    self.tell(f"{name}: restarted; some findings remain")
+                    return False
+            if recovery.is_over:
                 break
-            if wait.is_stalled:
-                await self._renew_leaders(name, renewed)
-            if attempt.waited > reported_at + _PROGRESS:
+            if recovery.is_stalled:
+                await self._move_stalled_leaders(name, tried_groups)
+            if attempt.waited > reported_at + _PROGRESS_SECONDS:
                 reported_at = attempt.waited
                 self.tell(f"{name}: waiting: {obstacle or 'it has findings from before the restart'}")
-        if still_runs(self.cluster, name, former):
-            raise RestartFailed(f"{name} was not restarted. {_wrong_service(self._shell(name), 'restart')}")
-        if (other := wait.failed_node(self.cluster)) and node_of(self.cluster, name).is_up:
-            raise RestartFailed(
-                "\n".join((f"{other} went down during the restart of {name}", *_causes(self.seen, other)))
-            )
-        raise RestartFailed("\n".join((f"{name} did not return: {obstacle}", *_causes(self.seen, name))))
+        raise self._recovery_failure(name, recovery, former, obstacle)
+
+    def _recovery_failure(self, name: str, recovery: _Recovery, former_server_id: str, obstacle: str) -> RestartFailed:
+        """Return the error for a failed wait: the old server still runs, another node failed, or this one did."""
+        if still_runs(self.cluster, name, former_server_id):
+            advice = _wrong_service_advice(self._shell(name), "restart")
+            return RestartFailed(f"{name} was not restarted. {advice}")
+        other = recovery.failed_node(self.cluster)
+        if other and node_of(self.cluster, name).is_up:
+            return _failure_with_causes(f"{other} went down during the restart of {name}", self.diagnosis, other)
+        return _failure_with_causes(f"{name} did not return: {obstacle}", self.diagnosis, name)
 
     def _shell(self, name: str) -> NodeShell:
-        if (shell := self._session.shells.get(name)) is None:
+        """Return the shell of a node. Raises ``RestartFailed`` if the doctor cannot reach its host."""
+        shell = self._session.shells.get(name)
+        if shell is None:
             raise RestartFailed(f"{name} cannot be restarted from here. Use --ssh, or --node for its directory")
         return shell
 
 
-class _Recovery:
-    """The wait for one node. It remembers the replicas that were in sync once, since busy ones never are together."""
+class _Backlog(NamedTuple):
+    """The replicas of a node that are out of sync, and the messages that they lack. Compared in this order."""
 
-    def __init__(self, name: str, before: Diagnosis, former: str, within: float, *, compares: bool) -> None:
-        self._compares = compares
+    replicas: int
+    messages: int
+
+
+class _Recovery:
+    """The wait for one restarted node. Its deadline moves whenever the node loads or fetches more data."""
+
+    def __init__(
+        self, name: str, before: Diagnosis, former_server_id: str, timeout_seconds: float, *, awaits_replicas: bool
+    ) -> None:
         self._name = name
-        self._before = before
-        self._former = former
-        self._within = within
-        self._start = polling.now()
-        self._until = self._start + within
-        self._previous: Cluster | None = None
-        self._lagging: dict[StreamName, int] | None = None
-        self._least: tuple[int, int] | None = None
-        self._loading: tuple[str, ...] = ()
+        self._report_before, self._cluster_before = before
+        self._former_server_id = former_server_id
+        self._timeout_seconds = timeout_seconds
+        self._awaits_replicas = awaits_replicas
+        self._started_at = polling.now()
+        self._deadline = self._started_at + timeout_seconds
+        self._advanced_at = self._started_at
         self._hopeless_since: float | None = None
-        self._advanced_at = self._start
+        self._previous_sample: Cluster | None = None
+        self._lagging: dict[StreamName, int] | None = None
+        """the missing messages of each replica that was never in sync since the node is up"""
+        self._smallest_backlog: _Backlog | None = None
+        self._loading: tuple[str, ...] = ()
 
     @property
     def is_stalled(self) -> bool:
         """Tell whether the node has been up for a while, and its replicas have not advanced."""
-        return polling.now() > self._advanced_at + _STALLED
+        return polling.now() > self._advanced_at + _STALL_SECONDS
 
     @property
     def is_over(self) -> bool:
-        """Tell whether more waiting is pointless."""
+        """Tell whether the deadline has passed, or the restart has looked hopeless for too long."""
         now = polling.now()
-        since = self._hopeless_since
-        return now > self._until or (since is not None and now > since + _EXITED)
+        if now > self._deadline:
+            return True
+        return self._hopeless_since is not None and now > self._hopeless_since + _GIVE_UP_SECONDS
 
-    def sees_more(self, cluster: Cluster) -> bool:
-        """Tell whether the restart has brought the system account, so that a new finding can be an old fault."""
-        return is_blind(self._before[1]) and not is_blind(cluster)
+    def has_gained_access(self, cluster: Cluster) -> bool:
+        """Tell whether the doctor sees the streams only since the restart. A new finding can then be an old fault."""
+        return is_blind(self._cluster_before) and not is_blind(cluster)
 
     def failed_node(self, cluster: Cluster) -> str:
         """Return another node that has gone down since the restart; empty if none has."""
-        others = (each.name for each in self._before[1].nodes if each.is_up and each.name != self._name)
-        return next((name for name in others if node_of(cluster, name).is_down), "")
+        for earlier in self._cluster_before.nodes:
+            if earlier.name == self._name:
+                continue
+            if earlier.is_up and node_of(cluster, earlier.name).is_down:
+                return earlier.name
+        return ""
 
-    def obstacle(self, seen: Diagnosis, *, is_up_enough: bool) -> str:
-        """Return what the node lacks in a new diagnosis; empty if nothing."""
-        report, cluster = seen
+    def assess(self, diagnosis: Diagnosis, *, is_up_enough: bool) -> str:
+        """Track the node's progress with a new diagnosis. Return why it has not recovered yet; empty if it has.
+
+        With ``is_up_enough``, its replicas and new findings do not count.
+        """
+        report, cluster = diagnosis
         node = cluster.node(self._name)
         now = polling.now()
-        is_same = still_runs(cluster, self._name, self._former)
-        is_hopeless = is_same or _has_failed_again(self._before[1].node(self._name), node)
-        is_hopeless |= node is not None and node.is_up and bool(self.failed_node(cluster))
-        self._hopeless_since = (self._hopeless_since or now) if is_hopeless else None
-        if is_same:
+        if not self._looks_hopeless(cluster):
+            self._hopeless_since = None
+        elif not self._hopeless_since:
+            self._hopeless_since = now
+
+        if still_runs(cluster, self._name, self._former_server_id):
             return "its old server still runs"
         if node is None or not node.is_up:
-            self._previous = self._lagging = None
-            self._advanced_at = now
-            if node is None or not node.loading:
-                return "it is down"
-            if node.loading != self._loading:
-                self._loading, self._until = node.loading, now + self._within
-            return "it is loading its streams"
-        obstacle = "" if is_up_enough else self._data(cluster) or self._findings(report, cluster)
+            return self._assess_startup(node, now)
+        if not is_up_enough:
+            if obstacle := self._assess_replicas(cluster):
+                return obstacle
+            if new_error := self._first_new_error(report, cluster):
+                return new_error
+
         # without a quorum no election ends, and the next node is needed at once
-        can_elect = not is_up_enough or sum(not each.is_down for each in cluster.nodes) >= cluster.majority
-        is_electing = can_elect and report.is_unproven and now < min(self._start + timing.ELECTION, self._until)
-        return obstacle or ("some checks are skipped" if is_electing else "")
-
-    def _data(self, cluster: Cluster) -> str:
-        if not self._compares:
+        live_nodes = [peer for peer in cluster.nodes if not peer.is_down]
+        if is_up_enough and len(live_nodes) < cluster.majority:
             return ""
-        if not is_reporting(self._before[1], cluster, self._name):
+        election_deadline = min(self._started_at + timing.ELECTION, self._deadline)
+        may_be_electing = report.is_unproven and now < election_deadline
+        return "some checks are skipped" if may_be_electing else ""
+
+    def _looks_hopeless(self, cluster: Cluster) -> bool:
+        """Tell whether the old server still runs, the new one has crashed, or it is up and another node has failed."""
+        if still_runs(cluster, self._name, self._former_server_id):
+            return True
+        node = cluster.node(self._name)
+        if node is not None and node.is_up:
+            return bool(self.failed_node(cluster))
+        return _has_failed_again(self._cluster_before.node(self._name), node)
+
+    def _assess_startup(self, node: Node | None, now: float) -> str:
+        """Describe a node that is not up, and forget its replicas. Progress in loading streams renews the deadline."""
+        self._previous_sample = None
+        self._lagging = None
+        self._advanced_at = now
+        if node is None or not node.loading:
+            return "it is down"
+        if node.loading != self._loading:
+            self._loading = node.loading
+            self._deadline = now + self._timeout_seconds
+        return "it is loading its streams"
+
+    def _assess_replicas(self, cluster: Cluster) -> str:
+        """Describe the node's replicas that are out of sync, else the first loss of data; empty if all is well."""
+        if not self._awaits_replicas:
+            return ""
+        if not is_reporting(self._cluster_before, cluster, self._name):
             return "its server does not report its streams"
-        previous = self._previous
-        self._previous = cluster
-        if previous is not None and isinstance(cluster.earlier, Missing):
-            cluster = with_earlier(cluster, previous)
-        found = lagging(self._before[1], cluster, self._name)
-        if self._lagging is not None:
-            found = {key: count for key, count in found.items() if key in self._lagging}
-        self._lagging, left = found, (len(found), sum(found.values()))
-        if self._least is None or left < self._least:
-            self._until = max(self._until, polling.now() + self._within) if self._least and found else self._until
-            self._least, self._advanced_at = left, polling.now()
-        if found:
-            behind = f", behind by {plural(left[1], 'message')}" if left[1] else ""
-            return f"{plural(len(found), 'replica')} out of sync{behind}: {first_few([name for _, name in found], 3)}"
-        return next(losses(self._before[1], cluster), "")
 
-    def _findings(self, report: Report, cluster: Cluster) -> str:
-        if self.sees_more(cluster):
+        # under load, only two samples show whether a replica is in sync
+        previous_sample = self._previous_sample
+        self._previous_sample = cluster
+        if previous_sample is not None and isinstance(cluster.earlier, Missing):
+            cluster = with_earlier(cluster, previous_sample)
+
+        lag_by_stream = lagging(self._cluster_before, cluster, self._name)
+        if self._lagging is not None:
+            # being in sync once is enough, because busy replicas never are all at the same time
+            lag_by_stream = {stream: lag for stream, lag in lag_by_stream.items() if stream in self._lagging}
+        self._lagging = lag_by_stream
+        backlog = _Backlog(replicas=len(lag_by_stream), messages=sum(lag_by_stream.values()))
+        self._track_backlog(backlog)
+
+        if not lag_by_stream:
+            return next(losses(self._cluster_before, cluster), "")
+        behind = f", behind by {plural(backlog.messages, 'message')}" if backlog.messages else ""
+        stream_names = [name for _, name in lag_by_stream]
+        return f"{plural(backlog.replicas, 'replica')} out of sync{behind}: {first_few(stream_names, 3)}"
+
+    def _track_backlog(self, backlog: _Backlog) -> None:
+        """Count the smallest backlog so far as progress. Extend the deadline if it has shrunk but is not empty."""
+        if self._smallest_backlog is not None:
+            if backlog >= self._smallest_backlog:
+                return
+            if backlog.replicas:
+                self._deadline = max(self._deadline, polling.now() + self._timeout_seconds)
+        self._smallest_backlog = backlog
+        self._advanced_at = polling.now()
+
+    def _first_new_error(self, report: Report, cluster: Cluster) -> str:
+        """Return the code and title of the first health error that is new since the restart; empty if none is."""
+        if self.has_gained_access(cluster):
+            # the earlier report could not show these errors, so they may be old
             return ""
-        new = _unhealthy(report).keys() - _unhealthy(self._before[0]).keys()
-        return next((f"{each.code} {each.finding.title}" for each in report.findings if each.id in new), "")
+        new_ids = _health_errors(report).keys() - _health_errors(self._report_before).keys()
+        for reported in report.findings:
+            if reported.id in new_ids:
+                return f"{reported.code} {reported.finding.title}"
+        return ""
 
 
 def in_order(cluster: Cluster, names: Iterable[str], begun: Collection[str] = ()) -> list[str]:
     """Sort nodes for their restarts: those that are down, have ``begun`` or are cut off first, the meta leader last."""
     leader = meta_leader(cluster)
-    down = {each.name for each in cluster.nodes if each.is_down}
-    cut_off = {each.name for each in cluster.nodes if is_cut_off(cluster, each)}
+    down = {node.name for node in cluster.nodes if node.is_down}
+    cut_off = {node.name for node in cluster.nodes if is_cut_off(cluster, node)}
+    # false sorts before true
     return sorted(names, key=lambda name: (name not in down, name not in begun, name not in cut_off, name == leader))
 
 
 def operation_for(node: Node, command: str = "") -> Operation:
-    """Return what brings a node back with a new server; with a ``command``, it is stopped in any case."""
-    pod = pod_of(node)
+    """Choose between a start and a restart. A start is enough for a node that is down and has nothing to stop.
+
+    With a ``command`` to run while the node is down, it is stopped in any case.
+    """
+    if command or not node.is_down:
+        return Operation.RESTART
     hangs = isinstance(node.running, Seen) and node.running.value.hangs
     # a pod that keeps failing gets its corrected template only if it is deleted
-    is_failing = pod is not None and bool(pod.namespace) and not pod.is_stopped and not node.loading
-    return Operation.START if node.is_down and not (hangs or is_failing or command) else Operation.RESTART
+    pod = pod_of(node)
+    is_failing_pod = pod is not None and bool(pod.namespace) and not pod.is_stopped and not node.loading
+    if hangs or is_failing_pod:
+        return Operation.RESTART
+    return Operation.START
 
 
-def _without_findings_on(seen: Diagnosis, name: str) -> Diagnosis:
-    """Return a diagnosis as the baseline of a node whose state before its stop is unknown: it must become healthy."""
-    report, cluster = seen
-    return replace(report, findings=tuple(each for each in report.findings if name not in each.finding.nodes)), cluster
+def _is_healthy_and_serving(diagnosis: Diagnosis, name: str) -> bool:
+    """Tell whether a node has no health error, and serves in a cluster that has a quorum."""
+    report, cluster = diagnosis
+    if _has_health_error(report, name):
+        return False
+    gate = Gate(cluster)
+    return gate.has_quorum and gate.serves((name,))
 
 
-def _moved_words(moved: Moved) -> str:
-    words = [f"moved {plural(moved.moved, 'leader')}"] if moved.moved else []
+def _without_findings_on(diagnosis: Diagnosis, name: str) -> Diagnosis:
+    """Drop the findings on a node from a diagnosis, so that each of them counts as new after its restart.
+
+    This is the baseline for a node whose state before its stop is unknown: it must become healthy.
+    """
+    report, cluster = diagnosis
+    other_findings = tuple(reported for reported in report.findings if name not in reported.finding.nodes)
+    return replace(report, findings=other_findings), cluster
+
+
+def _describe_moves(moved: Moved) -> str:
+    """Return a line on the leaders that were moved and those that were not; empty if all counts are zero."""
+    parts = []
+    if moved.moved:
+        parts.append(f"moved {plural(moved.moved, 'leader')}")
     if moved.without_access:
-        words.append(f"no credentials to move {plural(moved.without_access, 'leader')}")
+        parts.append(f"no credentials to move {plural(moved.without_access, 'leader')}")
     if moved.failed:
-        words.append(f"could not move {plural(moved.failed, 'leader')}")
-    return "; ".join(words) + (" (they move at the stop)" if moved.without_access or moved.failed else "")
+        parts.append(f"could not move {plural(moved.failed, 'leader')}")
+    description = "; ".join(parts)
+    if moved.without_access or moved.failed:
+        description += " (they move at the stop)"
+    return description
 
 
-def _wrong_service(shell: NodeShell, action: str) -> str:
-    return f"`{'; '.join(shell.control_commands(action))}` does not {action} it. Use --service for the right command"
+def _wrong_service_advice(shell: NodeShell, action: str) -> str:
+    """Return the advice for a service command that succeeded, but had no effect on the node."""
+    commands = "; ".join(shell.control_commands(action))
+    return f"`{commands}` does not {action} it. Use --service for the right command"
 
 
-def _fatal(node: Node | None) -> FatalLine | None:
-    logs = node.log.value if node is not None and isinstance(node.log, Seen) else ()
-    return next((each.fatal for each in logs if each.fatal is not None), None)
+def _fatal_line(node: Node | None) -> FatalLine | None:
+    """Return the fatal line of the first of a node's logs that has one, or ``None``."""
+    if node is None or not isinstance(node.log, Seen):
+        return None
+    for log in node.log.value:
+        if log.fatal is not None:
+            return log.fatal
+    return None
 
 
 def _has_failed_again(before: Node | None, now: Node | None) -> bool:
     """Tell whether a node that is not up has logged a new fatal line. A slow start still shows the former one."""
-    former = _fatal(before)
-    fatal = _fatal(now)
-    if now is None or now.is_up or fatal is None:
+    if now is None or now.is_up:
         return False
-    if former is None or fatal.at is None:
-        return former is None or fatal.where != former.where
-    return fatal.at != former.at
+    current_line = _fatal_line(now)
+    if current_line is None:
+        return False
+    former_line = _fatal_line(before)
+    if former_line is None:
+        return True
+    if current_line.at is None:
+        # without a timestamp, only the position in the log distinguishes two lines
+        return current_line.where != former_line.where
+    return current_line.at != former_line.at
 
 
-def _causes(seen: Diagnosis, name: str) -> Iterator[str]:
+def _failure_with_causes(summary: str, diagnosis: Diagnosis, name: str) -> RestartFailed:
+    """Return an error whose message is the summary, followed by the reasons why a node is not healthy."""
+    lines = [summary, *_cause_lines(diagnosis, name)]
+    return RestartFailed("\n".join(lines))
+
+
+def _cause_lines(diagnosis: Diagnosis, name: str) -> Iterator[str]:
     """Yield indented lines on why a node is not healthy: from its log, and the root causes of the diagnosis."""
-    report = seen[0]
-    node = node_of(seen[1], name)
+    report, cluster = diagnosis
+    node = node_of(cluster, name)
     if not node.is_up:
-        if (fatal := _fatal(node)) is not None:
-            yield from (f"  Its log ends with: {fatal.text}", f"    {fatal.where}")
+        fatal = _fatal_line(node)
+        if fatal is not None:
+            yield f"  Its log ends with: {fatal.text}"
+            yield f"    {fatal.where}"
         elif isinstance(node.log, Missing):
             yield f"  Its log was not read: {node.log.why}"
         else:
             yield "  Its log has no fatal line"
-    roots = [each for each in report.roots if each.severity >= Severity.ERROR and name in each.finding.nodes]
-    yield from (f"  {each.code} {each.finding.title}" for each in roots[:3])
+    root_causes = [root for root in report.roots if root.severity >= Severity.ERROR and name in root.finding.nodes]
+    for root in root_causes[:3]:
+        yield f"  {root.code} {root.finding.title}"
     yield f"  {repair_advice()}"
 
 
-def _unhealthy(report: Report) -> dict[str, tuple[str, ...]]:
-    """Return the findings on the health of the cluster, by id, with their nodes."""
+def _health_errors(report: Report) -> dict[str, tuple[str, ...]]:
+    """Return the affected nodes of each error that the health checks have found, by the ID of the finding."""
     return {
-        item.id: item.finding.nodes
-        for item in report.findings
-        if item.severity >= Severity.ERROR and item.code in _HEALTH
+        reported.id: reported.finding.nodes
+        for reported in report.findings
+        if reported.severity >= Severity.ERROR and reported.code in _HEALTH_CHECKS
     }
 
 
-def _missing_accounts(report: Report) -> set[str]:
-    return {each.id for each in report.findings if each.code == "AC001"}
+def _missing_account_findings(report: Report) -> set[str]:
+    """Return the IDs of the findings on account JWTs that some nodes lack."""
+    return {finding.id for finding in report.findings if finding.code == "AC001"}
 
 
-def _concerns(report: Report, name: str) -> bool:
-    return any(name in nodes for nodes in _unhealthy(report).values())
+def _has_health_error(report: Report, name: str) -> bool:
+    """Tell whether an error of the health checks affects the node ``name``."""
+    return any(name in nodes for nodes in _health_errors(report).values())

@@ -151,7 +151,7 @@ def test_a_failed_command_is_reported_with_its_last_lines(tmp_path: Path) -> Non
 
 def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its server names it in the health check. The stalled node is not a successor."""
-    monkeypatch.setattr("symphony_doctor.changes.restarter._STALLED", -1.0)
+    monkeypatch.setattr("symphony_doctor.changes.restarter._STALL_SECONDS", -1.0)
     problem = f"JetStream stream '{USER} > CACHE' is not current: group node unhealthy"
     stalled = changed(cache(1500, node2=300), "node2", health=Seen(Health(ok=False, problems=(problem,)), "HEALTHZ"))
     samples = [stalled, stalled, cache(1500)]
