@@ -18,11 +18,11 @@ from symphony_doctor.secrets.redaction import Secrets
 APPLY: Final = "Apply this plan?"
 
 _NO_TERMINAL: Final = "not a terminal, so nothing was changed; use --yes to apply the plan"
-_OFTEN: Final = 0.1
+_INPUT_POLL_SECONDS: Final = 0.1
 
 
 class Dialogue(Struct, frozen=True):
-    """Output without the ``secrets`` secrets, and confirmations by a person or by ``--yes``.
+    """Output in which the ``secrets`` are masked, and confirmations by a person or by ``--yes``.
 
     With ``is_json``, all text goes to ``err``, because standard output gets a document.
     """
@@ -31,18 +31,24 @@ class Dialogue(Struct, frozen=True):
     yes: bool = False
     is_json: bool = False
     needs_terminal: bool = False
-    """a question without a terminal is a usage error, where otherwise its answer is no"""
+    """if true, a question without a terminal is a usage error; if false, its answer is no"""
     out: Callable[[str], None] = click.echo
     err: Callable[[str], None] = partial(click.echo, err=True)
 
     def tell(self, text: str) -> None:
         """Print a part of the plan or of the result, unless it is empty."""
-        if text:
-            (self.err if self.is_json else self.out)(self._clean(text).rstrip("\n"))
+        if not text:
+            return
+        write = self.err if self.is_json else self.out
+        write(self._clean(text).rstrip("\n"))
 
     def show(self, lines: Iterable[str]) -> None:
-        """Print indented lines. No name in them can start a new line."""
-        self.tell("\n".join(" " * (len(each) - len(each.lstrip(" "))) + one_line(each) for each in lines))
+        """Print lines with their indentation. A line break inside one, as in a name, does not start a new line."""
+        safe_lines = []
+        for line in lines:
+            indentation = len(line) - len(line.lstrip(" "))
+            safe_lines.append(" " * indentation + one_line(line))
+        self.tell("\n".join(safe_lines))
 
     def warn(self, text: str) -> None:
         """Print one line of progress, or a warning."""
@@ -62,23 +68,35 @@ class Dialogue(Struct, frozen=True):
                 raise UsageError(_NO_TERMINAL)
             self.warn(_NO_TERMINAL)
             return False
-        while (answer := self.ask(f"{question} [y/N]: ").lower()) not in {"y", "yes", "n", "no", ""}:
+        while True:
+            answer = self.ask(f"{question} [y/N]: ").lower()
+            if answer in {"y", "yes"}:
+                return True
+            if answer in {"n", "no", ""}:
+                return False
             self.warn("Error: expected y or n")
-        return answer.startswith("y")
 
     def agrees_to_loss(self, title: str, name: str) -> bool:
-        """Ask for the name of what a step destroys. ``--yes`` never confirms that."""
-        return self.can_ask and self.ask(f"{one_line(title)}. Type {one_line(name)} to confirm:  ") == name
+        """Let a person confirm a loss by typing the name of the affected object. ``--yes`` never confirms that."""
+        if not self.can_ask:
+            return False
+        answer = self.ask(f"{one_line(title)}. Type {one_line(name)} to confirm:  ")
+        return answer == name
 
     def ask(self, question: str) -> str:
-        """Return the answer. Raises ``click.Abort`` at the end of the input."""
+        """Print a question, and return the answer. Raises ``click.Abort`` at the end of the input."""
         click.echo(self._clean(question), nl=False, err=True)
         # Python's own `input` misses an interrupt that comes right before it waits
-        while not select.select([sys.stdin], [], [], _OFTEN)[0]:
-            pass
-        if not (line := sys.stdin.readline()):
+        while True:
+            readable, _, _ = select.select([sys.stdin], [], [], _INPUT_POLL_SECONDS)
+            if readable:
+                break
+        line = sys.stdin.readline()
+        if not line:
             raise click.Abort
         return line.strip()
 
     def _clean(self, text: str) -> str:
-        return printable(self.secrets.clean(text)[0])
+        """Mask the secrets in a text, and make it safe for a terminal."""
+        masked, _ = self.secrets.clean(text)
+        return printable(masked)

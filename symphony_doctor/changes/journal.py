@@ -32,14 +32,19 @@ NAME = "journal.jsonl"
 VERSION = 1
 """The format version of each line, because several releases can append to one journal. The default is 1."""
 KEPT = "kept"
+"""The folder for backups of files, next to the journal."""
+
+# the phases of a step
 PLANNED = "planned"
 BEGAN = "began"
 DONE = "done"
 FAILED = "failed"
 REFUSED = "refused"
 UNDONE = "undone"
-ADDED, REMOVED = "added", "removed"
-"""Phases of a temporary signing key."""
+
+# the phases of a temporary signing key
+ADDED = "added"
+REMOVED = "removed"
 
 _MAX_BYTES = 256 * 1024 * 1024
 
@@ -92,7 +97,7 @@ class Journal:
         self.directory = directory
         self.cluster = ""
         """name and nodes of the cluster, for the entries that follow"""
-        self._leaks = leaks
+        self._find_secrets = leaks
         self._mask = mask
 
     @property
@@ -105,59 +110,78 @@ class Journal:
         try:
             self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
-            raise UsageError(
-                f"--journal: {self.directory}: {(error.strerror or 'cannot create the directory').lower()}"
-            ) from None
+            reason = error.strerror or "cannot create the directory"
+            raise UsageError(f"--journal: {self.directory}: {reason.lower()}") from None
 
     def step(self, number: str, action: str, title: str, where: str = "", /, **parameters: str) -> StepRecord:
         """Return the record of a step. It writes nothing yet."""
-        return StepRecord(self, Entry("", number, "", action, title, where, "", parameters))
+        template = Entry(
+            at="", step=number, phase="", action=action, title=title, where=where, finding="", parameters=parameters
+        )
+        return StepRecord(self, template)
 
     def step_of_action(self, number: str, step: Step, finding: str = "") -> StepRecord:
         """Return the record of a step that an action has planned, with all that its undo needs."""
-        parameters = dict(step.parameters)
-        access = msgspec.to_builtins(step.access)
-        return StepRecord(self, Entry("", number, "", step.action, step.title, step.where, finding, parameters, access))
+        template = Entry(
+            at="",
+            step=number,
+            phase="",
+            action=step.action,
+            title=step.title,
+            where=step.where,
+            finding=finding,
+            parameters=dict(step.parameters),
+            access=msgspec.to_builtins(step.access),
+        )
+        return StepRecord(self, template)
 
     def append(self, *entries: Entry) -> None:
         """Add lines and wait until they are on the disk; raise ``JournalError``, or ``LeakError`` for a secret."""
         if not entries:
             return
         try:
-            self._append("\n".join(map(self._line, entries)))
+            lines = [self._encode(entry) for entry in entries]
+            self._append_synced("\n".join(lines))
         except OSError as error:
-            raise _unwritten(self.path, error) from None
+            raise _write_error(self.path, error) from None
 
-    def _line(self, entry: Entry) -> str:
+    def _encode(self, entry: Entry) -> str:
+        """Return an entry as a line of JSON with its secrets masked. Raises ``LeakError`` if they cannot be masked."""
         line = json.dumps({**msgspec.to_builtins(entry), "version": VERSION}, separators=(",", ":"))
-        leaks = self._leaks(line)
-        if leaks and (entry.phase == BEGAN or self._mask is None):
+        leaks = self._find_secrets(line)
+        if not leaks:
+            return line
+        # an undo restores the state in a `began` entry, so a mask would corrupt it
+        if entry.phase == BEGAN or self._mask is None:
             raise LeakError(f"cannot write to the journal: the entry contains a secret ({leaks[0]})")
-        return self._mask(line) if leaks and self._mask is not None else line
+        return self._mask(line)
 
-    def _append(self, line: str) -> None:
-        fresh = not self.path.exists()
+    def _append_synced(self, text: str) -> None:
+        """Append text to the file, beginning on a new line, and sync it to the disk."""
+        is_new_file = not self.path.exists()
         handle = os.open(self.path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         try:
             size = os.fstat(handle).st_size
             # a doctor that was killed while it wrote has left half a line
-            torn = size > 0 and os.pread(handle, 1, size - 1) != b"\n"
-            write_all(handle, f"{chr(10) if torn else ''}{line}\n".encode())
+            ends_mid_line = size > 0 and os.pread(handle, 1, size - 1) != b"\n"
+            if ends_mid_line:
+                text = f"\n{text}"
+            write_all(handle, f"{text}\n".encode())
             os.fsync(handle)
         finally:
             os.close(handle)
-        if fresh:
+        if is_new_file:
             synchronise(self.directory)
 
     def entries(self) -> tuple[Entry, ...]:
         """Read all complete entries, oldest first. Raises ``InputError`` if the journal cannot be read."""
-        found = read_file(self.path, _MAX_BYTES)
-        if isinstance(found, Missing):
-            if found.is_absence:
+        content = read_file(self.path, _MAX_BYTES)
+        if isinstance(content, Missing):
+            if content.is_absence:
                 return ()
-            raise InputError(f"cannot read the journal: {found.why}")
+            raise InputError(f"cannot read the journal: {content.why}")
         entries = []
-        for line in found.value.splitlines():
+        for line in content.value.splitlines():
             try:
                 # a newer line cannot be skipped: an undo could then restore a state that this line has replaced
                 if msgspec.json.decode(line, type=_Versioned).version > VERSION:
@@ -169,7 +193,7 @@ class Journal:
 
     def keep(self, content: bytes) -> Path:
         """Store a backup of a file under its digest, and return the path. Raises ``LeakError`` if it has a secret."""
-        if self._leaks(content.decode("utf-8", "replace")):
+        if self._find_secrets(content.decode("utf-8", "replace")):
             raise LeakError("cannot keep a copy of the file: it contains a secret")
         folder = self.directory / KEPT
         path = folder / hashlib.sha256(content).hexdigest()
@@ -179,7 +203,7 @@ class Journal:
                 with writing(path) as handle:
                     write_all(handle, content)
         except OSError as error:
-            raise _unwritten(path, error) from None
+            raise _write_error(path, error) from None
         return path
 
 
@@ -190,7 +214,7 @@ class StepRecord(Struct, frozen=True):
     template: Entry
 
     def entry(self, phase: str, words: str = "", before: Mapping[str, Any] | None = None) -> Entry:
-        """Return the entry of a phase."""
+        """Return the entry of a phase at the current time. ``words`` is the result, ``before`` the replaced state."""
         cluster = self.journal.cluster or self.template.cluster
         return replace(self.template, at=now(), phase=str(phase), words=words, before=before or {}, cluster=cluster)
 
@@ -204,10 +228,13 @@ class StepRecord(Struct, frozen=True):
 
 
 def open_journal(directory: Path, secrets: Secrets) -> Journal:
-    """Return the journal in a directory. None of the ``secrets`` secrets gets into it."""
-    return Journal(
-        directory.absolute(), partial(secrets.leaks, words=False), lambda line: secrets.clean(line, Form.QUOTED)[0]
-    )
+    """Return the journal in a directory. None of the ``secrets`` is ever written to it."""
+
+    def mask(line: str) -> str:
+        masked, _ = secrets.clean(line, Form.QUOTED)
+        return masked
+
+    return Journal(directory.absolute(), leaks=partial(secrets.leaks, words=False), mask=mask)
 
 
 def last_of_each(entries: tuple[Entry, ...]) -> dict[str, Entry]:
@@ -218,5 +245,6 @@ def last_of_each(entries: tuple[Entry, ...]) -> dict[str, Entry]:
     return last
 
 
-def _unwritten(path: Path, error: OSError) -> JournalError:
-    return JournalError(f"cannot write to the journal {path}: {(error.strerror or 'unknown error').lower()}")
+def _write_error(path: Path, error: OSError) -> JournalError:
+    reason = error.strerror or "unknown error"
+    return JournalError(f"cannot write to the journal {path}: {reason.lower()}")

@@ -16,13 +16,13 @@ from pathlib import Path
 from symphony_doctor.errors import LockedError, UsageError
 
 NAME = ".symphony-doctor.lock"
-_TRIES = 50
+_MAX_ATTEMPTS = 50
 _MAX_BYTES = 4096
 
-RENEWAL = 10.0
+RENEWAL_SECONDS = 10.0
 """Seconds between two renewals of a lock."""
 
-VALID = 60.0
+_EXPIRY_SECONDS = 60.0
 """Seconds after which a lock expires without a renewal, unless a process on this machine holds it."""
 
 
@@ -35,12 +35,13 @@ def locked(folders: Iterable[Path]) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         # a fixed order, so that two doctors never block each other
         for folder in sorted({Path(os.path.realpath(folder)) for folder in folders}):
-            stack.enter_context(_held(folder / NAME))
+            stack.enter_context(_hold_lock(folder / NAME))
         yield
 
 
 @contextlib.contextmanager
-def _held(path: Path) -> Iterator[None]:
+def _hold_lock(path: Path) -> Iterator[None]:
+    """Hold a lock file during the block: write the holder into it, renew it in a thread, and remove it at the end."""
     handle = _acquire(path)
     try:
         # on a full disk the holder cannot be written, but the lock still works
@@ -63,50 +64,69 @@ def _held(path: Path) -> Iterator[None]:
 
 def _renew(handle: int, has_ended: threading.Event) -> None:
     """Update the lock file's time periodically, because doctors on other hosts see only the file."""
-    while not has_ended.wait(RENEWAL):
+    while not has_ended.wait(RENEWAL_SECONDS):
         with contextlib.suppress(OSError):
             os.utime(handle)
 
 
 def _acquire(path: Path) -> int:
-    for _ in range(_TRIES):
-        try:
-            handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        except OSError as error:
-            with contextlib.suppress(OSError):
-                # the lock of another user
-                if isinstance(error, PermissionError) and time.time() - path.stat().st_mtime < VALID:
-                    raise LockedError(locked_message(b"", path)) from None
-            raise UsageError(f"cannot lock {path}: {(error.strerror or 'unknown error').lower()}") from None
+    """Lock a file without waiting, and return its descriptor. Raises ``LockedError`` or ``UsageError``."""
+    for _ in range(_MAX_ATTEMPTS):
+        handle = _open_lock_file(path)
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
-            content = os.pread(handle, _MAX_BYTES, 0)
-            os.close(handle)
+            content = _read_and_close(handle)
             raise LockedError(locked_message(content, path)) from None
-        if _is_still(handle, path):
-            if _is_held_remotely(handle):
-                content = os.pread(handle, _MAX_BYTES, 0)
-                os.close(handle)
-                raise LockedError(locked_message(content, path))
-            return handle
-        # the previous holder removed the file between our open and our flock
-        os.close(handle)
+        if not _is_same_file(handle, path):
+            # the previous holder removed the file between our open and our flock
+            os.close(handle)
+            continue
+        if _is_held_remotely(handle):
+            content = _read_and_close(handle)
+            raise LockedError(locked_message(content, path))
+        return handle
     raise LockedError(f"cannot lock {path}: other processes use it")
+
+
+def _open_lock_file(path: Path) -> int:
+    """Open or create a lock file. Raises ``LockedError`` if another user holds it, ``UsageError`` for other errors."""
+    try:
+        return os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    except OSError as error:
+        if isinstance(error, PermissionError) and _was_renewed_recently(path):
+            raise LockedError(locked_message(b"", path)) from None
+        reason = error.strerror or "unknown error"
+        raise UsageError(f"cannot lock {path}: {reason.lower()}") from None
+
+
+def _was_renewed_recently(path: Path) -> bool:
+    try:
+        return time.time() - path.stat().st_mtime < _EXPIRY_SECONDS
+    except OSError:
+        return False
+
+
+def _read_and_close(handle: int) -> bytes:
+    content = os.pread(handle, _MAX_BYTES, 0)
+    os.close(handle)
+    return content
 
 
 def locked_message(content: bytes, place: object) -> str:
     """Return the error message that names the holder of a lock."""
-    return f"another symphony-doctor is running: {_describe(content)} ({place})"
+    return f"another symphony-doctor is running: {_describe_holder(content)} ({place})"
 
 
 def _is_held_remotely(handle: int) -> bool:
     """Tell whether a doctor on another host holds the lock. It uses only the file, not ``flock``."""
-    is_renewed = time.time() - os.fstat(handle).st_mtime < VALID
+    is_renewed = time.time() - os.fstat(handle).st_mtime < _EXPIRY_SECONDS
+    # only `remote_lock` writes an id
     return is_renewed and b'"id"' in os.pread(handle, _MAX_BYTES, 0)
 
 
-def _is_still(handle: int, path: Path) -> bool:
+def _is_same_file(handle: int, path: Path) -> bool:
+    """Tell whether a path still refers to an open file."""
     try:
         return os.path.samestat(os.fstat(handle), path.stat())
     except FileNotFoundError:
@@ -122,10 +142,10 @@ def holder() -> dict[str, object]:
     return {"pid": os.getpid(), "host": socket.gethostname(), "user": user, "since": int(time.time())}
 
 
-def _describe(content: bytes) -> str:
+def _describe_holder(content: bytes) -> str:
     try:
-        found = json.loads(content)
-        since = time.strftime("%H:%M:%S UTC", time.gmtime(int(found["since"])))
-        return f"process {int(found['pid'])} of {found['user']} on {found['host']} since {since}"
+        fields = json.loads(content)
+        since = time.strftime("%H:%M:%S UTC", time.gmtime(int(fields["since"])))
+        return f"process {int(fields['pid'])} of {fields['user']} on {fields['host']} since {since}"
     except (ValueError, KeyError, TypeError):
         return "unknown process"

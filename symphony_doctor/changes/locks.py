@@ -15,13 +15,13 @@ from symphony_doctor.errors import LockedError, UsageError
 
 
 class Locks:
-    """The locks that a command holds. It can ask for one again while it has it."""
+    """The locks that a command holds. They are reentrant: a nested block skips those that are held already."""
 
     def __init__(self, journal: Journal) -> None:
         self.has_changed = False
         """the command may have changed something already"""
         self._journal = journal
-        self._held: set[str] = set()
+        self._held_locations: set[str] = set()
 
     @asynccontextmanager
     async def held(
@@ -32,26 +32,32 @@ class Locks:
         Raises ``LockedError`` if another doctor holds any of them, and ``UsageError`` if a required one fails.
         """
         self._journal.prepare()
-        needed = {_place(each): each for each in (self._journal.directory, *required)}
-        every = {_place(each): each for each in others} | needed
+        required_targets = {_location_of(target): target for target in (self._journal.directory, *required)}
+        optional_targets = {_location_of(shell): shell for shell in others}
+        targets = optional_targets | required_targets
         async with AsyncExitStack() as stack:
             # a fixed order, so that two doctors never block each other
-            for place in sorted(every.keys() - self._held):
+            for location in sorted(targets.keys() - self._held_locations):
+                target = targets[location]
                 try:
-                    if isinstance(each := every[place], NodeShell) and each.place.host is not None:
-                        await stack.enter_async_context(locked_remotely([each]))
+                    if isinstance(target, NodeShell) and target.place.host is not None:
+                        await stack.enter_async_context(locked_remotely([target]))
                     else:
-                        stack.enter_context(locked([Path(place)]))
+                        stack.enter_context(locked([Path(location)]))
                 except (LockedError, UsageError) as error:
-                    if place in needed or isinstance(error, LockedError):
-                        raise type(error)(str(error) if self.has_changed else f"{error}. Nothing was changed") from None
+                    if location in required_targets or isinstance(error, LockedError):
+                        message = str(error) if self.has_changed else f"{error}. Nothing was changed"
+                        raise type(error)(message) from None
                 else:
-                    self._held.add(place)
-                    stack.callback(self._held.remove, place)
+                    self._held_locations.add(location)
+                    stack.callback(self._held_locations.remove, location)
             yield
 
 
-def _place(target: NodeShell | Path) -> str:
+def _location_of(target: NodeShell | Path) -> str:
+    """Return the key of a lock: the real path of a local directory, or the host and path of a remote one."""
     if isinstance(target, Path):
         return os.path.realpath(target)
-    return os.path.realpath(target.directory) if target.place.host is None else target.place.place
+    if target.place.host is None:
+        return os.path.realpath(target.directory)
+    return target.place.place

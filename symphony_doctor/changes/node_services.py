@@ -12,23 +12,36 @@ from symphony_doctor.sources.request import Request
 
 
 def services_in(cluster: Cluster, request: Request) -> dict[str, str]:
-    """Return the command that controls each node, by its directory; empty where it is unknown.
+    """Return the command that controls each node, by its directory; empty if it is unknown.
 
-    It is that of the inventory or of the container, else that of the unit which was found.
+    A command from the inventory or for a container takes precedence over the systemd unit that the diagnosis found.
     """
-    units = {node.directory: _systemctl(found_unit(node)) for node in cluster.nodes if found_unit(node)}
-    return {node.place: node.service or units.get(node.place, "") for node in request.directories}
+    unit_commands = {}
+    for node in cluster.nodes:
+        if unit := found_unit(node):
+            unit_commands[node.directory] = _systemctl(unit)
+    commands = {}
+    for directory in request.directories:
+        commands[directory.place] = directory.service or unit_commands.get(directory.place, "")
+    return commands
 
 
 def likely_service(node: Node | None, nodes: Sequence[Node]) -> str:
     """Return the command that controls the unit of a node, or else the unit that nodes on other hosts have."""
-    beside = [other for other in nodes if node is not None and _host_of(other) == _host_of(node)]
-    return _systemctl(unit_of(node, nodes, beside))
+    nodes_on_same_host = []
+    if node is not None:
+        nodes_on_same_host = [other for other in nodes if _host_of(other) == _host_of(node)]
+    return _systemctl(unit_of(node, nodes, nodes_on_same_host))
 
 
 def _host_of(node: Node) -> str | None:
-    return split_location(node.directory)[0] if node.directory is not None else None
+    """Return the host part of a node's directory; ``None`` if the directory is unknown."""
+    if node.directory is None:
+        return None
+    host, _ = split_location(node.directory)
+    return host
 
 
 def _systemctl(unit: str) -> str:
+    """Return the command that controls a unit, with the placeholder ``{action}``."""
     return f"systemctl {{action}} {shlex.quote(unit)}"

@@ -39,15 +39,15 @@ from symphony_doctor.steps.containers import (
     stop_container,
 )
 
-_ABSENT: Final = 44
-_SECONDS: Final = 60.0
+_ABSENT_STATUS: Final = 44
+_DEFAULT_SECONDS: Final = 60.0
 CONTROL_SECONDS: Final = 300.0
 _COPY_SECONDS: Final = 24 * 3600.0
 _IN_DIRECTORY: Final = 'cd -- "$1" && shift && exec "$@"'
 """Runs a program in a directory."""
 
 
-_MANAGERS: Final = frozenset({"systemctl", "docker"})
+_SERVICE_MANAGERS: Final = frozenset({"systemctl", "docker"})
 """Programs that restart a service with one command, which completes even if the doctor exits."""
 
 
@@ -100,16 +100,19 @@ class NodeShell(Struct, frozen=True):
     @property
     def directory(self) -> str:
         """Return the node's directory on its host."""
-        here = self.place.directory
-        return str(here if self.place.host is not None else Path.cwd() / here)
+        if self.place.host is None:
+            return str(Path.cwd() / self.place.directory)
+        return str(self.place.directory)
 
     @property
     def working_directory(self) -> str:
         """Return the directory for programs and the lock: the node's, or a data volume if that is a ConfigMap."""
         if self.pod is None:
             return self.directory
-        volumes = [each for each in self.pod.mounts if each.kind in DATA_VOLUMES]
-        return self.directory if not volumes or self.pod.mount(self.directory) in volumes else volumes[0].path
+        data_volumes = [mount for mount in self.pod.mounts if mount.kind in DATA_VOLUMES]
+        if not data_volumes or self.pod.mount(self.directory) in data_volumes:
+            return self.directory
+        return data_volumes[0].path
 
     @property
     def host(self) -> str:
@@ -126,9 +129,15 @@ class NodeShell(Struct, frozen=True):
         if container is not None and self.place.host is None:
             # the server sees the paths of its container, and the doctor works on the sources of the mounts
             inside = PurePosixPath(container.working_directory.rstrip("/"), relative)
-            if isinstance(outside := container.outside(str(inside), self.place.directory), Path):
+            outside = container.outside(str(inside), self.place.directory)
+            if isinstance(outside, Path):
                 return str(Path.cwd() / outside)
         return self.path(os.path.join(self.place.working_directory or "", relative))  # noqa: PTH118 - of another host
+
+    @property
+    def service_program(self) -> str:
+        """Return the program that controls the node's service, such as ``systemctl``."""
+        return self.service.removeprefix("sudo ").split()[0]
 
     def service_command(self, action: str) -> str:
         """Return the command line that starts or stops the node."""
@@ -138,7 +147,7 @@ class NodeShell(Struct, frozen=True):
         """Return a command line with ``{node}`` and ``{directory}`` replaced by their quoted values."""
         values = {"{node}": self.name, "{directory}": self.directory}
         # in one pass: a name can contain a placeholder
-        return re.sub(r"\{node\}|\{directory\}", lambda found: shlex.quote(values[found[0]]), command)
+        return re.sub(r"\{node\}|\{directory\}", lambda match: shlex.quote(values[match[0]]), command)
 
     @property
     def control_host(self) -> str:
@@ -153,27 +162,37 @@ class NodeShell(Struct, frozen=True):
     def works_while_stopped(self) -> bool:
         """Tell whether files can be changed while the node is stopped."""
         if self.pod is not None:
+            # a helper pod must mount the volumes
             return bool(self.pod.files_manifest)
-        return not self._is_in_container or any(map(PurePosixPath(self.directory).is_relative_to, self.volumes.mounts))
+        if not self._is_in_container:
+            return True
+        # another container can reach only the files in volumes
+        directory = PurePosixPath(self.directory)
+        return any(directory.is_relative_to(mount) for mount in self.volumes.mounts)
 
     def control_commands(self, action: str) -> tuple[str, ...]:
         """Return the commands that start, stop or restart the node."""
-        words = self.service.removeprefix("sudo ").split()
-        if words[0] == "kubectl":
+        if self.service_program == "kubectl":
             return self._pod_commands(action)
-        # a custom service command may support only stop and start
-        is_known = action != "restart" or words[0] in _MANAGERS
-        return tuple(map(self.service_command, (action,) if is_known else ("stop", "start")))
+        if action == "restart" and self.service_program not in _SERVICE_MANAGERS:
+            # a custom service command may support only stop and start
+            return (self.service_command("stop"), self.service_command("start"))
+        return (self.service_command(action),)
 
     def _pod_commands(self, action: str) -> tuple[str, ...]:
+        """Return the commands that start, restart or stop the node's pod; none if the pod is unknown."""
         pod = self.pod
         if pod is None:
             return ()
+        if action == "start":
+            return paste_lines(start_pod(pod), in_order=True)
         if action != "stop":
-            return paste_lines(start_pod(pod) if action == "start" else restart_pod(pod), in_order=True)
+            return paste_lines(restart_pod(pod), in_order=True)
         # start the helper pod first: if Kubernetes refuses it, the node keeps running
         steps = paste_lines((remove_files_pod(pod), *run_files_pod(pod), *stop_container(pod)), in_order=True)
-        return (f"{' && '.join(steps)} || {{ {steps[0]}; false; }}",)
+        remove_helper_pod = steps[0]
+        all_steps = " && ".join(steps)
+        return (f"{all_steps} || {{ {remove_helper_pod}; false; }}",)
 
     @contextlib.asynccontextmanager
     async def mounted(self) -> AsyncIterator[None]:
@@ -192,22 +211,26 @@ class NodeShell(Struct, frozen=True):
     @property
     def manager(self) -> NodeShell:
         """Return the shell that starts and stops the node: for a container, that of this machine."""
-        return replace(self, place=replace(self.place, host=None)) if self._is_in_container else self
+        if not self._is_in_container:
+            return self
+        local_place = replace(self.place, host=None)
+        return replace(self, place=local_place)
 
     async def maintain(self, command: str) -> None:
         """Run an operator's command where the service is controlled. Raises ``NodeFailed`` with its last lines."""
-        lock = "." if self._is_in_container else self.directory
-        status, output, errors = await self.manager._run(  # noqa: SLF001 - of the same class
-            _MAINTAIN, self.filled(command), lock, seconds=_MAINTAIN_SECONDS
+        lock_directory = "." if self._is_in_container else self.directory
+        status, output, errors = await self.manager._run_unchecked(  # noqa: SLF001 - of the same class
+            _MAINTAIN, self.filled(command), lock_directory, seconds=_MAINTAIN_SECONDS
         )
         if status:
-            lines = (f"\n  {harmless_line(each)}" for each in (output + errors).decode("utf-8", "replace").splitlines())
-            raise NodeFailed(printable(f"{self.name}: the command failed with status {status}{''.join(lines)}"))
+            lines = (output + errors).decode("utf-8", "replace").splitlines()
+            details = "".join(f"\n  {harmless_line(line)}" for line in lines)
+            raise NodeFailed(printable(f"{self.name}: the command failed with status {status}{details}"))
 
     async def read(self, path: str) -> bytes | None:
         """Return the content of a file; ``None`` if it does not exist."""
-        status, output, errors = await self._run(f'[ -e "$1" ] || exit {_ABSENT}; cat -- "$1"', path)
-        if status == _ABSENT:
+        status, output, errors = await self._run_unchecked(f'[ -e "$1" ] || exit {_ABSENT_STATUS}; cat -- "$1"', path)
+        if status == _ABSENT_STATUS:
             return None
         if status:
             raise self._failure(f"cannot read {path}", errors)
@@ -215,20 +238,26 @@ class NodeShell(Struct, frozen=True):
 
     async def write(self, path: str, content: bytes, kept: str) -> None:
         """Replace a file atomically. The old one is copied to ``kept``, unless that is empty or already exists."""
+        # $1: path, $2: kept, $3: the server's working directory, $4: the size of the content
         script = (
-            'set -e; f=$(readlink -f -- "$1" || printf %s "$1"); t="$f.symphony-doctor"; d=$(dirname -- "$f"); '
-            'umask 077; mkdir -p -- "$d" "$(dirname -- "${2:-$f}")"; if [ -e "$f" ]; then '
+            "set -e; "
+            # f: the file behind any symbolic link, t: its temporary replacement, d: its directory
+            'f=$(readlink -f -- "$1" || printf %s "$1"); t="$f.symphony-doctor"; d=$(dirname -- "$f"); '
+            'umask 077; mkdir -p -- "$d" "$(dirname -- "${2:-$f}")"; '
+            # an existing file is backed up, and passes its owner and mode on
+            'if [ -e "$f" ]; then '
             '[ -z "$2" ] || [ -e "$2" ] || { cp -p -- "$f" "$2.part"; mv -- "$2.part" "$2"; }; '
-            'cp -p -- "$f" "$t"; cat > "$t"; else cat > "$t"; '
-            # a directory in /etc belongs to root, so take the owner of the server's working directory
+            'cp -p -- "$f" "$t"; cat > "$t"; '
+            # a new file gets the owner of its directory; if that is root, as in /etc, that of the working directory
+            'else cat > "$t"; '
             '[ -z "$3" ] || [ "$(stat -c %u -- "$d")" != 0 ] || d=$3; '
             'chown "$(stat -c %u:%g -- "$d")" "$t" || :; fi; '
             # the input ends early if the doctor is killed or its connection is lost
             '[ "$(wc -c < "$t")" -eq "$4" ] || { rm -f -- "$t"; exit 1; }; '
             'sync -- "$t" 2>/dev/null || :; mv -f -- "$t" "$f"'
         )
-        working = str(self.place.working_directory or "")
-        await self.run(script, path, kept, working, str(len(content)), what=f"write {path}", data=content)
+        working_directory = str(self.place.working_directory or "")
+        await self.run(script, path, kept, working_directory, str(len(content)), what=f"write {path}", data=content)
 
     @staticmethod
     def unfinished(path: str) -> str:
@@ -244,11 +273,18 @@ class NodeShell(Struct, frozen=True):
 
         With ``is_new``, ``path`` did not exist before the change. A repeated call changes nothing.
         """
+        # $1: path, $2: kept, $3: "new" or empty
         script = (
-            'set -e; [ -e "$2" ] || { [ "$3" = new ] && [ ! -e "$2.undone" ]; } || exit 0; '
+            "set -e; "
+            # continue only with a backup, or for a new path that is not undone yet
+            '[ -e "$2" ] || { [ "$3" = new ] && [ ! -e "$2.undone" ]; } || exit 0; '
+            # move the current content to the first free name: KEPT.undone, KEPT.undone-2, ...
             'if [ -e "$1" ]; then u="$2.undone"; n=1; '
-            'while [ -e "$u" ]; do n=$((n+1)); u="$2.undone-$n"; done; mkdir -p -- "$(dirname -- "$2")"; '
-            'mv -- "$1" "$u"; fi; [ "$3" != new ] || rmdir -- "$2" 2>/dev/null || :; [ ! -e "$2" ] || mv -- "$2" "$1"'
+            'while [ -e "$u" ]; do n=$((n+1)); u="$2.undone-$n"; done; '
+            'mkdir -p -- "$(dirname -- "$2")"; mv -- "$1" "$u"; fi; '
+            # for a new path, an empty directory does not count as a backup
+            '[ "$3" != new ] || rmdir -- "$2" 2>/dev/null || :; '
+            '[ ! -e "$2" ] || mv -- "$2" "$1"'
         )
         await self.run(script, path, kept, "new" if is_new else "", what=f"restore {path}")
 
@@ -259,12 +295,14 @@ class NodeShell(Struct, frozen=True):
             'mkdir -p -- "$(dirname -- "$2")"; mv -- "$1" "$2"; fi; '
             '[ -d "$2" ] && ls -A -- "$2" || :'
         )
-        return bool(await self.run(script, path, kept, what=f"rename {path}"))
+        listing = await self.run(script, path, kept, what=f"rename {path}")
+        return bool(listing)
 
     async def copy(self, path: str, kept: str) -> None:
         """Copy a directory recursively to ``kept``, unless that exists. Only a complete copy gets this name."""
         script = (
             'set -e; [ ! -e "$2" ] || exit 0; umask 077; mkdir -p -- "$(dirname -- "$2")"; rm -rf -- "$2.part"; '
+            # not every cp supports --reflink
             'cp -a --reflink=auto -- "$1" "$2.part" 2>/dev/null || { rm -rf -- "$2.part"; cp -pR -- "$1" "$2.part"; }; '
             # check again: after a killed run, the former directory may have been restored meanwhile
             'sync -f -- "$2.part" 2>/dev/null || :; [ -e "$2" ] || mv -- "$2.part" "$2"'
@@ -283,11 +321,16 @@ class NodeShell(Struct, frozen=True):
     async def space(self, path: str) -> tuple[int, int]:
         """Return the size of a directory and the free space of its file system, in bytes."""
         script = (
-            'set -e; d=$1; while [ ! -e "$d" ]; do d=$(dirname -- "$d"); done; u=0; '
-            '[ ! -e "$1" ] || u=$(du -sk -- "$1" | cut -f1); df -Pk -- "$d" | awk -v u="$u" \'END {print u, $4}\''
+            "set -e; "
+            # d: the path, or its nearest parent that exists
+            'd=$1; while [ ! -e "$d" ]; do d=$(dirname -- "$d"); done; '
+            # u: the size of the path, 0 if it does not exist
+            'u=0; [ ! -e "$1" ] || u=$(du -sk -- "$1" | cut -f1); '
+            'df -Pk -- "$d" | awk -v u="$u" \'END {print u, $4}\''
         )
-        used, free = (await self.run(script, path, what=f"measure {path}")).split()
-        return int(used) * 1024, int(free) * 1024
+        output = await self.run(script, path, what=f"measure {path}")
+        used_kib, free_kib = output.split()
+        return int(used_kib) * 1024, int(free_kib) * 1024
 
     async def execute(self, arguments: Sequence[str]) -> None:
         """Run a program in the node's working directory."""
@@ -299,39 +342,50 @@ class NodeShell(Struct, frozen=True):
         self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = _COPY_SECONDS
     ) -> None:
         """Run ``arguments`` on this node, and pipe the output to the command ``reading`` on the node ``other``."""
-        own_environment = await self._log_in()
-        other_environment = await other._log_in()
-        here = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
-        there = other.command(_IN_DIRECTORY, (other.working_directory, *reading))
+        sender_environment = await self._log_in()
+        receiver_environment = await other._log_in()
+        sender_command = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
+        receiver_command = other.command(_IN_DIRECTORY, (other.working_directory, *reading))
         async with contextlib.AsyncExitStack() as stack:
             reader, writer = os.pipe()
             try:
+                # the receiver reads any sudo password from the pipe, before the data
                 os.write(writer, password_lines(other.place.host))
-                sender = child_process(here, own_environment, stdin=PIPE, stdout=writer, stderr=None)
-                receiver = child_process(there, other_environment, stdin=reader, stdout=None, stderr=None)
-                started = [await stack.enter_async_context(each) for each in (sender, receiver)]
+                sending = child_process(sender_command, sender_environment, stdin=PIPE, stdout=writer, stderr=None)
+                receiving = child_process(
+                    receiver_command, receiver_environment, stdin=reader, stdout=None, stderr=None
+                )
+                sender = await stack.enter_async_context(sending)
+                receiver = await stack.enter_async_context(receiving)
             finally:
                 os.close(reader)
                 os.close(writer)
             try:
                 async with asyncio.timeout(seconds):
-                    await started[0].communicate(password_lines(self.place.host))
-                    statuses = [await each.wait() for each in started]
+                    await sender.communicate(password_lines(self.place.host))
+                    sender_status = await sender.wait()
+                    receiver_status = await receiver.wait()
             except TimeoutError:
                 raise self._failure(f"the copy to {other.name} did not end within {seconds:g} s", b"") from None
-        if any(statuses):
+        if sender_status or receiver_status:
             raise self._failure(f"cannot copy to {other.name}", b"")
 
-    async def run(self, script: str, *arguments: str, what: str, data: bytes = b"", seconds: float = _SECONDS) -> bytes:
-        """Run a shell script on the node's host and return its output. Raises ``NodeFailed``."""
-        status, output, errors = await self._run(script, *arguments, data=data, seconds=seconds)
+    async def run(
+        self, script: str, *arguments: str, what: str, data: bytes = b"", seconds: float = _DEFAULT_SECONDS
+    ) -> bytes:
+        """Run a shell script on the node's host with ``data`` as its input, and return its output.
+
+        Raises ``NodeFailed`` after ``seconds``, or if the script fails. ``what`` completes the message "cannot ...".
+        """
+        status, output, errors = await self._run_unchecked(script, *arguments, data=data, seconds=seconds)
         if status:
             raise self._failure(f"cannot {what}", errors or output)
         return output
 
-    async def _run(
-        self, script: str, *arguments: str, data: bytes = b"", seconds: float = _SECONDS
+    async def _run_unchecked(
+        self, script: str, *arguments: str, data: bytes = b"", seconds: float = _DEFAULT_SECONDS
     ) -> tuple[int, bytes, bytes]:
+        """Run a shell script, and return its exit status, output and error output. A timeout raises ``NodeFailed``."""
         try:
             async with self.started(script, *arguments, errors=PIPE) as process, asyncio.timeout(seconds):
                 output, errors = await process.communicate(data)
@@ -365,35 +419,53 @@ class NodeShell(Struct, frozen=True):
 
     def command(self, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
         """Return the program and its arguments that run a shell script on the node's host."""
-        here = ("sh", "-c", script, "sh", *arguments)
         host = self.place.host
-        if host is None:
-            return here
         if isinstance(host, ContainerHost):
-            outside = tuple(map(self._outside, arguments))
-            if outside != arguments:
-                return ("sh", "-c", script, "sh", *outside)
-            if (pod := self.pod) is not None:
-                return ("sh", "-c", _IN_POD, "sh", pod.namespace, pod.name, pod.container, pod.files_name, *here)
-            if host.is_pod or not self.works_while_stopped:
-                return (*host.words, *here)
-            return ("sh", "-c", _IN_DOCKER, "sh", host.host, self.volumes.image, self.volumes.user, *here)
-        return ssh_command(host, self.environment, remote_command(host, shlex.join(here)))
+            return self._container_command(host, script, arguments)
+        command = _sh_command(script, *arguments)
+        if host is None:
+            return command
+        return ssh_command(host, self.environment, remote_command(host, shlex.join(command)))
 
-    def _outside(self, path: str) -> str:
+    def _container_command(self, host: ContainerHost, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the program and its arguments that run a shell script on the files of a container or a pod."""
+        outside_arguments = tuple(self._path_outside_container(argument) for argument in arguments)
+        if outside_arguments != arguments:
+            # the container cannot replace one of the paths, so the script runs on this machine
+            return _sh_command(script, *outside_arguments)
+
+        command = _sh_command(script, *arguments)
+        pod = self.pod
+        if pod is not None:
+            return _sh_command(_IN_POD, pod.namespace, pod.name, pod.container, pod.files_name, *command)
+        if host.is_pod or not self.works_while_stopped:
+            # a plain `kubectl exec` or `docker exec`, which needs a running container
+            return (*host.words, *command)
+        return _sh_command(_IN_DOCKER, host.host, self.volumes.image, self.volumes.user, *command)
+
+    def _path_outside_container(self, path: str) -> str:
         """Map a path that the container cannot replace to its path on this machine. Other paths stay the same."""
         for inside, outside in self.volumes.outside.items():
-            # backups are next to the file, so match their names too
-            if path.startswith(inside) and path[len(inside) :][:1] in {"", ".", "/"}:
-                return outside + path[len(inside) :]
+            # backups are next to the file and add a suffix to its name, so match them too
+            if path == inside or path.startswith((f"{inside}/", f"{inside}.")):
+                return outside + path.removeprefix(inside)
         return path
 
-    def _failure(self, what: str, printed: bytes) -> NodeFailed:
-        words = harmless_line(printed.decode("utf-8", "replace"))
+    def _failure(self, summary: str, output: bytes) -> NodeFailed:
+        """Return the error for a failed command, with one line from its output, or with advice on sudo's password."""
+        detail = harmless_line(output.decode("utf-8", "replace"))
         host = self.place.host
-        if isinstance(host, SshHost) and host.sudo and requires_password(words):
-            words = sudo_obstacle(host, words)
-        return NodeFailed(printable(f"{self.name}: {what}" + (f": {words}" if words else "")))
+        if isinstance(host, SshHost) and host.sudo and requires_password(detail):
+            detail = sudo_obstacle(host, detail)
+        message = f"{self.name}: {summary}"
+        if detail:
+            message += f": {detail}"
+        return NodeFailed(printable(message))
+
+
+def _sh_command(script: str, *arguments: str) -> tuple[str, ...]:
+    """Return the command that runs a script with the arguments as $1, $2 and so on."""
+    return ("sh", "-c", script, "sh", *arguments)
 
 
 def shell_of(
@@ -401,6 +473,7 @@ def shell_of(
 ) -> NodeShell:
     """Return the shell of a node. For a container, ask Docker how its files can be changed."""
     host = place.host
-    is_docker = isinstance(host, ContainerHost) and not host.is_pod
-    volumes = docker_of(environment).volumes(host.host) if is_docker and host is not None else _NO_VOLUMES
-    return NodeShell(name, place, environment, service, volumes, None if is_docker else pod)
+    if isinstance(host, ContainerHost) and not host.is_pod:
+        volumes = docker_of(environment).volumes(host.host)
+        return NodeShell(name, place, environment, service, volumes=volumes)
+    return NodeShell(name, place, environment, service, pod=pod)

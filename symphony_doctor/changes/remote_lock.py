@@ -14,18 +14,18 @@ import secrets
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
-from symphony_doctor.changes.lock import NAME, RENEWAL, holder, locked_message
+from symphony_doctor.changes.lock import NAME, RENEWAL_SECONDS, holder, locked_message
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.errors import LockedError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.sources.remote.container_host import is_container
 
-_CONNECTING: Final = 30.0
-_ENDING: Final = 5.0
+_CONNECT_SECONDS: Final = 30.0
+_EXIT_SECONDS: Final = 5.0
 _HELD: Final = b"held"
 _UNWRITABLE: Final = b"unwritable"
 
-_HOLD: Final = """f=$1; me=$2
+_HOLD_SCRIPT: Final = """f=$1; me=$2
 take() { (set -C; printf %s "$me" > "$f") 2>/dev/null; }
 is_old() { [ -n "$(find "$1" -prune -mmin +1 2>/dev/null)" ]; }
 if ! take; then
@@ -37,8 +37,13 @@ trap '[ "$(cat -- "$f" 2>/dev/null)" != "$me" ] || rm -f -- "$f"' EXIT
 trap exit HUP INT TERM
 echo held
 while read -r _; do touch -c -- "$f"; done"""
+"""Creates the lock file $1 with the content $2, or takes over an expired one, and renews it for each line of input.
 
-_RELEASE: Final = '[ "$(cat -- "$1" 2>/dev/null)" != "$2" ] || rm -f -- "$1"'
+It prints ``held``, ``unwritable``, or the JSON that describes another holder.
+"""
+
+_RELEASE_SCRIPT: Final = '[ "$(cat -- "$1" 2>/dev/null)" != "$2" ] || rm -f -- "$1"'
+"""Removes the lock file $1 if it still has the content $2."""
 
 
 @contextlib.asynccontextmanager
@@ -46,70 +51,91 @@ async def locked_remotely(shells: Iterable[NodeShell]) -> AsyncIterator[None]:
     """Hold the lock of each node's directory. Raises ``LockedError``, which names the holder, or ``UsageError``."""
     async with contextlib.AsyncExitStack() as stack:
         # a fixed order, so that two doctors never block each other
-        for shell in sorted(shells, key=lambda each: each.place.place):
+        for shell in sorted(shells, key=lambda shell: shell.place.place):
             # a pod that does not run has no shell; the locks of the other nodes keep a second doctor out
             if shell.pod is None or not shell.pod.waiting:
-                await stack.enter_async_context(_held(shell))
+                await stack.enter_async_context(_hold_lock(shell))
         yield
 
 
 @contextlib.asynccontextmanager
-async def _held(shell: NodeShell) -> AsyncIterator[None]:
+async def _hold_lock(shell: NodeShell) -> AsyncIterator[None]:
+    """Hold the lock of one node during the block, with a script that keeps running on its host."""
     if is_container(shell.place.place):
         await _remove_orphan(shell)
     path = f"{shell.working_directory}/{NAME}"
-    me = json.dumps({**holder(), "id": secrets.token_hex(8)})
-    async with shell.started(_HOLD, path, me) as process:
+    content = json.dumps({**holder(), "id": secrets.token_hex(8)})
+    async with shell.started(_HOLD_SCRIPT, path, content) as process:
         reader = process.stdout
         writer = process.stdin
         if reader is None or writer is None:
             raise TypeError("the process has no pipes")
-        try:
-            async with asyncio.timeout(_CONNECTING):
-                answer = await reader.readline()
-        except TimeoutError:
-            answer = b""
-        if answer.strip() != _HELD:
-            if answer.startswith(b"{"):
-                raise LockedError(printable(locked_message(answer, shell.place.place)))
-            why = "the directory is not writable" if answer == _UNWRITABLE else "the host does not respond"
-            if not answer and is_container(shell.place.place):
-                why = "the container does not respond, or its image has no shell. Repairs need sh"
-            raise UsageError(f"cannot lock {shell.place.place}: {why}")
+        await _wait_until_held(reader, shell.place.place)
         renewing = asyncio.create_task(_renew(writer))
         try:
             yield
         finally:
             renewing.cancel()
-            was_lost = process.returncode is not None
-            writer.close()
+            has_script_died = process.returncode is not None
+            writer.close()  # the script removes the lock at the end of its input
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_ENDING):
+                async with asyncio.timeout(_EXIT_SECONDS):
                     await process.wait()
-            if was_lost:
-                # its container was stopped
+            if has_script_died:
+                # its container was stopped, so it could not remove the lock
                 with contextlib.suppress(NodeFailed):
-                    await shell.run(_RELEASE, path, me, what="remove the lock")
+                    await shell.run(_RELEASE_SCRIPT, path, content, what="remove the lock")
+
+
+async def _wait_until_held(reader: asyncio.StreamReader, location: str) -> None:
+    """Read the response of the lock script. Raise ``LockedError`` or ``UsageError`` unless it has the lock."""
+    try:
+        async with asyncio.timeout(_CONNECT_SECONDS):
+            response = await reader.readline()
+    except TimeoutError:
+        response = b""
+    if response.strip() == _HELD:
+        return
+    names_other_holder = response.startswith(b"{")
+    if names_other_holder:
+        raise LockedError(printable(locked_message(response, location)))
+
+    if response == _UNWRITABLE:
+        reason = "the directory is not writable"
+    elif not response and is_container(location):
+        reason = "the container does not respond, or its image has no shell. Repairs need sh"
+    else:
+        reason = "the host does not respond"
+    raise UsageError(f"cannot lock {location}: {reason}")
 
 
 async def _remove_orphan(shell: NodeShell) -> None:
-    """Remove the lock of a doctor on this machine that has ended. It stays if the doctor had stopped the container."""
+    """Remove a lock whose holder was a process of this user on this machine, if that process has ended.
+
+    Such a lock remains if a doctor is killed after it has stopped the container.
+    """
     path = f"{shell.working_directory}/{NAME}"
-    me = holder()
+    this_process = holder()
     with contextlib.suppress(NodeFailed, ValueError, KeyError, TypeError, OverflowError, PermissionError):
-        content = (await shell.read(path) or b"").decode()
-        found = json.loads(content)
-        if (found["host"], found["user"]) == (me["host"], me["user"]) and int(found["pid"]) > 0:
-            try:
-                os.kill(int(found["pid"]), 0)
-            except ProcessLookupError:
-                await shell.run(_RELEASE, path, content, what="remove the lock")
+        raw_content = await shell.read(path) or b""
+        content = raw_content.decode()
+        owner = json.loads(content)
+        if owner["host"] != this_process["host"] or owner["user"] != this_process["user"]:
+            return
+        pid = int(owner["pid"])
+        if pid <= 0:
+            return
+        try:
+            os.kill(pid, 0)  # signal 0 only tests that the process exists
+        except ProcessLookupError:
+            await shell.run(_RELEASE_SCRIPT, path, content, what="remove the lock")
 
 
 async def _renew(writer: asyncio.StreamWriter) -> None:
+    """Send a line to the lock script periodically, which makes it renew the lock."""
     # the next step reports a lost connection
     with contextlib.suppress(OSError):
         while True:
-            await asyncio.sleep(RENEWAL)
+            await asyncio.sleep(RENEWAL_SECONDS)
             writer.write(b"\n")
             await writer.drain()

@@ -1,4 +1,4 @@
-"""The journal entries of `remove-node`, with what a later call cannot read from the cluster."""
+"""The journal entries of `remove-node`, with the facts that a later call cannot read from the cluster."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ class Progress(Struct, frozen=True):
     """The state of an unfinished removal.
 
     ``records`` is the file with the ledger's records, ``addresses`` the node's route addresses. With ``is_emptied``,
-    the doctor has stopped the node after it saw no only copy there. ``restarting`` is a node that it may have stopped.
+    the doctor has stopped the node after it verified that no data exists only there. ``restarting`` is a node that the
+    doctor may have stopped for a restart.
     """
 
     records: str = ""
@@ -38,28 +39,29 @@ class RemovalJournal:
     """
 
     def __init__(self, journal: Journal, node: str, identity: str) -> None:
+        """Continue the unfinished removal of the node if the journal has one. Otherwise, prepare a new step."""
         self._journal = journal
         parameters = {"node": node, "identity": identity}
-        own = (each for each in last_of_each(journal.entries()).values() if each.action == ACTION)
-        last = next((e for e in own if e.parameters == parameters and e.phase == journals.PLANNED), None)
-        self.is_continued = last is not None
-        step = last.step if last is not None else f"remove-{secrets.token_hex(3)}"
-        self._record = journal.step(step, ACTION, f"Remove {node} from the cluster", node, **parameters)
-        self._plan = secrets.token_hex(3)
-        self._count = 0
-        try:
-            self.progress = msgspec.convert(last.before if last is not None else {}, Progress)
-        except msgspec.ValidationError:
+        unfinished = _unfinished_removal(journal, parameters)
+        self.is_continued = unfinished is not None
+        if unfinished is None:
+            step_id = f"remove-{secrets.token_hex(3)}"
             self.progress = Progress()
+        else:
+            step_id = unfinished.step
+            self.progress = _progress_in(unfinished)
+        self._record = journal.step(step_id, ACTION, f"Remove {node} from the cluster", node, **parameters)
+        self._plan_id = secrets.token_hex(3)
+        self._step_count = 0
 
-    def update(self, words: str, **changes: object) -> None:
-        """Write a new state, with a sentence for `fix log`."""
+    def update(self, message: str, **changes: object) -> None:
+        """Change fields of ``progress``, and write it to the journal with a message for `fix log`."""
         self.progress = replace(self.progress, **changes)
-        self._record.write(journals.PLANNED, words, msgspec.to_builtins(self.progress))
+        self._record.write(journals.PLANNED, message, msgspec.to_builtins(self.progress))
 
-    def finish(self, words: str) -> None:
+    def finish(self, message: str) -> None:
         """End the removal, so that a later call begins with new records."""
-        self._record.write(journals.DONE, words)
+        self._record.write(journals.DONE, message)
 
     def keep(self, records: tuple[Record, ...]) -> str:
         """Store records next to the journal, and return the path of their file."""
@@ -73,6 +75,23 @@ class RemovalJournal:
             return ()
 
     def step(self, step: Step) -> StepRecord:
-        """Return the record for a further step of this call, which an action makes."""
-        self._count += 1
-        return self._journal.step_of_action(f"{self._plan}-{self._count}", step)
+        """Give the step of an action the next number of this call, and return its record."""
+        self._step_count += 1
+        return self._journal.step_of_action(f"{self._plan_id}-{self._step_count}", step)
+
+
+def _unfinished_removal(journal: Journal, parameters: dict[str, str]) -> journals.Entry | None:
+    """Return the last entry of an unfinished removal with these parameters, or ``None``."""
+    for entry in last_of_each(journal.entries()).values():
+        is_same_removal = entry.action == ACTION and entry.parameters == parameters
+        if is_same_removal and entry.phase == journals.PLANNED:
+            return entry
+    return None
+
+
+def _progress_in(entry: journals.Entry) -> Progress:
+    """Return the progress that an entry stores; the initial state if it is invalid."""
+    try:
+        return msgspec.convert(entry.before, Progress)
+    except msgspec.ValidationError:
+        return Progress()

@@ -10,8 +10,6 @@ from msgspec import Struct, field
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.sources.nats.credentials import Credentials
 
-"""The default command that starts and stops a node."""
-
 
 class RepairOptions(Struct, frozen=True):
     """The options of repairs. ``saved`` is the file of ``fix --report``."""
@@ -28,7 +26,7 @@ class RepairOptions(Struct, frozen=True):
     saved: Path | None = None
     temporary_keys: bool = False
     findings: frozenset[str] = frozenset()
-    """the IDs of the only findings of their checks to repair"""
+    """the IDs of the selected findings; other findings of the same checks are not repaired"""
     system_key: bool = False
     """the system account may get a signing key, with one restart of a node"""
     allow_pause: bool = False
@@ -45,12 +43,12 @@ class RepairOptions(Struct, frozen=True):
         given = {"lost": ",".join(self.lost), "value_of": self.value_of}
         return {name: value for name, value in given.items() if value}
 
-    def chooses(self, found: ReportedFinding) -> bool:
-        """Tell whether the options make the decision that the repair of a finding needs."""
+    def chooses(self, reported: ReportedFinding) -> bool:
+        """Tell whether the user has chosen a repair that needs a decision: by a node's value or the finding's ID."""
         if self.value_of:
             # a misspelt name must not select the opposite direction
-            return any(self.value_of in remedy.values_of for remedy in found.finding.remedies)
-        return found.id in self.findings
+            return any(self.value_of in remedy.values_of for remedy in reported.finding.remedies)
+        return reported.id in self.findings
 
     @property
     def why_not_chosen(self) -> str:
@@ -62,10 +60,14 @@ class RepairOptions(Struct, frozen=True):
     @property
     def service_options(self) -> tuple[str, ...]:
         """Return ``services`` as options of another command."""
-        values = (f"{name}={command}" if name else command for name, command in self.services.items())
-        return tuple(word for each in values for word in ("--service", each))
+        arguments: list[str] = []
+        for name, command in self.services.items():
+            value = f"{name}={command}" if name else command
+            arguments.extend(("--service", value))
+        return tuple(arguments)
 
     def others(self, report: Report) -> frozenset[str]:
-        """Return the IDs of the findings that ``findings`` excludes."""
-        codes = {each.partition("-")[0] for each in self.findings}
-        return frozenset(each.id for each in report.findings if each.code in codes) - self.findings
+        """Return the IDs of the findings that were not selected, although another finding of their check was."""
+        selected_codes = {finding_id.partition("-")[0] for finding_id in self.findings}
+        ids_of_same_checks = frozenset(finding.id for finding in report.findings if finding.code in selected_codes)
+        return ids_of_same_checks - self.findings

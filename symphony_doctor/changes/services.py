@@ -11,6 +11,7 @@ from symphony_doctor.formats.printable import printable
 async def control(shell: NodeShell, action: str) -> None:
     """Start, stop or restart a node. Raises ``NodeFailed``."""
     commands = shell.control_commands(action)
+    # there are no commands if the node's pod is unknown, and a comment would do nothing
     if not commands or commands[0].startswith("#"):
         raise NodeFailed(printable(f"{shell.name}: cannot {action} its pod. Check the permission to list pods"))
     for command in commands:
@@ -19,7 +20,7 @@ async def control(shell: NodeShell, action: str) -> None:
 
 async def disable(shell: NodeShell) -> str:
     """Keep a service from starting again, and return the result; empty without systemd. Raises ``NodeFailed``."""
-    if shell.service.removeprefix("sudo ").split()[0] != "systemctl":
+    if shell.service_program != "systemctl":
         return ""
     await control(shell, "disable")
     # systemd cannot mask a unit whose file is in /etc/systemd/system

@@ -41,7 +41,7 @@ from symphony_doctor.sources.request import Request
 
 Diagnosis = tuple[Report, Cluster]
 
-_PAUSE: Final = 0.5
+_RETRY_PAUSE_SECONDS: Final = 0.5
 
 
 class Declined(NotDoneError):  # noqa: N818 - named by what it is
@@ -61,7 +61,8 @@ class GateRefused(NotDoneError, RepairFailed):  # noqa: N818 - named by what it 
     def __init__(self, names: Iterable[str], operation: Operation, objection: Objection) -> None:
         nodes = tuple(names)
         verb = "stopped" if operation is Operation.STOP else f"{operation}ed"
-        super().__init__(f"{join_names(nodes)} {'were' if nodes[1:] else 'was'} not {verb}: {objection.sentence}")
+        was_or_were = "were" if len(nodes) > 1 else "was"
+        super().__init__(f"{join_names(nodes)} {was_or_were} not {verb}: {objection.sentence}")
 
 
 class Observer(Protocol):
@@ -102,15 +103,16 @@ class ChangeSession:
         self.elections = timing.ELECTION
         """seconds for which the gate waits for leaders"""
         self.key_starts: dict[str, Callable[[], AbstractAsyncContextManager[None]]] = {}
-        """what surrounds the next start of a node, so that it brings the key of the system account"""
+        """by node name: a context around its next start, which adds the key of the system account"""
         self._observer = observer
         self._slow_reads = request.slow_reads
-        self._reporting: set[str] = set()
+        self._nodes_that_reported: set[str] = set()
 
     def at(self, request: Request) -> ChangeSession:
         """Return a session for other nodes or addresses, which shares the journal and the locks."""
         other = copy.copy(self)
-        other.request, other.cluster = request, Cluster(0.0, "", ())
+        other.request = request
+        other.cluster = Cluster(0.0, "", ())
         return other
 
     @property
@@ -125,15 +127,20 @@ class ChangeSession:
 
     @property
     def keys(self) -> TemporaryKeys:
-        """Return the logins to accounts, which book their temporary keys in the journal."""
-        are_lasting = self.options.lasting_keys
-        return TemporaryKeys(self.access, self.journal, self.dialogue.warn, self.request.seconds, are_lasting)
+        """Return the logins to accounts, which record their temporary keys in the journal."""
+        return TemporaryKeys(
+            repair_access=self.access,
+            journal=self.journal,
+            tell=self.dialogue.warn,
+            seconds=self.request.seconds,
+            are_lasting=self.options.lasting_keys,
+        )
 
     def remember(self, cluster: Cluster) -> Cluster:
-        """Make a state the newest one, and return it."""
+        """Store the newest state of the cluster, and return it. Later journal entries name this cluster."""
         self.cluster = cluster
         self.journal.cluster = f"{cluster.name}: {', '.join(node.name for node in cluster.nodes)}"
-        self._reporting.update(node.name for node in cluster.nodes if isinstance(node.jetstream, Seen))
+        self._nodes_that_reported.update(node.name for node in cluster.nodes if isinstance(node.jetstream, Seen))
         return cluster
 
     def with_retries(self, request: Request) -> Request:
@@ -142,14 +149,16 @@ class ChangeSession:
 
     async def observe(self) -> Cluster:
         """Read the cluster again, without checks."""
-        return self.remember(await self._observer.observe(self.with_retries(self.request)))
+        cluster = await self._observer.observe(self.with_retries(self.request))
+        return self.remember(cluster)
 
     async def diagnose(self, checks: Sequence[Check] | None = None, wait: float | None = None) -> Diagnosis:
         """Read the cluster again, and run some checks, by default all.
 
         With any ``wait``, this works like `run --wait`: findings count only if they last.
         """
-        checks = self.checks if checks is None else checks
+        if checks is None:
+            checks = self.checks
         self.report, cluster = await self._observer.diagnose(self.with_retries(self.request), checks, wait)
         return self.report, self.remember(cluster)
 
@@ -158,23 +167,36 @@ class ChangeSession:
     ) -> bool:
         """Diagnose until a goal is reached or the time is over. Return true if it is reached."""
         async for attempt in poll(seconds):
-            began = time.process_time()
-            if is_reached((await self.diagnose(checks))[0]):
+            cpu_time_before = time.process_time()
+            report, _ = await self.diagnose(checks)
+            if is_reached(report):
                 return True
-            attempt.every = pause_after(time.process_time() - began, _PAUSE)
-        # no further round would tell a passing state from a fault
-        return seconds > 0 and is_reached((await self.diagnose(checks, wait=0.0))[0])
+            cpu_seconds = time.process_time() - cpu_time_before
+            attempt.every = pause_after(cpu_seconds, _RETRY_PAUSE_SECONDS)
+        if seconds > 0:
+            # no retry follows, so this diagnosis counts only the findings that last
+            report, _ = await self.diagnose(checks, wait=0.0)
+            return is_reached(report)
+        return False
 
     async def objections(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
-        """Return the objections without consent that remain after elections, and after replicas have caught up."""
-        if operation is not Operation.START and self.key_starts.keys() == {*names}:
+        """Return the gate's objections to an operation on some nodes, except those that ``consent`` covers.
+
+        First wait for those that can pass: for elections to end, and for replicas to catch up.
+        """
+        is_restart_for_key = operation is not Operation.START and self.key_starts.keys() == set(names)
+        if is_restart_for_key:
+            # the doctor cannot see all streams until the system account has its key
             consent = replace(consent, unknown=True)
         gate = Gate(self.cluster)
         async for attempt in poll(every=timing.SAMPLE_PAUSE):
             if attempt.count > 1:
                 earlier = self.cluster
-                gate = Gate(self.remember(with_earlier(await self.observe(), earlier)))
-            if attempt.waited >= seconds_to_wait(gate, names, operation, consent, self._reporting, self.elections):
+                current = await self.observe()
+                cluster = self.remember(with_earlier(current, earlier))
+                gate = Gate(cluster)
+            waited = attempt.waited
+            if waited >= seconds_to_wait(gate, names, operation, consent, self._nodes_that_reported, self.elections):
                 break
         return gate.without_consent(names, operation, consent)
 
@@ -188,45 +210,71 @@ class ChangeSession:
         those that are up; all others are locked if they can be. A change that is not exclusive locks only the journal.
         Raises ``Declined``, ``LockedError`` or ``Outdated``.
         """
-        if question and not self.is_confirmed and not self.dialogue.agrees(question):
+        must_ask = bool(question) and not self.is_confirmed
+        if must_ask and not self.dialogue.agrees(question):
             raise Declined("Nothing was changed")
+
         planned = self.cluster
         shells = self.shells
-        reachable = [node for node in planned.nodes if is_exclusive and node.name in shells]
-        required = [shells[node.name] for node in reachable if node.is_up] if nodes is None else nodes
-        # the host of any other node may be gone
-        others = [shells[node.name] for node in reachable if node.is_up or isinstance(node.nats_config, Seen)]
-        async with self.locks.held(required, others):
+        lockable = []
+        if is_exclusive:
+            lockable = [node for node in planned.nodes if node.name in shells]
+        if nodes is None:
+            nodes = [shells[node.name] for node in lockable if node.is_up]
+        # if a node is down and its files were not read, its host may be gone
+        reachable = [shells[node.name] for node in lockable if node.is_up or isinstance(node.nats_config, Seen)]
+
+        async with self.locks.held(required=nodes, others=reachable):
             if planned.nodes:
-                await self._require_nodes_of(planned)
+                await self._require_nodes_still_up(planned)
                 if await self.remove_left_keys():
                     await self._refresh()
             self.locks.has_changed = True
             yield Change(self)
 
-    async def _require_nodes_of(self, planned: Cluster) -> None:
-        # one request to a busy server can fail
-        async for attempt in poll(every=_PAUSE):
+    async def _require_nodes_still_up(self, planned: Cluster) -> None:
+        """Read the cluster again, and raise ``Outdated`` if a node that was up for the plan is no longer up."""
+        # try twice, because one request to a busy server can fail
+        async for attempt in poll(every=_RETRY_PAUSE_SECONDS):
             await self._refresh()
-            up = [node for node in self.cluster.nodes if node.is_up]
-            # a node can get its name from evidence that the plan did not have
-            there = {node.name for node in up} | {node.client_url for node in up if node.client_url}
-            lost = [each.name for each in planned.nodes if each.is_up and not {each.name, each.client_url} & there]
+            lost = _nodes_no_longer_up(planned, self.cluster)
             if not lost:
                 return
             if attempt.count > 1:
-                raise Outdated(f"{join_names(lost)} {'are' if lost[1:] else 'is'} no longer up")
+                verb = "are" if len(lost) > 1 else "is"
+                raise Outdated(f"{join_names(lost)} {verb} no longer up")
 
     async def _refresh(self) -> None:
-        await (self.diagnose() if self.checks else self.observe())
+        """Read the cluster again, and run the session's checks if it has any."""
+        if self.checks:
+            await self.diagnose()
+        else:
+            await self.observe()
 
     async def remove_left_keys(self) -> bool:
-        """Remove the temporary signing keys of interrupted commands, except in a dry run. Return false if none."""
-        if self.options.dry_run or not (keys := self.keys).left(self.cluster):
+        """Try to remove the temporary signing keys of interrupted commands. Return false for none, or in a dry run."""
+        if self.options.dry_run:
+            return False
+        keys = self.keys
+        if not keys.left(self.cluster):
             return False
         async with self.locks.held():
             await keys.remove_left(self.cluster)
         return True
+
+
+def _nodes_no_longer_up(earlier: Cluster, current: Cluster) -> list[str]:
+    """Return the names of the nodes that were up earlier, and that match no running node by name or address."""
+    up_nodes = [node for node in current.nodes if node.is_up]
+    # a node can get its name from evidence that the earlier state did not have
+    names_and_urls = {node.name for node in up_nodes}
+    names_and_urls.update(node.client_url for node in up_nodes if node.client_url)
+    lost = []
+    for node in earlier.nodes:
+        is_still_up = node.name in names_and_urls or node.client_url in names_and_urls
+        if node.is_up and not is_still_up:
+            lost.append(node.name)
+    return lost
 
 
 class Change:
@@ -250,24 +298,28 @@ class Change:
 
         ``ready`` runs between the gate's agreement and the first stop.
         """
-        names = [each.name for each in nodes]
-        # no answer of the gate could prevent such a stop, and the wait for it would prolong the outage
+        names = [node.name for node in nodes]
+        # the consent to an outage covers every objection, and waiting for the gate would prolong the outage
         if names and not consent.is_outage:
             await self.session.observe()
-            if found := await self.session.objections(names, operation, consent):
-                raise GateRefused(names, operation, found[0])
+            if objections := await self.session.objections(names, operation, consent):
+                raise GateRefused(names, operation, objections[0])
         if ready is not None:
             await ready()
-        for each in nodes:
-            await self._control(each, operation)
+        for node in nodes:
+            await self._control(node, operation)
 
     async def start(self, node: NodeShell) -> None:
         """Start a node."""
         await self._control(node, Operation.START)
 
     async def _control(self, node: NodeShell, operation: Operation) -> None:
-        around = None if operation is Operation.STOP else self.session.key_starts.pop(node.name, None)
-        async with around() if around else nullcontext():
+        """Start, stop or restart a node. If the system account's key waits for this start, add the key with it."""
+        adding_key = None
+        if operation is not Operation.STOP:
+            adding_key = self.session.key_starts.pop(node.name, None)
+        around_start = adding_key() if adding_key else nullcontext()
+        async with around_start:
             await services.control(node, operation)
 
     async def retire(self, node: NodeShell) -> str:

@@ -69,7 +69,9 @@ def identity_of(cluster: Cluster) -> str:
 
 def abandoned_work(directory: Path) -> list[tuple[Path, Work]]:
     """Return the files of the commands that have ended before their work did, the newest first."""
-    return sorted(_read_unlocked(directory), key=lambda found: found[1].at, reverse=True)
+    work_by_path = dict(_read_unlocked(directory))
+    newest_first = sorted(work_by_path, key=lambda path: work_by_path[path].at, reverse=True)
+    return [(path, work_by_path[path]) for path in newest_first]
 
 
 def is_expired(work: Work, now: float) -> bool:
@@ -78,13 +80,15 @@ def is_expired(work: Work, now: float) -> bool:
 
 
 def _read_unlocked(directory: Path) -> Iterator[tuple[Path, Work]]:
+    """Yield the path and content of each work file that no running command has locked. Skip unreadable files."""
     try:
         paths = list(directory.glob(_PATTERN))
     except OSError:
         return
     for path in paths:
         try:
-            with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:  # noqa: PTH123
+            handle = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+            with os.fdopen(handle, "rb") as file:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                 work = msgspec.json.decode(file.read(_MAX_BYTES) or b"", type=Work)
         except (OSError, *NOT_JSON):
@@ -111,10 +115,12 @@ class WorkFile:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        """Release the lock. Remove the file, except after an interrupt, a crash or ``keep``."""
         if self._handle is None:
             return
-        # the command has shown such an error with the next step
-        if not self._is_kept and (error is None or isinstance(error, DoctorError)):
+        # after a DoctorError, the command itself shows how to continue
+        has_ended_orderly = error is None or isinstance(error, DoctorError)
+        if has_ended_orderly and not self._is_kept:
             with contextlib.suppress(OSError):
                 self._path.unlink()
         os.close(self._handle)
@@ -126,7 +132,8 @@ class WorkFile:
         try:
             handle = _write_locked(self._path, work)
         except OSError as error:
-            self._warn(f"cannot write {self._path}: {(error.strerror or 'unknown error').lower()}")
+            reason = error.strerror or "unknown error"
+            self._warn(f"cannot write {self._path}: {reason.lower()}")
             return
         if self._handle is not None:
             os.close(self._handle)
@@ -139,12 +146,13 @@ class WorkFile:
     def take_over(self, remainder: Callable[[Work], Work | None]) -> None:
         """Replace the abandoned work of earlier commands with its ``remainder``, and drop all that has expired."""
         for path, work in abandoned_work(self._journal.directory):
-            left = None if is_expired(work, time.time()) else remainder(work)
+            remaining_work = None if is_expired(work, time.time()) else remainder(work)
             with contextlib.suppress(OSError):
-                if left is None:
+                if remaining_work is None:
                     path.unlink()
-                elif left != work:
-                    os.close(_write_locked(path, left))
+                elif remaining_work != work:
+                    handle = _write_locked(path, remaining_work)
+                    os.close(handle)  # without its lock, the work still counts as abandoned
 
 
 def _write_locked(path: Path, work: Work) -> int:
