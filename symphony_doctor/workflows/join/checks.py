@@ -1,4 +1,4 @@
-"""Asks the checks of files and the gate about a planned join."""
+"""Validation of a planned join: the checks of configuration files, and the safety of its stops."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import repair_advice
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import join_names
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import FileSystem, Kind
@@ -27,38 +28,48 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.check_selection import choose, load_checks
 from symphony_doctor.workflows.gather import cluster_of, gather
 
-_FAMILIES: Final = ("CF", "ID", "RT")
+_FILE_CHECK_FAMILIES: Final = ("CF", "ID", "RT")
 
 
 class _PlannedFiles(DelegatingFiles):
-    """The files of a node with those that are planned in their places."""
+    """A view of a node's files in which the planned contents replace the real ones."""
 
     def __init__(self, files: FileSystem, planned: Mapping[str, bytes]) -> None:
         super().__init__(files)
         self._planned = planned
-        self._directories = {str(parent) for path in planned for parent in PurePosixPath(path).parents}
-        """the node's own directory may not exist yet"""
+        # the parents of planned files count as existing, because the node's directory may not exist yet
+        self._directories: set[str] = set()
+        for path in planned:
+            self._directories.update(str(parent) for parent in PurePosixPath(path).parents)
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
-        content = self._planned.get(str(path))
-        return Seen(content, str(path)) if content is not None else super().read_file(path, limit)
+        planned_content = self._planned.get(str(path))
+        if planned_content is None:
+            return super().read_file(path, limit)
+        return Seen(planned_content, str(path))
 
     def exists(self, path: Path | str) -> bool:
-        return str(path) in self._planned or str(path) in self._directories or super().exists(path)
+        if str(path) in self._planned or str(path) in self._directories:
+            return True
+        return super().exists(path)
 
     def kind(self, path: Path | str) -> Kind | None:
         if str(path) in self._planned:
             return "file"
-        return "directory" if str(path) in self._directories else super().kind(path)
+        if str(path) in self._directories:
+            return "directory"
+        return super().kind(path)
 
 
 class _PlannedHosts(NodeHosts):
+    """The hosts of the nodes, whose files appear as they will be after the join."""
+
     def __init__(self, nodes: Iterable[PlannedNode], environment: Mapping[str, str]) -> None:
         super().__init__(environment)
-        self._planned = {each.shell.place.place: dict(each.changes()) for each in nodes}
+        self._planned_files = {node.shell.place.place: dict(node.changes()) for node in nodes}
 
     def files(self, node: NodeDirectory) -> FileSystem:
-        return _PlannedFiles(super().files(node), self._planned.get(node.place, {}))
+        return _PlannedFiles(super().files(node), self._planned_files.get(node.place, {}))
 
 
 async def check_plan(plan: JoinPlan, session: ChangeSession, *, stops: bool) -> None:
@@ -70,56 +81,73 @@ async def check_plan(plan: JoinPlan, session: ChangeSession, *, stops: bool) -> 
                 f"--ssh found {node.shell.place.place}, which is not known to be in the cluster. Specify all nodes, "
                 "without --ssh"
             )
-    checks = choose(load_checks(()), _FAMILIES, ())
-    planned = await _read(plan.nodes, session, is_planned=True)
-    before = diagnose(checks, await _read(plan.nodes, session, is_planned=False))
-    after = diagnose(checks, planned)
-    present = {(each.code, each.finding.title) for each in before.findings}
-    found = [
-        f"{each.code} {each.finding.title}"
-        for each in after.findings
-        if each.severity >= Severity.ERROR and (each.code, each.finding.title) not in present
-    ]
-    if found:
-        raise InputError(f"the planned configuration has errors: {'; '.join(found)}. Nothing was changed")
+    checks = choose(load_checks(()), _FILE_CHECK_FAMILIES, ())
+    planned = await _cluster_from_files(plan.nodes, session, is_planned=True)
+    current = await _cluster_from_files(plan.nodes, session, is_planned=False)
+    new_errors = _new_errors(before=diagnose(checks, current), after=diagnose(checks, planned))
+    if new_errors:
+        raise InputError(f"the planned configuration has errors: {'; '.join(new_errors)}. Nothing was changed")
     if stops:
         await check_stops(plan.nodes, session, grows=plan.grows, planned=planned)
+
+
+def _new_errors(before: Report, after: Report) -> list[str]:
+    """Return the code and title of each error that only the second report has."""
+    old_findings = {(reported.code, reported.finding.title) for reported in before.findings}
+    new_errors = []
+    for reported in after.findings:
+        is_new = (reported.code, reported.finding.title) not in old_findings
+        if is_new and reported.severity >= Severity.ERROR:
+            new_errors.append(f"{reported.code} {reported.finding.title}")
+    return new_errors
 
 
 async def check_stops(
     nodes: Sequence[PlannedNode], session: ChangeSession, *, grows: bool, planned: Cluster | None = None
 ) -> None:
     """Raise ``InputError`` if a node could not come back, or if another cluster needs it for its quorum."""
-    planned = planned or await _read(nodes, session, is_planned=True)
+    if planned is None:
+        planned = await _cluster_from_files(nodes, session, is_planned=True)
     # the members of a cluster that grows keep running
-    if found := cannot_return(planned, [each.name for each in nodes if not (grows and each.is_member)]):
-        reasons = "; ".join(each.text for each in found)
+    stopping = [node.name for node in nodes if not (grows and node.is_member)]
+    if obstacles := cannot_return(planned, stopping):
+        reasons = "; ".join(obstacle.text for obstacle in obstacles)
         raise InputError(f"{reasons}. Nothing was changed. {repair_advice()}")
-    joining = [each.before.config for each in nodes if each.before.config is not None]
+    await _check_other_clusters(nodes, session)
+
+
+async def _check_other_clusters(nodes: Sequence[PlannedNode], session: ChangeSession) -> None:
+    """Raise ``InputError`` if a new node is in another cluster that loses its quorum without the joining nodes."""
+    joining_configs = [node.before.config for node in nodes if node.before.config is not None]
     for node in nodes:
         config = node.before.config
-        if not node.is_member and config is not None and config.cluster is not None and config.cluster.routes:
-            request = Request(
-                directories=(node.shell.place,),
-                environment=node.shell.environment,
-                tls=session.request.tls,
-                read_logs=False,
-                uses_seeds=False,
+        if node.is_member or config is None:
+            continue
+        if config.cluster is None or not config.cluster.routes:
+            continue
+        request = Request(
+            directories=(node.shell.place,),
+            environment=node.shell.environment,
+            tls=session.request.tls,
+            read_logs=False,
+            uses_seeds=False,
+        )
+        other_cluster = await session.at(request).observe()
+        if peers := stranded(other_cluster, config, joining_configs):
+            raise InputError(
+                f"{node.name} is in another cluster with {join_names(peers)}, which would lose its quorum. "
+                "Nothing was changed. Remove the node from that cluster first, or stop that cluster"
             )
-            if others := stranded(await session.at(request).observe(), config, joining):
-                raise InputError(
-                    f"{node.name} is in another cluster with {join_names(others)}, which would lose its quorum. "
-                    "Nothing was changed. Remove the node from that cluster first, or stop that cluster"
-                )
 
 
-async def _read(nodes: Sequence[PlannedNode], session: ChangeSession, *, is_planned: bool) -> Cluster:
+async def _cluster_from_files(nodes: Sequence[PlannedNode], session: ChangeSession, *, is_planned: bool) -> Cluster:
     """Return the cluster that the files of the nodes describe, now or as planned."""
-    places = tuple(replace(each.shell.place, name=each.name) for each in nodes)
+    places = tuple(replace(node.shell.place, name=node.name) for node in nodes)
     environment = nodes[0].shell.environment
     request = Request(directories=places, network=False, environment=environment, read_logs=False)
     hosts = _PlannedHosts(nodes, environment) if is_planned else NodeHosts(environment)
     try:
-        return cluster_of(await gather(session.with_retries(request), session.dialogue.secrets, hosts))
+        evidence = await gather(session.with_retries(request), session.dialogue.secrets, hosts)
+        return cluster_of(evidence)
     finally:
         await hosts.close()

@@ -13,7 +13,6 @@ from symphony_doctor.errors import DoctorError
 from symphony_doctor.join.context import JoinContext
 from symphony_doctor.join.record import LostStream
 from symphony_doctor.join.text import wrapped
-from symphony_doctor.model.backups import StreamBackup
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.words import first_few
@@ -25,43 +24,54 @@ from symphony_doctor.workflows.backup import restore as backup_restore
 from symphony_doctor.workflows.backup import save as backup_save
 from symphony_doctor.workflows.backup.keys import KeyCommand
 
-_READING = 60.0
-_ASSIGNED = 30.0
+_READ_SECONDS = 60.0
+_ASSIGNMENT_SECONDS = 30.0
 """Seconds in which the meta group gives a lost stream to another node."""
 
 
 async def with_backups(
     streams: Sequence[LostStream], directories: Sequence[Path], session: ChangeSession
 ) -> tuple[LostStream, ...]:
-    """Return the streams, each with its newest backup in the ``directories``. Ask for one if some have none."""
-    found = await _search(streams, directories)
+    """Return the streams, each with its newest backup in the ``directories``. Ask for more while a stream has none."""
+    matched_streams = await _attach_newest_backups(streams, directories)
     while session.dialogue.can_ask and not session.options.dry_run:
-        names = [stream.name for stream in found if not stream.backup]
-        if not names:
+        missing = [stream.name for stream in matched_streams if not stream.backup]
+        if not missing:
             break
-        answer = session.dialogue.ask(f"No backup has {first_few(names, 3)}. Type its directory, or nothing if none:  ")
+        answer = session.dialogue.ask(
+            f"No backup has {first_few(missing, 3)}. Type its directory, or nothing if none:  "
+        )
         if not answer:
             break
         directories = (*directories, Path(answer))
-        found = await _search(streams, directories)
-    return found
+        matched_streams = await _attach_newest_backups(streams, directories)
+    return matched_streams
 
 
 def saved_directories(session: ChangeSession) -> list[Path]:
-    """Return the directories to which `backup save` has written, by the journal."""
+    """Return the directories to which `backup save` has written according to the journal, each once."""
     entries = (entry for entry in session.journal.entries() if entry.action == backup_save.ACTION)
     return list(dict.fromkeys(Path(entry.where) for entry in entries))
 
 
-async def _search(streams: Sequence[LostStream], directories: Iterable[Path]) -> tuple[LostStream, ...]:
-    read = [await backup_directory.collect(directory.absolute(), Deadline.after(_READING)) for directory in directories]
-    contents = [found.backups.value for found in read if isinstance(found.backups, Seen)]
-    found = []
+async def _attach_newest_backups(streams: Sequence[LostStream], directories: Iterable[Path]) -> tuple[LostStream, ...]:
+    """Return the streams, each with the folder of its newest backup if any of the directories has one."""
+    catalogues = []
+    for directory in directories:
+        collected = await backup_directory.collect(directory.absolute(), Deadline.after(_READ_SECONDS))
+        if isinstance(collected.backups, Seen):
+            catalogues.append(collected.backups.value)
+
+    matched_streams = []
     for stream in streams:
-        copies: list[StreamBackup] = list(filter(None, (backups.stream(*stream.key) for backups in contents)))
-        newest = max(copies, key=lambda copy: copy.started_at, default=None)
-        found.append(replace(stream, backup=newest.folder) if newest else stream)
-    return tuple(found)
+        lookups = [catalogue.stream(stream.account, stream.name) for catalogue in catalogues]
+        backups = [backup for backup in lookups if backup is not None]
+        if backups:
+            newest = max(backups, key=lambda backup: backup.started_at)
+            matched_streams.append(replace(stream, backup=newest.folder))
+        else:
+            matched_streams.append(stream)
+    return tuple(matched_streams)
 
 
 def restore_lines(streams: Iterable[LostStream]) -> Iterator[str]:
@@ -89,9 +99,9 @@ async def restore_streams(context: JoinContext) -> None:
 
 
 async def _is_empty(context: JoinContext, lost: LostStream) -> bool:
-    """Wait until a node serves a lost stream again, and tell whether it has no messages."""
+    """Wait until a node serves a lost stream again, and tell whether it has no messages. True after a timeout."""
     async with context.system() as system:
-        async for _ in poll(_ASSIGNED, 0.5):
+        async for _ in poll(_ASSIGNMENT_SECONDS, 0.5):
             for stream in await context.streams(system):
                 if stream.key == lost.key and stream.leader:
                     return not stream.messages
@@ -99,20 +109,29 @@ async def _is_empty(context: JoinContext, lost: LostStream) -> bool:
 
 
 async def _restore(stream: LostStream, outer: ChangeSession, *, is_empty: bool) -> bool:
-    """Restore a stream if it is empty. A bucket that clients have written to since gets only its missing keys."""
+    """Restore a lost stream from its backup, and return true on success. Newer messages are never replaced.
+
+    A bucket gets only its missing keys if clients have written to it since, or if its full restore fails.
+    """
     backup = read_backup(Path(stream.backup))
     selection = Selection((stream.account,), (stream.name,))
     session = outer.at(outer.request)
     # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
-    session.options = replace(outer.options, yes=True, confirmed=frozenset(), typed=_arguments(stream))
+    session.options = replace(outer.options, yes=True, confirmed=frozenset(), typed=_restore_arguments(stream))
     session.dialogue = replace(outer.dialogue, yes=True)
     is_bucket = any(saved.key == stream.key and saved.is_bucket for saved in backup.manifest.streams)
-    if (is_empty or not is_bucket) and await backup_restore.restore(backup, selection, session) == 0:
-        return True
-    return is_bucket and await KeyCommand(session, backup, (), only_missing=True).run(selection) == 0
+    if is_empty or not is_bucket:
+        status = await backup_restore.restore(backup, selection, session)
+        if status == 0:
+            return True
+    if not is_bucket:
+        return False
+    status = await KeyCommand(session, backup, (), only_missing=True).run(selection)
+    return status == 0
 
 
-def _arguments(stream: LostStream) -> tuple[str, ...]:
+def _restore_arguments(stream: LostStream) -> tuple[str, ...]:
+    """Return the doctor's arguments that restore a stream, with the placeholder DIR if it has no known backup."""
     selection = ("--account", stream.account, f"--stream={stream.name}")
     return ("backup", "restore", stream.backup or "DIR", *selection, "--temporary-keys")
 
@@ -123,6 +142,6 @@ def result_lines(streams: Iterable[LostStream]) -> Iterator[str]:
         if stream.is_restored:
             yield from wrapped(f"{stream.name} is restored from {stream.backup}. Restart the clients that watch it.")
         else:
-            way = "To restore it" if stream.backup else "If you have a backup, put its directory for DIR"
-            yield from wrapped(f"WARNING: {stream.name} has lost its messages. {way}:")
-            yield f"  {shell_line('symphony-doctor', *_arguments(stream))}"
+            advice = "To restore it" if stream.backup else "If you have a backup, put its directory for DIR"
+            yield from wrapped(f"WARNING: {stream.name} has lost its messages. {advice}:")
+            yield f"  {shell_line('symphony-doctor', *_restore_arguments(stream))}"

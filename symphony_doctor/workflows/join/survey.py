@@ -1,4 +1,4 @@
-"""What a join learns from the nodes before it plans: their working directories, and a user of the system account."""
+"""The facts that a join needs before it plans: the nodes' working directories, and a user of the system account."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_sys
 from symphony_doctor.derivation.node_files import read_nodes
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.action import Refusal, RepairRefused
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.safety.node_store import stream_directories
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
@@ -43,78 +44,119 @@ async def survey(shells: Sequence[NodeShell], session: ChangeSession) -> Survey:
 
     A shell without a service gets that of its node's unit.
     """
+    # the plan connects to the primary before any diagnosis, so any tunnels must be opened here
+    are_all_remote = all(shell.place.host is not None for shell in shells)
+    only_files = replace(session.request, network=False, opens_tunnels=are_all_remote, read_logs=False)
     sessions = []
     nodes = []
-    # the plan connects to the primary before any diagnosis
-    is_outside = all(shell.place.host is not None for shell in shells)
-    only_files = replace(session.request, network=False, opens_tunnels=is_outside, read_logs=False)
     for shell in shells:
-        alone = session.at(replace(only_files, directories=(shell.place,)))
-        sessions.append(alone)
-        nodes.append(next((each for each in (await alone.observe()).nodes if each.directory is not None), None))
-    read = [node for node in nodes if node is not None]
+        node_session = session.at(replace(only_files, directories=(shell.place,)))
+        sessions.append(node_session)
+        cluster = await node_session.observe()
+        nodes.append(_first_node_with_directory(cluster))
+    completed_shells = _complete_shells(shells, nodes)
+
+    primary_session = sessions[0]
+    primary_node = nodes[0]
+    user: Credentials | str
+    try:
+        seeds_only = replace(primary_session.access, given={})
+        user = await system_user(seeds_only, primary_session.cluster)
+    except RepairRefused as error:
+        user = str(error)
+    return Survey(
+        shells=completed_shells,
+        account=system_account(primary_session.cluster),
+        user=user,
+        tls=primary_session.access.tls,
+        is_up=primary_node is not None and primary_node.has_process,
+    )
+
+
+def _first_node_with_directory(cluster: Cluster) -> Node | None:
+    for node in cluster.nodes:
+        if node.directory is not None:
+            return node
+    return None
+
+
+def _complete_shells(shells: Sequence[NodeShell], nodes: Sequence[Node | None]) -> tuple[NodeShell, ...]:
+    """Give each shell the working directory of its node, and a service command if it has none.
+
+    ``nodes`` has the node of each shell, or ``None`` if it could not be read.
+    """
+    readable_nodes = [node for node in nodes if node is not None]
     completed = []
     for shell, node in zip(shells, nodes, strict=True):
         place = shell.place if node is None else with_working_directory(shell.place, node)
-        completed.append(replace(shell, place=place, service=shell.service or likely_service(node, read)))
-    primary = sessions[0]
-    is_up = nodes[0] is not None and nodes[0].has_process
-    user: Credentials | str
-    try:
-        user = await system_user(replace(primary.access, given={}), primary.cluster)
-    except RepairRefused as error:
-        user = str(error)
-    return Survey(tuple(completed), system_account(primary.cluster), user, primary.access.tls, is_up)
+        service = shell.service or likely_service(node, readable_nodes)
+        completed.append(replace(shell, place=place, service=service))
+    return tuple(completed)
 
 
 def has_unfinished_key(session: ChangeSession) -> bool:
     """Tell whether the last attempt to add a key to the system account was interrupted, or failed."""
-    phases = [each.phase for each in session.journal.entries() if each.action == system_key.ACTION]
+    phases = [entry.phase for entry in session.journal.entries() if entry.action == system_key.ACTION]
     return bool(phases) and phases[-1] in {journals.BEGAN, journals.FAILED}
 
 
 async def system_user_of(primary: NodeShell, session: ChangeSession) -> Credentials:
     """Return a user of the primary's system account, which gets its key first if needed. Raises ``RepairRefused``."""
-    alone = _alone(primary, session)
-    propose_keys(alone)
-    cluster = await alone.observe()
-    then = "Then join the nodes. Unless they extend a cluster, Symphony is unavailable while its storage is copied."
-    accounts = [key.account for node in cluster.nodes for key in stream_directories(node)]
-    await get_system_account(alone, then, accounts, is_alone=True)
-    session.is_confirmed = alone.is_confirmed
-    return await system_user(alone.access, alone.cluster)
+    primary_session = _session_for_primary(primary, session)
+    propose_keys(primary_session)
+    cluster = await primary_session.observe()
+    next_step = (
+        "Then join the nodes. Unless they extend a cluster, Symphony is unavailable while its storage is copied."
+    )
+    accounts: list[str] = []
+    for node in cluster.nodes:
+        accounts.extend(stream.account for stream in stream_directories(node))
+    await get_system_account(primary_session, next_step, accounts, is_alone=True)
+    session.is_confirmed = primary_session.is_confirmed
+    return await system_user(primary_session.access, primary_session.cluster)
 
 
 async def require_key_plan(primary: NodeShell, session: ChangeSession) -> None:
     """Raise ``UsageError`` if ``system_user_of`` would refuse to add the key."""
-    alone = _alone(primary, session)
-    plan = plan_key(await alone.observe(), alone.access, alone.shells)
+    primary_session = _session_for_primary(primary, session)
+    cluster = await primary_session.observe()
+    plan = plan_key(cluster, primary_session.access, primary_session.shells)
     if isinstance(plan, Refusal):
         raise UsageError(f"cannot read and compare all streams: {plan.reason}")
 
 
 async def start_with_key(primary: NodeShell, session: ChangeSession) -> None:
     """Start a primary whose peers are down. Its system account gets the key with that start, if needed."""
-    alone = _alone(primary, session)
-    lacks = lacks_system_account(await alone.observe(), alone.access)
+    primary_session = _session_for_primary(primary, session)
+    cluster = await primary_session.observe()
+    needs_key = lacks_system_account(cluster, primary_session.access)
     plan = KeyPlan(primary.name, is_extra=False, lines=(), spreads=False)
-    async with alone.change("") as change, adding_key(change, plan) if lacks else nullcontext():
-        await change.start(primary)
+    async with primary_session.change(question="") as change:
+        around_start = adding_key(change, plan) if needs_key else nullcontext()
+        async with around_start:
+            await change.start(primary)
 
 
-def _alone(primary: NodeShell, session: ChangeSession) -> ChangeSession:
-    alone = session.at(replace(session.request, directories=(primary.place,), servers=()))
-    alone.options = replace(session.options, services={"": primary.filled(primary.service)})
-    alone.checks = ()
-    return alone
+def _session_for_primary(primary: NodeShell, session: ChangeSession) -> ChangeSession:
+    """Return a session that reads only the primary's directory, uses its service command, and runs no checks."""
+    primary_session = session.at(replace(session.request, directories=(primary.place,), servers=()))
+    primary_session.options = replace(session.options, services={"": primary.filled(primary.service)})
+    primary_session.checks = ()
+    return primary_session
 
 
 async def unnamed_peers(
     peers: Sequence[NodeShell], named: Sequence[NodeShell], replaced: Sequence[str]
 ) -> list[NodeShell]:
-    """Return the ``peers`` that stay in the cluster, and that are not ``named`` under any name of their hosts."""
-    places = {(each.machine, each.shell.directory) for each in await read_nodes(named, {})}
-    files = await read_nodes(peers, {})
-    return [
-        it.shell for it in files if (it.machine, it.shell.directory) not in places and it.server_name not in replaced
-    ]
+    """Return the ``peers`` that are neither ``replaced`` nor among the nodes that the user has ``named``.
+
+    Nodes are compared by machine and directory, because a host can have several names.
+    """
+    named_nodes = await read_nodes(named, {})
+    named_places = {(node.machine, node.shell.directory) for node in named_nodes}
+    unnamed = []
+    for peer in await read_nodes(peers, {}):
+        is_named = (peer.machine, peer.shell.directory) in named_places
+        if not is_named and peer.server_name not in replaced:
+            unnamed.append(peer.shell)
+    return unnamed
