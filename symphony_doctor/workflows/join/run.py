@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
 from pathlib import Path
@@ -18,33 +18,20 @@ from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.session import Change, ChangeSession, Declined, Outdated
 from symphony_doctor.changes.system_access import lacks_system_account
-from symphony_doctor.derivation.node_files import NATS, plan_nodes, read_nodes
+from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
 from symphony_doctor.errors import DoctorError, InputError, UsageError
-from symphony_doctor.join.context import JoinContext, JoinFailed, find_endpoint, request_for, require_tested
+from symphony_doctor.join.context import JoinContext, JoinFailed, find_endpoint, require_tested
 from symphony_doctor.join.fence import fenced
-from symphony_doctor.join.memory import NamedLoss, refilled
 from symphony_doctor.join.plan import JoinPlan, on_disk, plan_join
-from symphony_doctor.join.record import REVERSIBLE, VERSION, JoinRecord, Phase, RecordFile
+from symphony_doctor.join.record import VERSION, JoinRecord, Phase, RecordFile
 from symphony_doctor.join.replacement import Replacement
 from symphony_doctor.join.steps import Join
-from symphony_doctor.join.text import file_lines, loss_lines, machine_lines, plan_lines, wrapped
-from symphony_doctor.join.undo import (
-    REMOVAL,
-    leave,
-    losses_of_undo,
-    release,
-    stop_clustered_primary,
-    stop_unused_nodes,
-    withdraw,
-)
+from symphony_doctor.join.text import file_lines, plan_lines
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import confirmation, doctor_command, shell_line, with_doctor_commands
+from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Seen
-from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.words import first_few, join_names
+from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.gate import OUTAGE, Gate
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.access_step import (
@@ -53,21 +40,28 @@ from symphony_doctor.workflows.access_step import (
     offer,
     propose_keys,
 )
-from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.join.checks import check_plan, check_stops
+from symphony_doctor.workflows.join.dialogue import (
+    confirm_losses,
+    confirmation_advice,
+    print_paragraph,
+    report_result,
+)
 from symphony_doctor.workflows.join.restore import (
     restore_lines,
     restore_streams,
-    result_lines,
     saved_directories,
     with_backups,
 )
 from symphony_doctor.workflows.join.survey import start_with_key, system_user_of
-
-_HEALTH_WAIT_SECONDS = 60.0
-MAX_LOSSES_SHOWN = 20
-_REPLACEMENT_RECORD_VERSION = 3
-"""From this version of the join record on, a replacement can be irreversible in the phase ``CONFIGURED``."""
+from symphony_doctor.workflows.join.undo import (
+    confirm_and_undo,
+    has_leftover_keys,
+    is_irreversible,
+    resume_advice,
+    undo_after_failure,
+    why_irreversible,
+)
 
 
 class Mode(Enum):
@@ -374,39 +368,6 @@ async def _finish_already_joined(context: JoinContext, *, removes_keys: bool) ->
         await context.remove_keys(system, len(context.nodes))
 
 
-async def has_leftover_keys(context: JoinContext) -> bool:
-    """Tell whether the join record or the journal lists temporary signing keys that are still to be removed."""
-    if context.record.keys:
-        return True
-    return bool(await context.left_keys())
-
-
-def print_paragraph(context: JoinContext, paragraph: str) -> None:
-    """Print a text in wrapped lines."""
-    context.tell("\n".join(wrapped(paragraph)))
-
-
-def confirm_losses(losses: Sequence[NamedLoss], context: JoinContext) -> None:
-    """Ask once for each name whose loss no option confirms, and record the affected streams. Raises ``Declined``."""
-    session = context.session
-    texts_by_name = by_key((loss.name, loss.text) for loss in losses if loss.name not in session.options.confirmed)
-    declined_names = []
-    for name, texts in texts_by_name.items():
-        if not session.dialogue.agrees_to_loss(". ".join(texts), name):
-            declined_names.append(name)
-    if declined_names:
-        context.tell(confirmation_advice(declined_names))
-        raise Declined("Nothing was changed")
-    stream_keys = dict.fromkeys(loss.key for loss in losses if loss.account)
-    context.record.confirmed += tuple(stream_keys)
-
-
-def confirmation_advice(names: Iterable[str]) -> str:
-    """Return the sentence with the options that confirm the losses of some names."""
-    options = " ".join(confirmation(name) for name in names)
-    return f"To confirm the loss, use {options}"
-
-
 async def _is_blocked(context: JoinContext) -> bool:
     """Tell whether the doctor cannot log in to some accounts with streams. If so, print them with advice."""
     async with context.system() as system:
@@ -442,121 +403,6 @@ async def _carry_out(context: JoinContext) -> int:
     return await report_result(context, steps)
 
 
-async def report_result(context: JoinContext, steps: Join) -> int:
-    """Print the result of a join and the cluster's health. Return the exit status; raise ``JoinFailed`` for losses."""
-    record = context.record
-    context.tell("\n")
-    under_replicated = steps.replication.limited
-    for reason, names in under_replicated.items():
-        print_paragraph(context, f"Too few replicas for {first_few(names, 3)}: {reason}.")
-    require_no_losses(context, "join")
-    for paragraph in _summary_paragraphs(context, steps.replication.compared):
-        print_paragraph(context, paragraph)
-    if record.replaced:
-        context.tell("\n".join(machine_lines(context.nodes, record)))
-
-    # waiting does not bring the replicas that the join has omitted
-    wait_seconds = 0 if under_replicated else _HEALTH_WAIT_SECONDS
-    errors = await _report_remaining_errors(context, wait_seconds)
-    if steps.outdated:
-        print_paragraph(context, f"The new routes of {join_names(steps.outdated)} take effect with the next restart.")
-    context.tell("\n".join(result_lines(record.lost_streams)))
-
-    are_streams_restored = all(stream.is_restored for stream in record.lost_streams)
-    if errors or under_replicated or not are_streams_restored:
-        return 1
-    if not steps.outdated:
-        context.tell("Healthy.")
-    return 0
-
-
-async def _report_remaining_errors(context: JoinContext, seconds: float) -> list[ReportedFinding]:
-    """Wait up to ``seconds`` until no check finds an error. Print and return the errors that remain."""
-    all_checks = load_checks(()).checks
-    await context.session.wait_for(lambda report: not _errors(report), seconds, all_checks)
-    errors = _errors(context.session.report)
-    for error in errors:
-        context.tell(f"{error.severity.name} {error.code} {error.finding.title}")
-    if errors:
-        context.tell(f"{doctor_command('run')} explains each finding.")
-    return errors
-
-
-def _errors(report: Report) -> list[ReportedFinding]:
-    return [finding for finding in report.findings if finding.severity >= Severity.ERROR]
-
-
-def resume_advice(record: JoinRecord) -> str:
-    """Return how to continue an unfinished join, and how to undo it if that is still possible."""
-    undo = "" if is_irreversible(record) else ", or with --undo to restore the old configuration"
-    return f"The join is not complete. Run the same command again to continue{undo}"
-
-
-def is_irreversible(record: JoinRecord) -> bool:
-    """Tell whether a join can no longer be undone."""
-    is_configured_replacement = bool(record.replaced) and record.phase is Phase.CONFIGURED
-    if is_configured_replacement and record.version >= _REPLACEMENT_RECORD_VERSION:
-        # a cluster that has lost a peer depends on a new node from that node's first start
-        if not record.inherits:
-            return not record.is_unstarted
-        # a new node can start once it has its nats.config; index 0 is the primary
-        changed_paths = [backup.path for backup in record.kept if backup.node != 0]
-        return any(path.endswith(f"/{NATS}") for path in changed_paths)
-    was_cluster_before = record.grows or record.inherits
-    return was_cluster_before and record.phase not in REVERSIBLE
-
-
-async def undo_after_failure(context: JoinContext) -> str:
-    """Undo a failed join if the primary was standalone and still has all data. Return a sentence on the outcome."""
-    record = context.record
-    was_cluster_before = record.grows or record.inherits
-    if was_cluster_before:
-        return resume_advice(record)
-    try:
-        if await stop_unused_nodes(context):
-            context.tell("The join failed. Restoring the old configuration")
-            await _restore_files(context, restarts=True)
-            losses = "".join(f". {loss}" for loss in record.lost[:MAX_LOSSES_SHOWN])
-            return f"The join was undone, and {context.primary.name} runs as before{losses}"
-    except DoctorError as error:
-        context.tell(f"Cannot restore the old configuration: {error}")
-    return resume_advice(record)
-
-
-def require_no_losses(context: JoinContext, operation: str) -> None:
-    """Print the recorded losses and raise ``JoinFailed``, if there are any. ``operation`` is "join" or "undo"."""
-    record = context.record
-    if record.lost:
-        for line in record.lost[:MAX_LOSSES_SHOWN]:
-            context.tell(f"  {line}")
-        saved = f" A copy of the storage from before the join is in {record.saved}" if record.saved else ""
-        raise JoinFailed(f"{len(record.lost)} streams or consumers differ from before the {operation}.{saved}")
-
-
-def _summary_paragraphs(context: JoinContext, compared: Collection[tuple[str, str]]) -> Iterable[str]:
-    """Yield the summary of a join: the ``compared`` streams, the confirmed losses, and the copy of the storage."""
-    record = context.record
-    streams = [stream for stream in record.streams if stream.key in compared and stream.key not in record.confirmed]
-    message_count = sum(stream.messages for stream in streams)
-    consumer_count = 0
-    for stream in streams:
-        consumer_count += sum(1 for consumer in stream.consumers if consumer.is_durable)
-    node_names = ", ".join(node.name for node in context.nodes)
-    yield (
-        f"{node_names} are now one cluster of {len(context.nodes)} nodes. "
-        f"All replicas of {len(streams)} streams were compared. "
-        f"They had {message_count:,} messages and {consumer_count} consumers before."
-    )
-
-    reported_separately = {stream.key for stream in record.lost_streams}
-    confirmed_losses = [key for key in record.confirmed if key not in reported_separately]
-    if confirmed_losses:
-        names = ", ".join(f"{name} (account {account})" for account, name in confirmed_losses)
-        yield f"As confirmed, these streams lost messages or positions: {names}"
-    if record.saved:
-        yield f"A copy of the old storage stays on {context.primary.name} until you remove it: {record.saved}"
-
-
 async def _write_config_only(context: JoinContext) -> None:
     """Write the new files without any stop or start. Warn if a start would delete the primary's streams."""
     context.save()
@@ -590,150 +436,3 @@ async def _undo(request: JoinRequest, record: JoinRecord | None, file: RecordFil
 def _has_anything_to_undo(record: JoinRecord) -> bool:
     has_backups = bool(record.kept)
     return has_backups or _is_interrupted(record)
-
-
-async def confirm_and_undo(context: JoinContext) -> None:
-    """Plan, confirm and run an undo. All files are restored, and the primary keeps the data written since the join."""
-    record = context.record
-    is_config_only = record.phase is Phase.CONFIGURED_ONLY
-    losses = []
-    if not is_config_only:
-        losses = await _plan_undo(context)
-    context.tell("\n".join(loss_lines(losses)))
-    if record.phase in REVERSIBLE:
-        question = f"Restore the old configuration of {len(context.nodes)} nodes?"
-    else:
-        question = (
-            f"Move all streams to {context.primary.name}, stop the other nodes, and restore the old configuration?"
-        )
-        record.confirmed = ()  # the confirmations of the join do not cover the losses of this move
-    confirm_losses(losses, context)
-
-    async def verify_plan() -> None:
-        """Plan again, and raise ``Outdated`` for a loss that was not confirmed."""
-        if is_config_only:
-            return
-        for loss in await _plan_undo(context):
-            if loss.key not in record.confirmed:
-                raise Outdated(loss.text)
-
-    async with context.change(question, verify_plan):
-        await _apply_undo(context, is_config_only=is_config_only)
-    require_no_losses(context, "undo")
-
-
-async def _apply_undo(context: JoinContext, *, is_config_only: bool) -> None:
-    """Take the new nodes out of service, unless the join only wrote files. Then restore all files."""
-    record = context.record
-    if record.phase is Phase.COMPLETE:
-        record.lost.clear()  # the join has reported its losses
-    if record.is_unstarted:
-        new_nodes = [node for node in context.others if not node.is_member]
-        await context.stop([] if is_config_only else new_nodes)
-    elif not is_config_only:
-        await _remove_new_nodes(context)
-    restarts_primary = not is_config_only and not record.grows
-    await _restore_files(context, restarts=restarts_primary)
-
-
-async def _remove_new_nodes(context: JoinContext) -> None:
-    """Stop the nodes that the join has added. In a new cluster, first move their data to the primary if needed."""
-    if context.record.grows:
-        await release(context)
-        return
-    are_stopped = await stop_unused_nodes(context)
-    if not are_stopped:
-        await Join(context).connect()
-        await withdraw(context)
-
-
-async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
-    """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``."""
-    session = context.session
-    record = context.record
-    if record.is_unstarted:
-        await _require_unstarted(context)
-        return []
-    moves_streams = record.phase not in REVERSIBLE
-    if session.request.credentials is None and await _needs_system_account(context):
-        raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
-    if moves_streams or record.grows:
-        nodes_with_data = [node for node in context.nodes if moves_streams or node.is_member]
-        session.request = request_for(session.request, nodes_with_data)
-        cluster = await session.observe()
-        record.refilled = refilled(cluster)
-    if moves_streams:
-        # any other undo only restores the server's own files, and must work after an untested version was refused
-        await require_tested(context.nodes, session.request)
-    was_cluster_before = record.grows or record.inherits
-    if was_cluster_before or record.phase is Phase.WITHDRAWN:
-        return []
-    return await losses_of_undo(context)
-
-
-async def _needs_system_account(context: JoinContext) -> bool:
-    """Tell whether an undo must log in: to change a cluster, to restore streams in memory, or to remove keys."""
-    record = context.record
-    has_cluster = record.phase not in REVERSIBLE or record.grows or record.phase is Phase.PREPARED
-    if has_cluster or record.is_held:
-        return True
-    return await has_leftover_keys(context)
-
-
-async def _require_unstarted(context: JoinContext) -> None:
-    """Raise ``UsageError`` if a new node has run with its new files, as after a reboot. It is a peer then."""
-    for index, node in enumerate(context.nodes):
-        has_new_config = not node.is_member and context.record.is_noted(index, node.shell.path(NATS))
-        if has_new_config and await node.shell.exists(f"{node.after.store}/jetstream"):
-            raise UsageError(why_irreversible(context.record, context.primary.name))
-
-
-async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
-    """Restore all files from their backups, the last change first.
-
-    With ``restarts``, the other nodes must be stopped already, and the primary runs as before afterwards.
-    """
-    primary = context.primary.shell
-    record = context.record
-    if restarts:
-        await stop_clustered_primary(context)
-        if record.phase is Phase.WITHDRAWN:
-            # the current streams have moved to the primary, and their old directories must not replace them
-            record.kept[:] = [backup for backup in record.kept if not backup.is_sealed]
-        # from here on the files of a cluster are incomplete, so only an undo may continue
-        context.complete(Phase.WITHDRAWN)
-    for backup in reversed(record.kept):
-        shell = context.nodes[backup.node].shell
-        await shell.put_back(backup.path, backup.kept, is_new=backup.is_new)
-        context.tell(f"{shell.name}: {backup.path}")
-    (restored_files,) = await read_nodes((primary,), {})
-    if restarts:
-        await context.start((context.primary,))
-        if context.session.request.credentials is not None:
-            await leave(context)
-    record.kept.clear()
-    context.complete(Phase.COMPLETE)
-
-    if not restarts:
-        context.tell("The old configuration is restored.")
-        return
-    context.tell(f"The old configuration is restored. Only {primary.name} was started.")
-    if restored_files.config is not None and restored_files.config.cluster is not None:
-        print_paragraph(
-            context,
-            f"WARNING: do not start the other nodes. The old configuration of {primary.name} has a cluster block, "
-            "and a cluster deletes streams that it does not know.",
-        )
-
-
-def why_irreversible(record: JoinRecord, primary: str) -> str:
-    """Return why a join can no longer be undone, and the next step."""
-    if record.inherits:
-        return (
-            f"cannot undo this join: without the new nodes, {primary} has no quorum, and the lost nodes cannot return. "
-            "Run join again if it is not complete"
-        )
-    if record.replaced:
-        advice = "" if record.phase is Phase.COMPLETE else ". Run the same command without --undo to complete it"
-        return f"cannot undo this join: the cluster has started to use the new nodes in place of the lost ones{advice}"
-    return f"cannot undo this join: the new nodes have data of the cluster. {with_doctor_commands(REMOVAL)}"

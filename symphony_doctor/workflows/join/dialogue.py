@@ -1,0 +1,127 @@
+"""The dialogue of a join or its undo: the confirmation of losses before it, and the report afterwards."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from symphony_doctor.changes.session import Declined
+from symphony_doctor.join.context import JoinContext, JoinFailed
+from symphony_doctor.join.memory import NamedLoss
+from symphony_doctor.join.steps import Join
+from symphony_doctor.join.text import machine_lines, wrapped
+from symphony_doctor.model.command import confirmation, doctor_command
+from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.words import first_few, join_names
+from symphony_doctor.workflows.check_selection import load_checks
+from symphony_doctor.workflows.join.restore import (
+    result_lines,
+)
+
+_HEALTH_WAIT_SECONDS = 60.0
+MAX_LOSSES_SHOWN = 20
+
+
+def confirm_losses(losses: Sequence[NamedLoss], context: JoinContext) -> None:
+    """Ask once for each name whose loss no option confirms, and record the affected streams. Raises ``Declined``."""
+    session = context.session
+    texts_by_name = by_key((loss.name, loss.text) for loss in losses if loss.name not in session.options.confirmed)
+    declined_names = []
+    for name, texts in texts_by_name.items():
+        if not session.dialogue.agrees_to_loss(". ".join(texts), name):
+            declined_names.append(name)
+    if declined_names:
+        context.tell(confirmation_advice(declined_names))
+        raise Declined("Nothing was changed")
+    stream_keys = dict.fromkeys(loss.key for loss in losses if loss.account)
+    context.record.confirmed += tuple(stream_keys)
+
+
+def confirmation_advice(names: Iterable[str]) -> str:
+    """Return the sentence with the options that confirm the losses of some names."""
+    options = " ".join(confirmation(name) for name in names)
+    return f"To confirm the loss, use {options}"
+
+
+async def report_result(context: JoinContext, steps: Join) -> int:
+    """Print the result of a join and the cluster's health. Return the exit status; raise ``JoinFailed`` for losses."""
+    record = context.record
+    context.tell("\n")
+    under_replicated = steps.replication.limited
+    for reason, names in under_replicated.items():
+        print_paragraph(context, f"Too few replicas for {first_few(names, 3)}: {reason}.")
+    require_no_losses(context, "join")
+    for paragraph in _summary_paragraphs(context, steps.replication.compared):
+        print_paragraph(context, paragraph)
+    if record.replaced:
+        context.tell("\n".join(machine_lines(context.nodes, record)))
+
+    # waiting does not bring the replicas that the join has omitted
+    wait_seconds = 0 if under_replicated else _HEALTH_WAIT_SECONDS
+    errors = await _report_remaining_errors(context, wait_seconds)
+    if steps.outdated:
+        print_paragraph(context, f"The new routes of {join_names(steps.outdated)} take effect with the next restart.")
+    context.tell("\n".join(result_lines(record.lost_streams)))
+
+    are_streams_restored = all(stream.is_restored for stream in record.lost_streams)
+    if errors or under_replicated or not are_streams_restored:
+        return 1
+    if not steps.outdated:
+        context.tell("Healthy.")
+    return 0
+
+
+async def _report_remaining_errors(context: JoinContext, seconds: float) -> list[ReportedFinding]:
+    """Wait up to ``seconds`` until no check finds an error. Print and return the errors that remain."""
+    all_checks = load_checks(()).checks
+    await context.session.wait_for(lambda report: not _errors(report), seconds, all_checks)
+    errors = _errors(context.session.report)
+    for error in errors:
+        context.tell(f"{error.severity.name} {error.code} {error.finding.title}")
+    if errors:
+        context.tell(f"{doctor_command('run')} explains each finding.")
+    return errors
+
+
+def _errors(report: Report) -> list[ReportedFinding]:
+    return [finding for finding in report.findings if finding.severity >= Severity.ERROR]
+
+
+def require_no_losses(context: JoinContext, operation: str) -> None:
+    """Print the recorded losses and raise ``JoinFailed``, if there are any. ``operation`` is "join" or "undo"."""
+    record = context.record
+    if record.lost:
+        for line in record.lost[:MAX_LOSSES_SHOWN]:
+            context.tell(f"  {line}")
+        saved = f" A copy of the storage from before the join is in {record.saved}" if record.saved else ""
+        raise JoinFailed(f"{len(record.lost)} streams or consumers differ from before the {operation}.{saved}")
+
+
+def _summary_paragraphs(context: JoinContext, compared: Collection[tuple[str, str]]) -> Iterable[str]:
+    """Yield the summary of a join: the ``compared`` streams, the confirmed losses, and the copy of the storage."""
+    record = context.record
+    streams = [stream for stream in record.streams if stream.key in compared and stream.key not in record.confirmed]
+    message_count = sum(stream.messages for stream in streams)
+    consumer_count = 0
+    for stream in streams:
+        consumer_count += sum(1 for consumer in stream.consumers if consumer.is_durable)
+    node_names = ", ".join(node.name for node in context.nodes)
+    yield (
+        f"{node_names} are now one cluster of {len(context.nodes)} nodes. "
+        f"All replicas of {len(streams)} streams were compared. "
+        f"They had {message_count:,} messages and {consumer_count} consumers before."
+    )
+
+    reported_separately = {stream.key for stream in record.lost_streams}
+    confirmed_losses = [key for key in record.confirmed if key not in reported_separately]
+    if confirmed_losses:
+        names = ", ".join(f"{name} (account {account})" for account, name in confirmed_losses)
+        yield f"As confirmed, these streams lost messages or positions: {names}"
+    if record.saved:
+        yield f"A copy of the old storage stays on {context.primary.name} until you remove it: {record.saved}"
+
+
+def print_paragraph(context: JoinContext, paragraph: str) -> None:
+    """Print a text in wrapped lines."""
+    context.tell("\n".join(wrapped(paragraph)))

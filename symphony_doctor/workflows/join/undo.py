@@ -1,0 +1,222 @@
+"""The undo of a join, on request or after a failure: whether it is possible, its plan, and the order of its steps."""
+
+from __future__ import annotations
+
+from symphony_doctor.changes.session import Outdated
+from symphony_doctor.derivation.node_files import NATS, read_nodes
+from symphony_doctor.errors import DoctorError, UsageError
+from symphony_doctor.join.context import JoinContext, request_for, require_tested
+from symphony_doctor.join.memory import NamedLoss, refilled
+from symphony_doctor.join.record import REVERSIBLE, JoinRecord, Phase
+from symphony_doctor.join.steps import Join
+from symphony_doctor.join.text import loss_lines
+from symphony_doctor.join.undo import (
+    REMOVAL,
+    leave,
+    losses_of_undo,
+    release,
+    stop_clustered_primary,
+    stop_unused_nodes,
+    withdraw,
+)
+from symphony_doctor.model.command import with_doctor_commands
+from symphony_doctor.workflows.join.dialogue import (
+    MAX_LOSSES_SHOWN,
+    confirm_losses,
+    print_paragraph,
+    require_no_losses,
+)
+
+_REPLACEMENT_RECORD_VERSION = 3
+"""From this version of the join record on, a replacement can be irreversible in the phase ``CONFIGURED``."""
+
+
+async def confirm_and_undo(context: JoinContext) -> None:
+    """Plan, confirm and run an undo. All files are restored, and the primary keeps the data written since the join."""
+    record = context.record
+    is_config_only = record.phase is Phase.CONFIGURED_ONLY
+    losses = []
+    if not is_config_only:
+        losses = await _plan_undo(context)
+    context.tell("\n".join(loss_lines(losses)))
+    if record.phase in REVERSIBLE:
+        question = f"Restore the old configuration of {len(context.nodes)} nodes?"
+    else:
+        question = (
+            f"Move all streams to {context.primary.name}, stop the other nodes, and restore the old configuration?"
+        )
+        record.confirmed = ()  # the confirmations of the join do not cover the losses of this move
+    confirm_losses(losses, context)
+
+    async def verify_plan() -> None:
+        """Plan again, and raise ``Outdated`` for a loss that was not confirmed."""
+        if is_config_only:
+            return
+        for loss in await _plan_undo(context):
+            if loss.key not in record.confirmed:
+                raise Outdated(loss.text)
+
+    async with context.change(question, verify_plan):
+        await _apply_undo(context, is_config_only=is_config_only)
+    require_no_losses(context, "undo")
+
+
+async def undo_after_failure(context: JoinContext) -> str:
+    """Undo a failed join if the primary was standalone and still has all data. Return a sentence on the outcome."""
+    record = context.record
+    was_cluster_before = record.grows or record.inherits
+    if was_cluster_before:
+        return resume_advice(record)
+    try:
+        if await stop_unused_nodes(context):
+            context.tell("The join failed. Restoring the old configuration")
+            await _restore_files(context, restarts=True)
+            losses = "".join(f". {loss}" for loss in record.lost[:MAX_LOSSES_SHOWN])
+            return f"The join was undone, and {context.primary.name} runs as before{losses}"
+    except DoctorError as error:
+        context.tell(f"Cannot restore the old configuration: {error}")
+    return resume_advice(record)
+
+
+def is_irreversible(record: JoinRecord) -> bool:
+    """Tell whether a join can no longer be undone."""
+    is_configured_replacement = bool(record.replaced) and record.phase is Phase.CONFIGURED
+    if is_configured_replacement and record.version >= _REPLACEMENT_RECORD_VERSION:
+        # a cluster that has lost a peer depends on a new node from that node's first start
+        if not record.inherits:
+            return not record.is_unstarted
+        # a new node can start once it has its nats.config; index 0 is the primary
+        changed_paths = [backup.path for backup in record.kept if backup.node != 0]
+        return any(path.endswith(f"/{NATS}") for path in changed_paths)
+    was_cluster_before = record.grows or record.inherits
+    return was_cluster_before and record.phase not in REVERSIBLE
+
+
+def why_irreversible(record: JoinRecord, primary: str) -> str:
+    """Return why a join can no longer be undone, and the next step."""
+    if record.inherits:
+        return (
+            f"cannot undo this join: without the new nodes, {primary} has no quorum, and the lost nodes cannot return. "
+            "Run join again if it is not complete"
+        )
+    if record.replaced:
+        advice = "" if record.phase is Phase.COMPLETE else ". Run the same command without --undo to complete it"
+        return f"cannot undo this join: the cluster has started to use the new nodes in place of the lost ones{advice}"
+    return f"cannot undo this join: the new nodes have data of the cluster. {with_doctor_commands(REMOVAL)}"
+
+
+def resume_advice(record: JoinRecord) -> str:
+    """Return how to continue an unfinished join, and how to undo it if that is still possible."""
+    undo = "" if is_irreversible(record) else ", or with --undo to restore the old configuration"
+    return f"The join is not complete. Run the same command again to continue{undo}"
+
+
+async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
+    """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``."""
+    session = context.session
+    record = context.record
+    if record.is_unstarted:
+        await _require_unstarted(context)
+        return []
+    moves_streams = record.phase not in REVERSIBLE
+    if session.request.credentials is None and await _needs_system_account(context):
+        raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
+    if moves_streams or record.grows:
+        nodes_with_data = [node for node in context.nodes if moves_streams or node.is_member]
+        session.request = request_for(session.request, nodes_with_data)
+        cluster = await session.observe()
+        record.refilled = refilled(cluster)
+    if moves_streams:
+        # any other undo only restores the server's own files, and must work after an untested version was refused
+        await require_tested(context.nodes, session.request)
+    was_cluster_before = record.grows or record.inherits
+    if was_cluster_before or record.phase is Phase.WITHDRAWN:
+        return []
+    return await losses_of_undo(context)
+
+
+async def _needs_system_account(context: JoinContext) -> bool:
+    """Tell whether an undo must log in: to change a cluster, to restore streams in memory, or to remove keys."""
+    record = context.record
+    has_cluster = record.phase not in REVERSIBLE or record.grows or record.phase is Phase.PREPARED
+    if has_cluster or record.is_held:
+        return True
+    return await has_leftover_keys(context)
+
+
+async def has_leftover_keys(context: JoinContext) -> bool:
+    """Tell whether the join record or the journal lists temporary signing keys that are still to be removed."""
+    if context.record.keys:
+        return True
+    return bool(await context.left_keys())
+
+
+async def _require_unstarted(context: JoinContext) -> None:
+    """Raise ``UsageError`` if a new node has run with its new files, as after a reboot. It is a peer then."""
+    for index, node in enumerate(context.nodes):
+        has_new_config = not node.is_member and context.record.is_noted(index, node.shell.path(NATS))
+        if has_new_config and await node.shell.exists(f"{node.after.store}/jetstream"):
+            raise UsageError(why_irreversible(context.record, context.primary.name))
+
+
+async def _apply_undo(context: JoinContext, *, is_config_only: bool) -> None:
+    """Take the new nodes out of service, unless the join only wrote files. Then restore all files."""
+    record = context.record
+    if record.phase is Phase.COMPLETE:
+        record.lost.clear()  # the join has reported its losses
+    if record.is_unstarted:
+        new_nodes = [node for node in context.others if not node.is_member]
+        await context.stop([] if is_config_only else new_nodes)
+    elif not is_config_only:
+        await _remove_new_nodes(context)
+    restarts_primary = not is_config_only and not record.grows
+    await _restore_files(context, restarts=restarts_primary)
+
+
+async def _remove_new_nodes(context: JoinContext) -> None:
+    """Stop the nodes that the join has added. In a new cluster, first move their data to the primary if needed."""
+    if context.record.grows:
+        await release(context)
+        return
+    are_stopped = await stop_unused_nodes(context)
+    if not are_stopped:
+        await Join(context).connect()
+        await withdraw(context)
+
+
+async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
+    """Restore all files from their backups, the last change first.
+
+    With ``restarts``, the other nodes must be stopped already, and the primary runs as before afterwards.
+    """
+    primary = context.primary.shell
+    record = context.record
+    if restarts:
+        await stop_clustered_primary(context)
+        if record.phase is Phase.WITHDRAWN:
+            # the current streams have moved to the primary, and their old directories must not replace them
+            record.kept[:] = [backup for backup in record.kept if not backup.is_sealed]
+        # from here on the files of a cluster are incomplete, so only an undo may continue
+        context.complete(Phase.WITHDRAWN)
+    for backup in reversed(record.kept):
+        shell = context.nodes[backup.node].shell
+        await shell.put_back(backup.path, backup.kept, is_new=backup.is_new)
+        context.tell(f"{shell.name}: {backup.path}")
+    (restored_files,) = await read_nodes((primary,), {})
+    if restarts:
+        await context.start((context.primary,))
+        if context.session.request.credentials is not None:
+            await leave(context)
+    record.kept.clear()
+    context.complete(Phase.COMPLETE)
+
+    if not restarts:
+        context.tell("The old configuration is restored.")
+        return
+    context.tell(f"The old configuration is restored. Only {primary.name} was started.")
+    if restored_files.config is not None and restored_files.config.cluster is not None:
+        print_paragraph(
+            context,
+            f"WARNING: do not start the other nodes. The old configuration of {primary.name} has a cluster block, "
+            "and a cluster deletes streams that it does not know.",
+        )
