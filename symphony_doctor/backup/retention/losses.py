@@ -1,4 +1,4 @@
-"""The streams that go with a removed backup, and those that lose most of their keys or messages with it."""
+"""The data that the removal of a backup loses: the only copy of a stream, or most of its keys or messages."""
 
 from __future__ import annotations
 
@@ -55,39 +55,46 @@ class _Content:
 
     @property
     def is_covered(self) -> bool:
-        """Tell whether other copies have at least half of it."""
+        """Tell whether another backup has the stream, and at most half of its keys or messages would be lost."""
         return self._has_copy and 2 * self._lost <= self._total
 
     def compare(self, other: Backup, copy: SavedStream) -> None:
-        """Subtract the content of another backup."""
+        """Lower the loss by the stream's ``copy`` in another backup: by key if both can be read, else by count."""
         self._has_copy = True
-        if _identity(copy) == _identity(self.saved):
+        if _content_signature(copy) == _content_signature(self.saved):
             self._lost = 0
             return
-        self._read()
+        self._read_once()
         other_keys = _read_keys(other, copy) if self._keys else None
         if self._keys and other_keys is not None:
             self._keys -= other_keys
             self._lost = min(self._lost, len(self._keys))
         else:
-            self.compare_count(_count(other, copy))
+            self.compare_count(_count_keys_or_messages(other, copy))
 
     def compare_count(self, count: int) -> None:
-        """Subtract a copy of which only the number of keys or messages is known."""
+        """Lower the loss by a copy of which only the number of keys or messages is known."""
         self._has_copy = True
         if count >= self.saved.messages:
             self._lost = 0
             return
-        self._read()
+        self._read_once()
         self._lost = min(self._lost, max(0, self._total - count))
 
     def as_loss(self) -> Loss:
-        """Return what no compared copy has."""
-        self._read()
+        """Return the part of the stream that none of the compared copies has."""
+        self._read_once()
         saved = self.saved
         names = {account.id: account.name for account in self._backup.manifest.accounts}
-        name = names[saved.account] or saved.account
-        return Loss(self._backup.folder, saved.key, name, self._noun(), self._total, self._lost, not self._has_copy)
+        return Loss(
+            folder=self._backup.folder,
+            key=saved.key,
+            account_name=names[saved.account] or saved.account,
+            noun=self._noun(),
+            total=self._total,
+            lost=self._lost,
+            is_only_copy=not self._has_copy,
+        )
 
     def _noun(self) -> str:
         """Return the unit of the counts. The objects of a store that was not read are counted as messages."""
@@ -95,7 +102,11 @@ class _Content:
             return "key"
         return "message" if self._keys is None else "object"
 
-    def _read(self) -> None:
+    def _read_once(self) -> None:
+        """Count the stream's keys or messages on the first call. All count as lost until a copy is compared.
+
+        If the keys were not read, a stream that empties itself through its retention or ``max_age`` counts as empty.
+        """
         if self._is_read:
             return
         self._is_read = True
@@ -105,29 +116,29 @@ class _Content:
         if self._keys is not None:
             self._total = len(self._keys)
         elif not empties_itself:
-            self._total = _count(self._backup, self.saved)
+            self._total = _count_keys_or_messages(self._backup, self.saved)
         self._lost = self._total
 
 
 def losses_of(folder: Path, kept: Collection[Path]) -> list[Loss]:
-    """Return what goes with the backup in ``folder``, if the ``kept`` backups stay."""
-    return [content.as_loss() for content in _uncovered(folder, kept)]
+    """Return the data that the removal of the backup in ``folder`` loses, if the ``kept`` backups stay."""
+    return [content.as_loss() for content in _uncovered_streams(folder, kept)]
 
 
 def expected_losses(
     folder: Path, kept: Collection[Path], newest: Path, expected_streams: ExpectedStreams
 ) -> list[Loss]:
-    """Return what will go with a backup, if the ``kept`` backups stay and the next one is saved.
+    """Predict the data that the removal of ``folder`` loses, if the ``kept`` backups stay and the next one is saved.
 
     Counts do not show deleted keys, so the ``newest`` backup stands in for the keys of the next one.
     """
     losses = {}
-    uncovered = _uncovered(folder, kept)
+    uncovered = _uncovered_streams(folder, kept)
     for content in uncovered:
         key = content.saved.key
         if key in expected_streams.messages:
             content.compare_count(expected_streams.messages[key])
-        is_unknown = key not in expected_streams.messages and key[0] in expected_streams.unlisted
+        is_unknown = key not in expected_streams.messages and content.saved.account in expected_streams.unlisted
         if not (content.is_covered or is_unknown):
             losses[key] = content.as_loss()
     if uncovered and folder != newest:
@@ -138,25 +149,32 @@ def expected_losses(
     return list(losses.values())
 
 
-def _uncovered(folder: Path, kept: Collection[Path]) -> list[_Content]:
+def _uncovered_streams(folder: Path, kept: Collection[Path]) -> list[_Content]:
+    """Return the streams in ``folder`` of which the ``kept`` backups have no copy, or less than half of the content."""
     backup = describe(folder).backup
     if backup is None:
         return []
-    left = {saved.key: _Content(backup, saved) for saved in backup.manifest.streams if saved.files}
+    uncovered = {saved.key: _Content(backup, saved) for saved in backup.manifest.streams if saved.files}
     for other in _nearest_first(folder, kept):
         for copy in other.manifest.streams:
-            content = left.get(copy.key)
-            if content is not None and copy.archive is not None and other.has(copy.archive):
-                content.compare(other, copy)
-                if content.is_covered:
-                    del left[copy.key]
-        if not left:
+            content = uncovered.get(copy.key)
+            if content is None:
+                continue
+            if copy.archive is None or not other.has(copy.archive):
+                continue
+            content.compare(other, copy)
+            if content.is_covered:
+                del uncovered[copy.key]
+        if not uncovered:
             break
-    return list(left.values())
+    return list(uncovered.values())
 
 
 def _nearest_first(folder: Path, others: Collection[Path]) -> Iterator[Backup]:
-    """Open backups one at a time. The next later one usually has all keys, so that no further one is read."""
+    """Open the usable backups after ``folder`` and then those before it, one at a time and the nearest first.
+
+    The next later one usually has all keys, so that no further one is read.
+    """
     later = sorted(other for other in others if other.name > folder.name)
     earlier = sorted((other for other in others if other.name < folder.name), reverse=True)
     for other in (*later, *earlier):
@@ -164,16 +182,18 @@ def _nearest_first(folder: Path, others: Collection[Path]) -> Iterator[Backup]:
             yield backup
 
 
-def _identity(saved: SavedStream) -> tuple[object, ...]:
-    return saved.archive and saved.archive.sha256, saved.messages, saved.last_seq
+def _content_signature(saved: SavedStream) -> tuple[object, ...]:
+    """Return a value that is equal for two copies of a stream with the same archive and counts."""
+    digest = saved.archive.sha256 if saved.archive else None
+    return digest, saved.messages, saved.last_seq
 
 
 def _is_key_value(saved: SavedStream) -> bool:
     return saved.is_bucket and not Bucket(saved.name).has_objects
 
 
-def _count(backup: Backup, saved: SavedStream) -> int:
-    """Return the keys of a key-value bucket, deleted ones included; else the messages."""
+def _count_keys_or_messages(backup: Backup, saved: SavedStream) -> int:
+    """Return the number of keys of a key-value bucket, deleted ones included; else the number of messages."""
     if _is_key_value(saved):
         with suppress(BadBackupError):
             return saved_key_count(backup, saved) or saved.messages
@@ -181,8 +201,12 @@ def _count(backup: Backup, saved: SavedStream) -> int:
 
 
 def _read_keys(backup: Backup, saved: SavedStream) -> set[bytes] | None:
-    """Return the subjects of the keys or objects that a restore would bring back; ``None`` unless they were read."""
-    if not saved.is_bucket or saved.messages > _MAX_MESSAGES or saved.bytes > _MAX_BYTES:
+    """Return the subjects of the keys or objects that a restore would bring back.
+
+    Return ``None`` if the stream is not a bucket, is too large, or cannot be read.
+    """
+    is_too_large = saved.messages > _MAX_MESSAGES or saved.bytes > _MAX_BYTES
+    if not saved.is_bucket or is_too_large:
         return None
     bucket = Bucket(saved.name)
     prefix = bucket.prefix().encode()
@@ -190,9 +214,10 @@ def _read_keys(backup: Backup, saved: SavedStream) -> set[bytes] | None:
     keys = set()
     with suppress(OSError, ValueError), backup.open(saved.files[-1]) as file:
         for message in Archive(file, saved.first_seq).messages(lambda subject: subject.startswith(prefix)):
-            if bucket.digest(message.headers, message.data) and not message.is_expired(saved.config, now):
-                keys.add(message.name)
-            else:
+            is_delete_marker = not bucket.digest(message.headers, message.data)
+            if is_delete_marker or message.is_expired(saved.config, now):
                 keys.discard(message.name)
+            else:
+                keys.add(message.name)
         return keys
     return None

@@ -1,4 +1,4 @@
-"""The backups that the keep options let go, and their removal."""
+"""The choice of the backups that the keep options do not cover, and their removal."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from symphony_doctor.backup.retention.losses import ExpectedStreams, Loss, expec
 from symphony_doctor.formats.backup_manifest import INCOMPLETE, Manifest
 from symphony_doctor.sources.backups import Backup, all_folders, describe, folders_in
 
-_REMOVED: Final = ".removed"
+_REMOVED_SUFFIX: Final = ".removed"
 
 
 class Retention(Struct, frozen=True):
@@ -32,16 +32,35 @@ class Retention(Struct, frozen=True):
         return f"all backups but: {', '.join(counts)}"
 
     def kept(self, times: Mapping[Path, datetime]) -> Iterator[Path]:
-        """Yield the folders that stay, given the newest first. Days are those of the local time."""
-        for count, form in ((self.newest, ""), (self.daily, "%F"), (self.weekly, "%G%V"), (self.monthly, "%Y%m")):
-            periods = {folder: time.astimezone().strftime(form) or folder for folder, time in times.items()}
+        """Yield the folders that each rule keeps, so some repeatedly. ``times`` has their start times, newest first."""
+        if not times:
+            return
+        folders = list(times)
+        oldest = folders[-1]
+        rules = (
+            (self.newest, folders),
+            (self.daily, _newest_of_each_period(times, "%F")),
+            (self.weekly, _newest_of_each_period(times, "%G%V")),
+            (self.monthly, _newest_of_each_period(times, "%Y%m")),
+        )
+        for count, candidates in rules:
             # a rule that has a count left also keeps the oldest backup
-            lasts = [next(folders) for _, folders in groupby(periods, periods.get)] + [*times][-1:]
-            yield from (folder for used, folder in enumerate(lasts) if used < count)
+            for position, folder in enumerate([*candidates, oldest]):
+                if position < count:
+                    yield folder
+
+
+def _newest_of_each_period(times: Mapping[Path, datetime], period_format: str) -> list[Path]:
+    """Return the newest folder of each day, week or month in local time. ``times`` has the newest folder first.
+
+    ``period_format`` is a format of ``strftime`` that gives the same text for all times in one period.
+    """
+    periods = {folder: time.astimezone().strftime(period_format) for folder, time in times.items()}
+    return [next(folders) for _, folders in groupby(periods, key=periods.get)]
 
 
 class Removal(Struct, frozen=True):
-    """The backups that go, newest first, and the data that goes with them."""
+    """The backups to remove, newest first, and the data that is lost with them."""
 
     folders: Sequence[Path] = ()
     losses: Sequence[Loss] = ()
@@ -59,71 +78,91 @@ class _Summary(Struct, frozen=True):
 
 
 def plan_removal(directory: Path, keep: Retention, new: Manifest, expected_streams: ExpectedStreams) -> Removal:
-    """Return what a ``new`` backup will displace when it is saved. Raises ``OSError``."""
+    """Return the backups to remove once the ``new`` one is saved, with the expected losses. Raises ``OSError``."""
     existing = _backups_of_cluster(directory, new)
-    staying = _staying([_summary(directory, new), *existing], keep, is_new_whole=new.is_whole)
+    staying = _folders_to_keep([_summary(directory, new), *existing], keep, is_new_whole=new.is_whole)
     folders = [backup.folder for backup in existing if backup.folder not in staying]
     kept = [backup.folder for backup in existing if backup.folder in staying]
-    losses = [
-        loss for folder in folders for loss in expected_losses(folder, kept, existing[0].folder, expected_streams)
-    ]
+    losses = []
+    for folder in folders:
+        losses += expected_losses(folder, kept, newest=existing[0].folder, expected_streams=expected_streams)
     return Removal(folders, losses)
 
 
 def settle_removal(planned: Removal, keep: Retention, new: Backup) -> Removal:
-    """Return what can go now that the ``new`` backup is saved: never more than the plan named. Raises ``OSError``."""
+    """Return those ``planned`` backups that can still be removed after the ``new`` one is saved.
+
+    A backup is spared if its removal would cause a loss that the plan did not name. Raises ``OSError``.
+    """
     if not planned.folders:
         return planned
     existing = _backups_of_cluster(new.folder.parent, new.manifest)
-    staying = _staying(existing, keep, is_new_whole=new.manifest.is_whole)
+    staying = _folders_to_keep(existing, keep, is_new_whole=new.manifest.is_whole)
     outdated = {backup.folder for backup in existing} - staying
     folders = [folder for folder in planned.folders if folder in outdated]
     kept = [backup.folder for backup in existing if backup.folder not in folders]
-    named = {(loss.folder, loss.key) for loss in planned.losses}
+    announced = {(loss.folder, loss.key) for loss in planned.losses}
     removed: list[Path] = []
     losses: list[Loss] = []
     spared: list[Loss] = []
     for folder in folders:
-        found = losses_of(folder, kept)
-        if unnamed := [loss for loss in found if (folder, loss.key) not in named]:
-            spared += unnamed
+        folder_losses = losses_of(folder, kept)
+        unannounced = [loss for loss in folder_losses if (folder, loss.key) not in announced]
+        if unannounced:
+            spared += unannounced
             kept.append(folder)
         else:
             removed.append(folder)
-            losses += found
+            losses += folder_losses
     return Removal(removed, losses, spared)
 
 
 def remove_backups(directory: Path, folders: Sequence[Path]) -> None:
     """Remove backups. Each is renamed first, so that an interruption leaves no damaged backup."""
     for folder in folders:
-        folder.rename(folder.with_name(folder.name.removesuffix(INCOMPLETE) + _REMOVED))
-    for folder in folders_in(directory, _REMOVED):
+        folder.rename(folder.with_name(folder.name.removesuffix(INCOMPLETE) + _REMOVED_SUFFIX))
+    for folder in folders_in(directory, _REMOVED_SUFFIX):
         shutil.rmtree(folder)
 
 
-def _staying(backups: Sequence[_Summary], keep: Retention, *, is_new_whole: bool) -> set[Path]:
+def _folders_to_keep(backups: Sequence[_Summary], keep: Retention, *, is_new_whole: bool) -> set[Path]:
     """Return the folders that stay, given the newest backup first.
 
-    An incomplete backup stays if a complete one in its place would. It never counts against the complete ones.
+    An incomplete backup stays if a complete one in its place would. It never counts against the complete ones, and all
+    of those stay if the new backup is incomplete. The newest backup with the identity stays, as does the newest
+    complete one with it.
     """
-    whole = [backup for backup in backups if backup.is_whole]
-    staying = set() if is_new_whole else {backup.folder for backup in whole}
-    for group in (backups, whole):
+    complete_backups = [backup for backup in backups if backup.is_whole]
+    staying = set() if is_new_whole else {backup.folder for backup in complete_backups}
+    for group in (backups, complete_backups):
         staying.update(keep.kept({backup.folder: backup.started_at for backup in group}))
-        staying.update([backup.folder for backup in group if backup.has_identity][:1])
+        with_identity = [backup.folder for backup in group if backup.has_identity]
+        if with_identity:
+            staying.add(with_identity[0])
     return staying
 
 
 def _summary(folder: Path, manifest: Manifest) -> _Summary:
-    return _Summary(folder, manifest.started_at, manifest.is_whole, manifest.identity is not None)
+    """Reduce a manifest to the facts that decide whether its backup stays."""
+    return _Summary(
+        folder=folder,
+        started_at=manifest.started_at,
+        is_whole=manifest.is_whole,
+        has_identity=manifest.identity is not None,
+    )
 
 
 def _backups_of_cluster(directory: Path, new: Manifest) -> list[_Summary]:
     """Return the usable backups of the same cluster, newest first. All others are never removed."""
-    found = []
-    for folder in all_folders(directory) if directory.exists() else ():
-        backup = None if folder.is_symlink() else describe(folder).backup
-        if backup and (backup.manifest.operators, backup.manifest.cluster) == (new.operators, new.cluster):
-            found.append(_summary(folder, backup.manifest))
-    return found
+    if not directory.exists():
+        return []
+    summaries = []
+    for folder in all_folders(directory):
+        if folder.is_symlink():
+            continue
+        backup = describe(folder).backup
+        if backup is None:
+            continue
+        if backup.manifest.operators == new.operators and backup.manifest.cluster == new.cluster:
+            summaries.append(_summary(folder, backup.manifest))
+    return summaries

@@ -10,16 +10,16 @@ from symphony_doctor.backup.retention.policy import Removal, Retention
 from symphony_doctor.backup.save.text import warning_lines
 from symphony_doctor.model.words import first_few, plural, wrap
 
-_SHOWN: Final = 5
+_MAX_WARNINGS: Final = 5
 
 
 def removal_plan_lines(keep: Retention, removal: Removal) -> Iterator[str]:
-    """Yield each backup that will go, and the data that no other backup has."""
+    """Yield the lines of a plan that name the backups to remove, and the data that no other backup has."""
     yield f"  Then remove {keep}"
     names = ", ".join(folder.name for folder in removal.folders) or "none"
     yield from wrap(f"To be removed: {names}", 79, "    ", "    ")
     if removal.losses:
-        yield from _loss_warnings(removal.losses, "{} will be lost with {}")
+        yield from _loss_warnings(removal.losses, "{data} will be lost with {backup}")
         yield "To keep such a backup, move its folder to another directory first."
 
 
@@ -29,11 +29,10 @@ def removal_result_lines(removal: Removal) -> Iterator[str]:
         yield f"Removed {plural(len(names), 'old backup')}: {first_few(names, 2)}"
     if dropped := _dropped_streams(removal):
         yield from warning_lines([f"No backup has these deleted or excluded streams now: {first_few(dropped, 5)}"])
-    yield from _loss_warnings(
-        [loss for loss in removal.losses if not loss.is_only_copy], "The removal of {1} has deleted {0}"
-    )
+    partial_losses = [loss for loss in removal.losses if not loss.is_only_copy]
+    yield from _loss_warnings(partial_losses, "The removal of {backup} has deleted {data}")
     if removal.spared:
-        yield from _loss_warnings(removal.spared, "{} would be lost with {}")
+        yield from _loss_warnings(removal.spared, "{data} would be lost with {backup}")
         yield "The plan did not name this loss, so such a backup stays until the next run."
 
 
@@ -48,28 +47,45 @@ def removal_document(removal: Removal) -> dict[str, Any]:
 
 
 def _dropped_streams(removal: Removal) -> list[str]:
-    return sorted(name for _, name in {loss.key for loss in removal.losses if loss.is_only_copy})
+    """Return the sorted names of the streams whose only saved copy is removed."""
+    keys = {loss.key for loss in removal.losses if loss.is_only_copy}
+    return sorted(name for _, name in keys)
 
 
 def _loss_document(loss: Loss) -> dict[str, Any]:
+    """Return a loss for ``--json``."""
     account, name = loss.key
-    counts = {"unit": loss.noun, "total": loss.total, "lost": loss.lost}
-    return {"backup": str(loss.folder), "account": account, "name": name, "only_copy": loss.is_only_copy, **counts}
+    return {
+        "backup": str(loss.folder),
+        "account": account,
+        "name": name,
+        "only_copy": loss.is_only_copy,
+        "unit": loss.noun,
+        "total": loss.total,
+        "lost": loss.lost,
+    }
 
 
 def _loss_warnings(losses: Sequence[Loss], sentence: str) -> Iterator[str]:
-    """Yield one warning for each stream, with the newest backup that has its data."""
+    """Yield a warning for each of the streams that lose most, with the newest backup that has its data.
+
+    ``losses`` has the newest backup first. ``sentence`` is a template with the fields ``data`` and ``backup``.
+    """
     newest = {}
     for loss in reversed(losses):
         newest[loss.key] = loss
     largest_first = sorted(newest.values(), key=lambda loss: (-loss.lost, loss.key))
-    yield from warning_lines(sentence.format(_lost_data(loss), loss.folder.name) for loss in largest_first[:_SHOWN])
-    if len(newest) > _SHOWN:
-        yield f"Warning: Likewise for {plural(len(newest) - _SHOWN, 'more stream')}. --json lists all."
+    yield from warning_lines(
+        sentence.format(data=_lost_data(loss), backup=loss.folder.name) for loss in largest_first[:_MAX_WARNINGS]
+    )
+    if len(newest) > _MAX_WARNINGS:
+        yield f"Warning: Likewise for {plural(len(newest) - _MAX_WARNINGS, 'more stream')}. --json lists all."
 
 
 def _lost_data(loss: Loss) -> str:
-    stream = f"{loss.account_name}/{loss.key[1]}"
+    """Describe the lost data in a phrase, such as ``7 of 9 keys of alice/KV_orders``."""
+    _, name = loss.key
+    stream = f"{loss.account_name}/{name}"
     if loss.is_only_copy:
         return f"The only saved copy of stream {stream}"
     noun = loss.noun if loss.total == 1 else f"{loss.noun}s"
