@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -25,7 +26,7 @@ MISSING: Final = ("deleted", "damaged")
 
 
 class Key(Struct, gc=False):
-    """A key or an object. ``sequence`` is that in the backup, ``revision`` that in the cluster; 0 is none."""
+    """A key or an object. Its message has ``sequence`` in the backup and ``revision`` in the cluster; 0 if none."""
 
     subject: str
     sequence: int = 0
@@ -52,12 +53,13 @@ class LiveBucket(Struct, frozen=True):
 
     @property
     def at_once(self) -> int:
-        """Return how many values can be under way."""
+        """Return how many values may be read or written concurrently."""
         return 1 if self.is_serial else requests_at_once(self.client)
 
     async def last(self, subject: str) -> Message:
         """Return the newest message of a key. If it has none, the sequence is 0."""
-        return await self.client.message(self.bucket.stream, subject) or Message(subject, 0, "")
+        message = await self.client.message(self.bucket.stream, subject)
+        return message or Message(subject=subject, seq=0, time="")
 
     def digest(self, message: Message) -> bytes:
         """Return the digest of a value; empty if the key has none."""
@@ -65,13 +67,17 @@ class LiveBucket(Struct, frozen=True):
 
     async def subjects(self, pattern: str) -> dict[str, int]:
         """Return the number of messages on each subject."""
-        return (await list_subjects(self.client, self.bucket.stream, pattern)).counts
+        listing = await list_subjects(self.client, self.bucket.stream, pattern)
+        return listing.counts
 
     async def lacks_chunks(self, data: bytes) -> bool:
-        """Tell whether a message describes an object whose content is not all there."""
-        if not (info := self.bucket.info(data)) or not info.chunks:
+        """Tell whether ``data`` describes an object of which the bucket lacks some chunks."""
+        info = self.bucket.info(data)
+        if not info or not info.chunks:
             return False
-        return sum((await self.subjects(self.bucket.prefix("C") + info.nuid)).values()) < info.chunks
+        chunk_subject = self.bucket.prefix("C") + info.nuid
+        counts = await self.subjects(chunk_subject)
+        return sum(counts.values()) < info.chunks
 
 
 class Comparison:
@@ -96,63 +102,100 @@ class Comparison:
     @property
     def pending(self) -> list[Key]:
         """Return the keys that a restore has yet to write."""
-        return [each for each in self.keys if each.is_wanted and not (each.is_restored or each.error or self.error)]
+        if self.error:
+            return []
+        return [key for key in self.keys if key.is_wanted and not key.is_restored and not key.error]
+
+    @property
+    def has_errors(self) -> bool:
+        """Tell whether the bucket or any of its keys has an error."""
+        return bool(self.error) or any(key.error for key in self.keys)
 
     @contextmanager
     def archive(self) -> Iterator[Archive]:
         """Open the saved messages. Raises ``BadBackupError``."""
         try:
             with self.backup.open(self.saved.files[-1]) as file:
-                self._archive = self._archive or Archive(file, self.saved.first_seq)
+                # the archive is reused with each newly opened file, because it remembers the offsets of messages
+                if self._archive is None:
+                    self._archive = Archive(file, self.saved.first_seq)
                 self._archive.file = file
                 yield self._archive
         except (S2Error, OSError) as error:
             raise BadBackupError(f"cannot read {self.saved.name} in {self.backup.folder}: {error}") from None
 
     async def read(self) -> None:
-        """Read the saved keys, whose state is then unknown."""
+        """Fill ``keys`` from the backup, without comparing them. Their state is ``unknown``."""
         # an interrupt closes the file, which ends the thread
         with self.archive() as archive:
             self.keys = await asyncio.to_thread(self._saved_keys, archive)
         self.matched = len(self.keys)
 
     def _saved_keys(self, archive: Archive) -> list[Key]:
+        """Return the matching keys that have a value, by sequence. Also fill ``chunks`` and set ``deleted_at``."""
         bucket = self.bucket
-        found = dict[str, Key]()
+        chunk_prefix = bucket.prefix("C")
+        newest = dict[str, Key]()
         now = datetime.now(UTC)
-        for each in archive.messages(bool if bucket.has_objects else self._matches):
-            subject = each.name.decode(errors="replace")
-            size = len(each.headers) + len(each.data)
-            if self._matches(each.name):
-                is_old = each.is_expired(self.saved.config, now)
-                digest = bucket.digest(each.headers, each.data)
-                found[subject] = Key(subject, each.sequence, digest, size, is_old, bucket.info(each.data))
-            elif subject.startswith(start := bucket.prefix("C")):
-                self.chunks.setdefault(subject.removeprefix(start), []).append((each.sequence, size))
-        self.deleted_at = max((each.sequence for each in found.values() if not each.digest), default=0)
-        return sorted((each for each in found.values() if each.digest), key=lambda each: each.sequence)
+        # the subjects of an object's chunks do not match the patterns
+        messages = archive.messages() if bucket.has_objects else archive.messages(self._matches)
+        for message in messages:
+            subject = message.name.decode(errors="replace")
+            size = len(message.headers) + len(message.data)
+            if self._matches(message.name):
+                newest[subject] = Key(
+                    subject=subject,
+                    sequence=message.sequence,
+                    size=size,
+                    is_expired=message.is_expired(self.saved.config, now),
+                    digest=bucket.digest(message.headers, message.data),
+                    info=bucket.info(message.data),
+                )
+            elif subject.startswith(chunk_prefix):
+                nuid = subject.removeprefix(chunk_prefix)
+                self.chunks.setdefault(nuid, []).append((message.sequence, size))
+        # a delete marker has an empty digest
+        self.deleted_at = max((key.sequence for key in newest.values() if not key.digest), default=0)
+        with_value = (key for key in newest.values() if key.digest)
+        return sorted(with_value, key=lambda key: key.sequence)
 
     async def compare(self, client: JetStream, *, with_added: bool = False) -> list[Key]:
-        """Return the keys that differ. Raises ``RequestFailed`` and ``BadBackupError``."""
+        """Compare the saved keys with the cluster. Keep those that differ in ``keys``, and return them.
+
+        ``with_added`` includes the keys that only the cluster has. Raises ``RequestFailed`` and ``BadBackupError``.
+        """
         live = LiveBucket(client, self.bucket)
-
-        async def compare(key: Key) -> None:
-            if "\ufffd" in key.subject or {"*", ">"} & {*key.subject.split(".")}:
-                key.error = "The name has a wildcard or is not UTF-8, so no server can look it up"
-                return
-            now = await live.last(key.subject)
-            key.revision, key.live_size, digest = now.seq, len(now.hdrs) + len(now.data), live.digest(now)
-            if digest == key.digest:
-                key.state = "damaged" if digest and await live.lacks_chunks(now.data) else "same"
-            elif digest:
-                key.state = "changed" if key.digest else "added"
-            else:
-                key.state = "expired" if key.is_expired else "deleted"
-
         await self.read()
         if with_added:
-            others = (await live.subjects(f"{self.bucket.prefix()}>")).keys() - {each.subject for each in self.keys}
-            self.keys += (Key(each) for each in sorted(others) if self._matches(each.encode()))
-        await for_each(compare, self.keys, live.at_once)
-        self.keys = [each for each in self.keys if each.state != "same"]
+            self.keys += await self._unsaved_keys(live)
+        await for_each(partial(_compare_key, live), self.keys, live.at_once)
+        self.keys = [key for key in self.keys if key.state != "same"]
         return self.keys
+
+    async def _unsaved_keys(self, live: LiveBucket) -> list[Key]:
+        """Return the matching keys of the live bucket that have no value in the backup."""
+        live_subjects = await live.subjects(f"{self.bucket.prefix()}>")
+        unsaved_subjects = live_subjects.keys() - {key.subject for key in self.keys}
+        return [Key(subject) for subject in sorted(unsaved_subjects) if self._matches(subject.encode())]
+
+
+async def _compare_key(live: LiveBucket, key: Key) -> None:
+    """Read a key's value in the cluster, and set its ``state``, ``revision`` and ``live_size``, or its ``error``."""
+    has_invalid_bytes = "\ufffd" in key.subject
+    tokens = key.subject.split(".")
+    has_wildcard = "*" in tokens or ">" in tokens
+    if has_invalid_bytes or has_wildcard:
+        key.error = "The name has a wildcard or is not UTF-8, so no server can look it up"
+        return
+    current = await live.last(key.subject)
+    live_digest = live.digest(current)
+    key.revision = current.seq
+    key.live_size = len(current.hdrs) + len(current.data)
+    # an empty digest means that the key has no value
+    if live_digest == key.digest:
+        is_damaged = bool(live_digest) and await live.lacks_chunks(current.data)
+        key.state = "damaged" if is_damaged else "same"
+    elif live_digest:
+        key.state = "changed" if key.digest else "added"
+    else:
+        key.state = "expired" if key.is_expired else "deleted"

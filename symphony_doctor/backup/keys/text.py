@@ -1,7 +1,8 @@
-"""The differences of keys, and the result of their restore, as text and as JSON. Neither has a value."""
+"""The differences of keys, and the result of their restore, as text and as JSON. Values are never shown."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -10,61 +11,122 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.sources.backups import Backup
 
-_FEW: Final = 8
+_MAX_NAMES: Final = 8
 
 
 def reason_lines(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
-    """Yield a line for each reason, with the names that share it."""
-    groups = by_key((reason, name) for name, reason in pairs)
-    return (f"  {reason} ({len(names):,}): {first_few(names, _FEW)}" for reason, names in groups.items() if reason)
+    """Group pairs of a name and a reason, and yield a line for each reason that is not empty."""
+    names_by_reason = by_key((reason, name) for name, reason in pairs)
+    for reason, names in names_by_reason.items():
+        if reason:
+            yield f"  {reason} ({len(names):,}): {first_few(names, _MAX_NAMES)}"
 
 
-def _planned(found: Comparison, key: Key) -> str:
-    what = "key" if not key.info else "link, not its target" if (key.info.options or {}).get("link") else "object"
-    verb = "Keep" if not key.is_wanted or found.error else "Overwrite" if key.state == "changed" else "Write back"
-    return key.error or ("Not compared" if key.state == "unknown" else f"{verb} each {key.state} {what}")
+def _planned_action(comparison: Comparison, key: Key) -> str:
+    """Return the heading under which a plan lists a key, such as ``Write back each deleted key``, or its error."""
+    if key.error:
+        return key.error
+    if key.state == "unknown":
+        return "Not compared"
+
+    if not key.is_wanted or comparison.error:
+        verb = "Keep"
+    elif key.state == "changed":
+        verb = "Overwrite"
+    else:
+        verb = "Write back"
+
+    if not key.info:
+        noun = "key"
+    elif key.info.options and key.info.options.get("link"):
+        noun = "link, not its target"
+    else:
+        noun = "object"
+    return f"{verb} each {key.state} {noun}"
 
 
 def plan_lines(backup: Backup, buckets: Sequence[Comparison], *, is_diff: bool) -> Iterator[str]:
-    """Yield every difference, or what a restore does with each kind."""
+    """Yield the plan of a restore of keys, or with ``is_diff`` every key that differs."""
     yield f"Backup {backup.folder}, started {backup.manifest.started_at:%Y-%m-%d %H:%M} UTC"
-    for found in (each for each in buckets if each.keys or each.error or each.advice):
-        yield f"{found.label}: {found.error}"
-        if is_diff:
-            yield from sorted(f"  {it.state}: {found.bucket.name(it.subject)} {it.error}" for it in found.keys)
-        else:
-            yield from reason_lines((found.bucket.name(it.subject), _planned(found, it)) for it in found.keys)
-        yield from (f"  {each}" for each in found.advice)
-    same = sum(each.matched - sum(bool(key.sequence) for key in each.keys) for each in buckets)
-    yield from [f"Unchanged since the backup: {same:,}."] if same else ()
-    if any(each.pending for each in buckets):
+    unchanged_count = 0
+    pending: list[Key] = []
+    for comparison in buckets:
+        yield from _bucket_lines(comparison, is_diff=is_diff)
+        # a key that was added after the backup has no sequence, and is not among the matched ones
+        differing_count = sum(1 for key in comparison.keys if key.sequence)
+        unchanged_count += comparison.matched - differing_count
+        pending += comparison.pending
+    if unchanged_count:
+        yield f"Unchanged since the backup: {unchanged_count:,}."
+    if pending:
         yield "Each gets a new revision. This includes what a client removed on purpose."
-    if any(key.info and key.state == "changed" for each in buckets for key in each.pending):
+    if any(key.info and key.state == "changed" for key in pending):
         yield "The content of an overwritten object stays in its bucket, and takes room."
+
+
+def _bucket_lines(comparison: Comparison, *, is_diff: bool) -> Iterator[str]:
+    """Yield a bucket's part of a diff or of a plan; nothing if it has no difference, error or advice."""
+    if not (comparison.keys or comparison.error or comparison.advice):
+        return
+    bucket = comparison.bucket
+    yield f"{comparison.label}: {comparison.error}"
+    if is_diff:
+        yield from sorted(f"  {key.state}: {bucket.name(key.subject)} {key.error}" for key in comparison.keys)
+    else:
+        yield from reason_lines((bucket.name(key.subject), _planned_action(comparison, key)) for key in comparison.keys)
+    for line in comparison.advice:
+        yield f"  {line}"
 
 
 def result_lines(buckets: Sequence[Comparison], undo: str, *, is_complete: bool) -> Iterator[str]:
     """Yield the result of a restore. ``undo`` is the command that takes it back; empty if nothing was tried."""
-    for found in (each for each in buckets if undo and (each.error or any(key.error for key in each.keys))):
-        yield f"Not restored in {found.label}: {found.error}"
-        yield from reason_lines((found.bucket.name(each.subject), each.error) for each in found.keys)
-    nouns = ["object" if key.info else "key" for each in buckets for key in each.keys if key.is_restored]
-    yield from ("To take it back, run:", f"  {undo}") if nouns else ()
-    counts = " and ".join(plural(nouns.count(each), each) for each in sorted({*nouns}))
-    yield f"Restored {counts or 'nothing'}.{'' if is_complete else ' The restore is incomplete.'}"
+    was_tried = bool(undo)
+    restored = Counter[str]()
+    for comparison in buckets:
+        if was_tried and comparison.has_errors:
+            yield f"Not restored in {comparison.label}: {comparison.error}"
+            yield from reason_lines((comparison.bucket.name(key.subject), key.error) for key in comparison.keys)
+        for key in comparison.keys:
+            if key.is_restored:
+                noun = "object" if key.info else "key"
+                restored[noun] += 1
+    if restored:
+        yield "To take it back, run:"
+        yield f"  {undo}"
+    counts = " and ".join(plural(count, noun) for noun, count in sorted(restored.items()))
+    warning = "" if is_complete else " The restore is incomplete."
+    yield f"Restored {counts or 'nothing'}.{warning}"
 
 
-def document(backup: Backup, buckets: Sequence[Comparison], plan: str) -> dict[str, Any]:
-    """Return the differences and the result for ``--json``."""
+def document(backup: Backup, buckets: Sequence[Comparison], plan_id: str) -> dict[str, Any]:
+    """Return the differences and the result for ``--json``. ``plan_id`` is empty unless a restore was applied."""
+    return {
+        "backup": str(backup.folder),
+        "started_at": backup.manifest.started_at.isoformat(),
+        "applied": bool(plan_id),
+        "plan": plan_id or None,
+        "buckets": [_bucket_document(comparison) for comparison in buckets],
+    }
 
-    def of_key(found: Comparison, key: Key) -> dict[str, Any]:
-        revisions = {"saved_revision": key.sequence or None, "revision": key.revision or None}
-        result = {"planned": key.is_wanted, "restored": key.is_restored, "error": key.error or None}
-        return {"name": found.bucket.name(key.subject), "state": key.state, **revisions, **result}
 
-    def of_bucket(found: Comparison) -> dict[str, Any]:
-        keys = [of_key(found, each) for each in found.keys]
-        return {"account": found.saved.account, "name": found.saved.name, "error": found.error or None, "keys": keys}
+def _bucket_document(comparison: Comparison) -> dict[str, Any]:
+    """Return a bucket with its differing keys, for ``--json``."""
+    return {
+        "account": comparison.saved.account,
+        "name": comparison.saved.name,
+        "error": comparison.error or None,
+        "keys": [_key_document(comparison, key) for key in comparison.keys],
+    }
 
-    head = {"backup": str(backup.folder), "started_at": backup.manifest.started_at.isoformat()}
-    return {**head, "applied": bool(plan), "plan": plan or None, "buckets": [*map(of_bucket, buckets)]}
+
+def _key_document(comparison: Comparison, key: Key) -> dict[str, Any]:
+    """Return the state of a key and the result of its restore, for ``--json``."""
+    return {
+        "name": comparison.bucket.name(key.subject),
+        "state": key.state,
+        "saved_revision": key.sequence or None,
+        "revision": key.revision or None,
+        "planned": key.is_wanted,
+        "restored": key.is_restored,
+        "error": key.error or None,
+    }

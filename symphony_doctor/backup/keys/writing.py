@@ -1,7 +1,7 @@
-"""Saved keys and objects, written as new revisions, and the way back.
+"""Writing saved keys and objects as new revisions, and undoing that.
 
 Each write names the revision that it replaces, so a client's write always wins. It carries the name of its step, by
-which an undo knows it even after a kill. The replaced messages are on disk before the first write.
+which an undo recognises it even after a kill. The replaced messages are on disk before the first write.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Collection, Iterable
+from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
+from msgspec import Struct
 
 from symphony_doctor.atomic_files import write_all, writing
 from symphony_doctor.backup.keys.comparison import Comparison, Key, LiveBucket
@@ -29,14 +31,14 @@ from symphony_doctor.polling import poll
 ACTION: Final = "backup.restore-keys"
 OVERTAKEN: Final = "A client wrote it meanwhile, and that value stays"
 
-_HEADERS: Final = 112
+_ADDED_HEADER_BYTES: Final = 112
 """Bytes of the headers that a write adds, at most."""
-_RECORD: Final = 34
+_RECORD_OVERHEAD_BYTES: Final = 34
 _WRONG_REVISION: Final = frozenset({Code.WRONG_LAST_SEQUENCE, Code.WRITE_IN_FLIGHT})
-_PASSING: Final = TEMPORARY | _WRONG_REVISION
+_RETRYABLE: Final = TEMPORARY | _WRONG_REVISION
 
 
-def kept_file(record: StepRecord) -> Path:
+def undo_file(record: StepRecord) -> Path:
     """Return the private file with the messages that a step has replaced."""
     return record.journal.directory / f"overwritten-{record.template.step}.jsonl"
 
@@ -55,155 +57,259 @@ def require_single_writes(config: Config) -> None:
             raise WholeBucketOnly(f"The bucket has the setting {setting}, so it can only be replaced as a whole")
 
 
-def require_room(info: StreamInfo, writes: Iterable[tuple[str, int, int | None]]) -> None:
-    """Raise ``RequestFailed`` unless writes fit: each is subject, size and replaced size. No other key may go."""
-    count = info.state.messages
-    size = info.state.bytes
-    for subject, new, old in writes:
-        is_added = old is None or info.config.get("max_msgs_per_subject") != 1
-        count += is_added
-        size += max(0, new + _HEADERS + (_RECORD + len(subject.encode()) if is_added else -(old or 0)))
-    for name, needed in (("max_msgs", count), ("max_bytes", size)):
-        if 0 < info.config.get(name, 0) < needed:
-            raise RequestFailed(f"The bucket is too full. Raise its {name} to {needed:,}, or choose fewer keys")
+class PlannedWrite(Struct, frozen=True, gc=False):
+    """A message of ``size`` bytes. ``replaced_size`` is that of its subject's current message, if there is one."""
+
+    subject: str
+    size: int
+    replaced_size: int | None
+
+
+def require_room(info: StreamInfo, writes: Iterable[PlannedWrite]) -> None:
+    """Raise ``RequestFailed`` unless the writes fit a bucket's limits, so that they displace no other key."""
+    keeps_history = info.config.get("max_msgs_per_subject") != 1
+    needed_messages = info.state.messages
+    needed_bytes = info.state.bytes
+    for write in writes:
+        size = write.size + _ADDED_HEADER_BYTES
+        if write.replaced_size is None or keeps_history:
+            needed_messages += 1
+            needed_bytes += size + _RECORD_OVERHEAD_BYTES + len(write.subject.encode())
+        else:
+            needed_bytes += max(0, size - write.replaced_size)
+    for setting, needed in (("max_msgs", needed_messages), ("max_bytes", needed_bytes)):
+        if 0 < info.config.get(setting, 0) < needed:
+            raise RequestFailed(f"The bucket is too full. Raise its {setting} to {needed:,}, or choose fewer keys")
+
+
+class _ChangedKey(NamedTuple):
+    """The message that a key had before a restore, and its newest one."""
+
+    former: Message
+    current: Message
 
 
 class Writer(LiveBucket, frozen=True):
     """The writes to one bucket."""
 
-    async def check(self, found: Comparison, keys: Collection[Key]) -> int:
-        """Note the error of each key that cannot be written, and return the largest size of a message."""
+    async def check(self, comparison: Comparison, keys: Collection[Key]) -> int:
+        """Set the ``error`` of each key that cannot be written, and return the bucket's message limit in bytes.
+
+        Raises ``RequestFailed`` if the bucket accepts no single writes, or has no room for the other keys.
+        """
         info = await self.client.stream(self.bucket.stream)
         config = info.config
-        writes = list[tuple[str, int, int | None]]()
-        limit: int = min(each for each in (self.client.max_payload, config.get("max_msg_size", 0)) if each > 0)
-        if f"{self.bucket.prefix()}>" not in (config.get("subjects") or ()):
+        size_limits = (self.client.max_payload, config.get("max_msg_size", 0))
+        limit: int = min(size for size in size_limits if size > 0)
+        subjects = config.get("subjects") or ()
+        if f"{self.bucket.prefix()}>" not in subjects:
             raise RequestFailed("The bucket accepts no writes: it follows another one, or a restore has closed it")
         require_single_writes(config)
+        writes = []
         for key in keys:
-            chunks = found.chunks.get(key.info.nuid, []) if key.info else []
-            if max(key.size, key.live_size) + _HEADERS > limit:
+            chunks = comparison.chunks.get(key.info.nuid, []) if key.info else []
+            if max(key.size, key.live_size) + _ADDED_HEADER_BYTES > limit:
                 key.error = f"With its guard, the old or new value exceeds the message limit of {limit:,} bytes"
             elif key.info and len(chunks) != (key.info.chunks or 0):
                 key.error = "The backup lacks a part of its content. Choose another backup with --at"
-            elif not key.error:
-                writes.append((key.subject, key.size, key.live_size if key.revision else None))
-                writes += ((info.name, min(limit, it - at), None) for _, it in chunks for at in range(0, it, limit))
+            if key.error:
+                continue
+            replaced_size = key.live_size if key.revision else None
+            writes.append(PlannedWrite(key.subject, key.size, replaced_size))
+            for _, chunk_size in chunks:
+                # a chunk above the limit is uploaded in pieces
+                for offset in range(0, chunk_size, limit):
+                    piece_size = min(limit, chunk_size - offset)
+                    writes.append(PlannedWrite(info.name, piece_size, replaced_size=None))
         require_room(info, writes)
         return limit
 
-    async def restore(self, found: Comparison, record: StepRecord) -> None:
-        """Write the pending keys, and note the result in each. Also raises ``OSError``."""
+    async def restore(self, comparison: Comparison, record: StepRecord) -> None:
+        """Save the current values for an undo, then write the pending keys, and note the result in each.
+
+        Raises ``RequestFailed`` and ``OSError``.
+        """
         step = record.template.step
-        keys = found.pending
-
-        async def keep(key: Key) -> None:
-            if (now := await self.last(key.subject)).seq == key.revision:
-                write_all(handle, msgspec.json.encode(now) + b"\n")
-            else:
-                key.error = OVERTAKEN
-
-        async def write(key: Key) -> None:
-            try:
-                saved = archive.message(key.sequence)
-                data = await self._with_chunks(found, archive, saved.data, f"{_nuid(step)}{key.sequence:x}", limit)
-                await self._put(key.subject, saved.headers, data, key.revision, step)
-                key.is_restored = True
-            except RequestFailed as error:
-                if error.code in _PASSING or isinstance(error, RequestUncertain):
-                    raise
-                key.error = error.reason
-
-        with writing(kept_file(record)) as handle:
-            await for_each(keep, keys, self.at_once)
+        keys = comparison.pending
+        with writing(undo_file(record)) as handle:
+            await for_each(partial(self._save_for_undo, handle), keys, self.at_once)
         record.began({"keys": len(keys)})
-        size = 1 if self.bucket.has_objects else 4 * self.at_once
-        with found.archive() as archive:
-            for at in range(0, len(keys), size):
-                # clients can fill the bucket meanwhile
-                limit = await self.check(found, batch := keys[at : at + size])
-                await for_each(write, (each for each in batch if not each.error), self.at_once)
-        await self.sweep([step] if any(each.error for each in keys) else [])
+        batch_size = 1 if self.bucket.has_objects else 4 * self.at_once
+        with comparison.archive() as archive:
+            for start in range(0, len(keys), batch_size):
+                batch = keys[start : start + batch_size]
+                # each batch is checked again, because clients can fill the bucket meanwhile
+                limit = await self.check(comparison, batch)
+                writable = [key for key in batch if not key.error]
+                await for_each(partial(self._restore_key, comparison, archive, step, limit), writable, self.at_once)
+        if any(key.error for key in keys):
+            await self.sweep([step])
 
-    async def _with_chunks(self, found: Comparison, archive: Archive, data: bytes, nuid: str, limit: int) -> bytes:
-        """Upload an object's content and return its new description. A renamed object can have the old ``nuid``."""
-        if not (info := self.bucket.info(data)) or not info.chunks:
+    async def _save_for_undo(self, handle: int, key: Key) -> None:
+        """Append a key's current message to the undo file, or set its ``error`` if it changed since the comparison."""
+        current = await self.last(key.subject)
+        if current.seq == key.revision:
+            write_all(handle, msgspec.json.encode(current) + b"\n")
+        else:
+            key.error = OVERTAKEN
+
+    async def _restore_key(self, comparison: Comparison, archive: Archive, step: str, limit: int, key: Key) -> None:
+        """Write a saved key or object. A definite refusal becomes its ``error``; other failures are raised."""
+        try:
+            saved = archive.message(key.sequence)
+            nuid = f"{_nuid_prefix(step)}{key.sequence:x}"
+            data = await self._upload_chunks(comparison, archive, saved.data, nuid, limit)
+            await self._put(key.subject, saved.headers, data, key.revision, step)
+            key.is_restored = True
+        except RequestFailed as error:
+            if error.code in _RETRYABLE or isinstance(error, RequestUncertain):
+                raise
+            key.error = error.reason
+
+    async def _upload_chunks(
+        self, comparison: Comparison, archive: Archive, data: bytes, nuid: str, limit: int
+    ) -> bytes:
+        """Upload the saved content of the object that ``data`` describes, and return its new description.
+
+        The content gets a new ``nuid``, because a renamed object can have the old one. No piece exceeds ``limit``
+        bytes. The ``data`` of a key, or of an object without content, is returned as it is.
+        """
+        info = self.bucket.info(data)
+        if not info or not info.chunks:
             return data
+        chunk_subject = self.bucket.prefix("C") + nuid
         digest = hashlib.sha256()
-        count = 0
-        for sequence, _ in found.chunks[info.nuid]:
-            digest.update(chunk := archive.message(sequence).data)
-            for at in range(0, len(chunk), limit):
-                await self.client.deliver(self.bucket.prefix("C") + nuid, object, chunk[at : at + limit])
-                count += 1
+        piece_count = 0
+        for sequence, _ in comparison.chunks[info.nuid]:
+            chunk = archive.message(sequence).data
+            digest.update(chunk)
+            for offset in range(0, len(chunk), limit):
+                await self.client.deliver(chunk_subject, object, chunk[offset : offset + limit])
+                piece_count += 1
         computed = f"SHA-256={base64.urlsafe_b64encode(digest.digest()).decode()}"
-        if info.digest and info.digest[4:].rstrip("=") != computed[4:].rstrip("="):
+        if info.digest and _comparable_digest(info.digest) != _comparable_digest(computed):
             raise RequestFailed("Its saved content does not match its digest. Choose another backup with --at")
-        return edited(data, nuid=nuid, chunks=count)
+        return edited(data, nuid=nuid, chunks=piece_count)
 
-    async def _put(self, subject: str, stored: bytes, data: bytes, revision: int, step: str = "") -> None:
-        """Write a key that has this revision. The guard makes it safe to send it again after a lost response."""
+    async def _put(self, subject: str, headers: bytes, data: bytes, revision: int, step: str = "") -> None:
+        """Write a key if it still has this revision. The guard makes a retry safe after a lost response."""
 
-        async def once() -> None:
-            guard = b"Nats-Expected-Last-Subject-Sequence: %d" % revision
-            if self.is_serial:
-                last = (await self.client.stream(self.bucket.stream)).state.last_seq
-                if (await self.last(subject)).seq == revision:
-                    guard = b"Nats-Expected-Last-Sequence: %d" % last
+        async def try_write() -> None:
+            """Send the write once. A refusal for the revision counts as success if the key has the wanted value."""
+            guard = await self._guard_header(subject, revision)
             try:
-                await self.client.deliver(subject, object, data, self.bucket.headers(stored, guard, step))
+                await self.client.deliver(subject, object, data, self.bucket.headers(headers, guard, step))
             except RequestFailed as error:
-                if error.code not in _WRONG_REVISION or (now := await self.last(subject)).seq == revision:
+                if error.code not in _WRONG_REVISION:
                     raise
-                if self.digest(now) != self.bucket.digest(stored, data):
+                current = await self.last(subject)
+                if current.seq == revision:
+                    # the key is unchanged, so a retry can succeed
+                    raise
+                if self.digest(current) != self.bucket.digest(headers, data):
                     raise RequestFailed(OVERTAKEN) from None
 
-        await retry(once, poll(PATIENCE + self.client.seconds, 0.02), _PASSING)
+        await retry(try_write, poll(PATIENCE + self.client.seconds, every=0.02), _RETRYABLE)
+
+    async def _guard_header(self, subject: str, revision: int) -> bytes:
+        """Return the header that makes a server refuse a write unless the key still has this revision.
+
+        With ``is_serial``, an unchanged key is guarded by the last sequence of the whole stream.
+        """
+        if self.is_serial:
+            info = await self.client.stream(self.bucket.stream)
+            current = await self.last(subject)
+            if current.seq == revision:
+                return b"Nats-Expected-Last-Sequence: %d" % info.state.last_seq
+        return b"Nats-Expected-Last-Subject-Sequence: %d" % revision
 
     async def sweep(self, steps: Collection[str]) -> None:
         """Remove the chunks that these steps have uploaded, and that belong to no object."""
         if not steps or not self.bucket.has_objects:
             return
-        start = self.bucket.prefix("C")
-        names = f"{self.bucket.prefix()}>"
-        own = {it for it in await self.subjects(f"{start}>") if any(it.startswith(start + _nuid(x)) for x in steps)}
-        messages = await for_each(self.last, await self.subjects(names) if own else (), self.at_once)
-        own -= {start + info.nuid for each in messages if (info := self.bucket.info(each.data)) and not info.deleted}
-        # an object that has vanished since the listing can have another name now
-        for subject in own if all(each.seq for each in messages) else ():
+        chunk_prefix = self.bucket.prefix("C")
+        step_prefixes = tuple(chunk_prefix + _nuid_prefix(step) for step in steps)
+        chunk_subjects = await self.subjects(f"{chunk_prefix}>")
+        uploaded = {subject for subject in chunk_subjects if subject.startswith(step_prefixes)}
+        if not uploaded:
+            return
+        object_subjects = await self.subjects(f"{self.bucket.prefix()}>")
+        descriptions = await for_each(self.last, object_subjects, self.at_once)
+        # an object that has vanished since the listing may have been renamed, and still use its chunks
+        if any(description.seq == 0 for description in descriptions):
+            return
+        in_use = set()
+        for description in descriptions:
+            info = self.bucket.info(description.data)
+            if info and not info.deleted:
+                in_use.add(chunk_prefix + info.nuid)
+        for subject in uploaded - in_use:
             await self.client.change(f"$JS.API.STREAM.PURGE.{self.bucket.stream}", object, {"filter": subject})
 
     async def undo(self, record: StepRecord) -> dict[str, str]:
-        """Put back what a step has replaced. Return the reason for each key that stays. Also raises ``OSError``."""
+        """Revert the keys that a step has written. Return the reason for each that cannot be reverted, by its name.
+
+        Raises ``RequestFailed`` and ``OSError``.
+        """
         step = record.template.step
-        left = dict[str, str]()
-
-        async def put_back(former: Message, now: Message) -> None:
-            headers, data = (former.hdrs, former.data) if former.seq else self.bucket.deletion(now.data)
-            try:
-                if MARK + step.encode() not in now.hdrs.splitlines():
-                    left[now.subject] = OVERTAKEN
-                elif await self.lacks_chunks(data):
-                    left[now.subject] = "Its former content is no longer in the bucket"
-                else:
-                    await self._put(now.subject, headers, data, now.seq)
-            except RequestFailed as error:
-                if error.code in _PASSING:
-                    raise
-                left[now.subject] = error.reason
-
-        with kept_file(record).open("rb") as file:
-            while batch := [msgspec.json.decode(each, type=Message) for each in islice(file, self.at_once)]:
-                both = zip(batch, await for_each(self.last, (each.subject for each in batch)), strict=True)
-                pairs = [(old, now) for old, now in both if self.digest(old) != self.digest(now)]
-                # any other bucket refuses what does not fit
-                if pairs and (info := await self.client.stream(self.bucket.stream)).config.get("discard") != "new":
-                    require_room(info, ((a.subject, len(a.hdrs + a.data), len(b.hdrs + b.data)) for a, b in pairs))
-                await for_each(lambda pair: put_back(*pair), pairs)
+        failures = dict[str, str]()
+        with undo_file(record).open("rb") as file:
+            while batch := [msgspec.json.decode(line, type=Message) for line in islice(file, self.at_once)]:
+                changes = await self._changes_since(batch)
+                if changes:
+                    await self._require_room_to_revert(changes)
+                    await for_each(partial(self._revert, step, failures), changes)
         await self.sweep([step])
-        return {self.bucket.name(subject): why for subject, why in left.items()}
+        return {self.bucket.name(subject): reason for subject, reason in failures.items()}
+
+    async def _changes_since(self, former_messages: list[Message]) -> list[_ChangedKey]:
+        """Read the keys of some former messages, and return those that have another value."""
+        current_messages = await for_each(self.last, [message.subject for message in former_messages])
+        return [
+            _ChangedKey(former, current)
+            for former, current in zip(former_messages, current_messages, strict=True)
+            if self.digest(former) != self.digest(current)
+        ]
+
+    async def _require_room_to_revert(self, changes: list[_ChangedKey]) -> None:
+        """Raise ``RequestFailed`` if writing the former values would displace other keys."""
+        info = await self.client.stream(self.bucket.stream)
+        if info.config.get("discard") == "new":
+            # the server refuses a write that does not fit
+            return
+        writes = [
+            PlannedWrite(former.subject, len(former.hdrs + former.data), len(current.hdrs + current.data))
+            for former, current in changes
+        ]
+        require_room(info, writes)
+
+    async def _revert(self, step: str, failures: dict[str, str], change: _ChangedKey) -> None:
+        """Write a key's former value, or delete the key if it had none. If that is refused, add it to ``failures``."""
+        former, current = change
+        if former.seq:
+            headers = former.hdrs
+            data = former.data
+        else:
+            headers, data = self.bucket.deletion(current.data)
+        is_written_by_step = MARK + step.encode() in current.hdrs.splitlines()
+        try:
+            if not is_written_by_step:
+                failures[current.subject] = OVERTAKEN
+            elif await self.lacks_chunks(data):
+                failures[current.subject] = "Its former content is no longer in the bucket"
+            else:
+                await self._put(current.subject, headers, data, current.seq)
+        except RequestFailed as error:
+            if error.code in _RETRYABLE:
+                raise
+            failures[current.subject] = error.reason
 
 
-def _nuid(step: str) -> str:
+def _comparable_digest(digest: str) -> str:
+    """Return an object's digest without its leading ``SHA-`` and its padding, whose spelling does not matter."""
+    return digest[len("SHA-") :].rstrip("=")
+
+
+def _nuid_prefix(step: str) -> str:
     """Return the start of the ``nuid`` of each object that a step writes."""
     return hashlib.sha256(step.encode()).hexdigest()[:14]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
 from secrets import token_hex
@@ -12,7 +12,7 @@ from msgspec import DecodeError, Struct, field
 
 from symphony_doctor.backup.keys import text as key_text
 from symphony_doctor.backup.keys.comparison import MISSING, Comparison
-from symphony_doctor.backup.keys.writing import ACTION, WholeBucketOnly, Writer, kept_file, require_single_writes
+from symphony_doctor.backup.keys.writing import ACTION, WholeBucketOnly, Writer, require_single_writes, undo_file
 from symphony_doctor.backup.restore.origins import OriginIndex
 from symphony_doctor.backup.restore.plan import Selection, account_names, require_same_installation
 from symphony_doctor.backup.restore.run import LOGIN_LASTS
@@ -23,6 +23,7 @@ from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats.buckets import Bucket
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
@@ -48,79 +49,123 @@ class KeyCommand(Struct, frozen=True):
     logins: dict[str, Login] = {}
     stack: AsyncExitStack = field(default_factory=AsyncExitStack)
 
+    @property
+    def _is_read_only(self) -> bool:
+        """Tell whether the command writes no keys."""
+        return self.is_diff or self.session.options.dry_run
+
     async def run(self, selection: Selection) -> int:
-        """Compare, restore unless it is a diff, and return the exit status."""
+        """Compare the selected buckets, restore their keys unless it is a diff or a dry run, and return the status."""
         session = self.session
-        dialogue = self.session.dialogue
-        plan = ""
-        buckets = [*self._buckets(selection)]
-        files = [file for each in buckets for file in each.saved.files]
+        dialogue = session.dialogue
+        buckets = self._select_buckets(selection)
+        files: list[SavedFile] = []
+        for bucket in buckets:
+            files += bucket.saved.files
         await asyncio.gather(asyncio.to_thread(require_intact, self.backup, files), session.observe())
         require_same_installation(self.backup.manifest, session.cluster)
         gaps = find_gaps(self.backup, (bucket.saved for bucket in buckets))
+        plan_id = ""
         async with self.stack as stack:
-            is_changing = await self._get_access([each.saved.account for each in buckets])
+            has_change_begun = await self._get_access([bucket.saved.account for bucket in buckets])
             clients = await stack.enter_async_context(session.keys.clients(session.cluster, LOGIN_LASTS))
-            for each in buckets:
-                await self._compare(clients, each)
-            self._name_other_backups(buckets)
+            for bucket in buckets:
+                await self._compare(clients, bucket)
+            self._suggest_other_backups(buckets)
             dialogue.show(key_text.plan_lines(self.backup, buckets, is_diff=self.is_diff))
-            dialogue.show(
-                gap_warning(found.label, gaps[found.saved.key]) for found in buckets if found.saved.key in gaps
-            )
-            if not (self.is_diff or session.options.dry_run) and any(each.pending for each in buckets):
-                plan = await self._restore(clients, buckets, is_changing) if dialogue.agrees() else ""
-        is_complete = not any(each.error or any(key.error for key in each.keys) for each in buckets)
-        if self.patterns and not any(each.matched or each.keys or each.error for each in buckets):
+            with_gaps = [bucket for bucket in buckets if bucket.saved.key in gaps]
+            dialogue.show(gap_warning(bucket.label, gaps[bucket.saved.key]) for bucket in with_gaps)
+            has_keys_to_write = not self._is_read_only and any(bucket.pending for bucket in buckets)
+            if has_keys_to_write and dialogue.agrees():
+                plan_id = await self._restore(clients, buckets, has_change_begun)
+        return self._report(buckets, plan_id)
+
+    def _report(self, buckets: list[Comparison], plan_id: str) -> int:
+        """Show the result, and return the exit status. ``plan_id`` is empty unless a restore was applied."""
+        dialogue = self.session.dialogue
+        is_complete = not any(bucket.has_errors for bucket in buckets)
+        matches_nothing = not any(bucket.matched or bucket.keys or bucket.error for bucket in buckets)
+        if self.patterns and matches_nothing:
             is_complete = False
             dialogue.tell("No key of the backup matches --keys. Use '>' for all, or --at for another backup.")
-        if not (self.is_diff or session.options.dry_run):
-            is_complete &= not any(each.pending or (each.advice and not each.matched) for each in buckets)
-            undoing = _command(session, "fix", "undo", plan) if plan else ""
-            dialogue.show(key_text.result_lines(buckets, undoing, is_complete=is_complete))
+        if not self._is_read_only:
+            has_unwritten_keys = any(bucket.pending for bucket in buckets)
+            needs_other_command = any(bucket.advice and not bucket.matched for bucket in buckets)
+            if has_unwritten_keys or needs_other_command:
+                is_complete = False
+            undo_command = _command_with_same_access(self.session, "fix", "undo", plan_id) if plan_id else ""
+            dialogue.show(key_text.result_lines(buckets, undo_command, is_complete=is_complete))
         if dialogue.is_json:
-            write_json(key_text.document(self.backup, buckets, plan) | {"complete": is_complete}, dialogue.secrets)
+            write_json(key_text.document(self.backup, buckets, plan_id) | {"complete": is_complete}, dialogue.secrets)
         return 0 if is_complete else 1
 
-    def _buckets(self, selection: Selection) -> Iterator[Comparison]:
-        backup = self.backup
-        manifest = self.backup.manifest
-        typed = self.session.options.typed
-        streams = select_or_offer(self.backup, selection, self.session)[1]
-        buckets = [each for each in streams if each.is_bucket and each.archive]
-        for other in (each for each in streams if selection.streams and each not in buckets):
-            if not (mirror := other.config.get("mirror")):
-                raise UsageError(f"--stream: {other.name} is not a bucket or an object store, so it has no keys")
-            jwts = {it.id: read_jwt(backup, it.jwt) for it in manifest.accounts if it.jwt and it.id == other.account}
-            index = OriginIndex({key: claims_of(jwt)["nats"].get("imports") or () for key, jwt in jwts.items()})
-            origins = (each.key for each in manifest.streams if each.key == index.find(other.account, mirror))
-            way = "".join(f":\n  {retyped(typed, backup, backup.folder, *self._names(each))}" for each in origins)
-            raise InputError(f"{other.name} is a mirror, which follows {mirror.get('name')}. Use that origin{way}")
+    def _select_buckets(self, selection: Selection) -> list[Comparison]:
+        """Return an empty comparison for each selected bucket.
+
+        Raises ``UsageError`` or ``InputError`` if no bucket is selected, or ``--stream`` names another kind of stream.
+        """
+        _, streams = select_or_offer(self.backup, selection, self.session)
+        buckets = []
+        for stream in streams:
+            if stream.is_bucket and stream.archive:
+                buckets.append(stream)
+            elif selection.streams:
+                if stream.config.get("mirror"):
+                    raise InputError(self._refer_to_origin(stream))
+                raise UsageError(f"--stream: {stream.name} is not a bucket or an object store, so it has no keys")
         if not buckets:
             raise UsageError("the backup has no bucket or object store of these accounts")
-        return (Comparison(self.backup, each, self.patterns) for each in buckets)
+        return [Comparison(self.backup, bucket, self.patterns) for bucket in buckets]
 
-    def _names(self, key: tuple[str, str]) -> tuple[str, ...]:
-        return "--account", account_names(self.backup.manifest)[key[0]], "--stream", key[1]
+    def _refer_to_origin(self, mirror: SavedStream) -> str:
+        """Return the error text for a selected mirror, with the command for its origin if the backup has that."""
+        manifest = self.backup.manifest
+        imports = {}
+        for account in manifest.accounts:
+            if account.id == mirror.account and account.jwt:
+                claims = claims_of(read_jwt(self.backup, account.jwt))
+                imports[account.id] = claims["nats"].get("imports") or ()
+        origin = mirror.config["mirror"]
+        origin_key = OriginIndex(imports).find(mirror.account, origin)
+        text = f"{mirror.name} is a mirror, which follows {origin.get('name')}. Use that origin"
+        if any(stream.key == origin_key for stream in manifest.streams):
+            text += f":\n  {self._same_command_for(self.backup, origin_key)}"
+        return text
 
-    def _for(self, key: tuple[str, str], verb: str) -> str:
-        return _command(self.session, "backup", verb, str(self.backup.folder), *self._names(key))
+    def _stream_options(self, stream_key: tuple[str, str]) -> tuple[str, ...]:
+        """Return the command-line options that select one stream of the backup."""
+        account, stream = stream_key
+        return "--account", account_names(self.backup.manifest)[account], "--stream", stream
 
-    def _name_other_backups(self, buckets: list[Comparison]) -> None:
-        left = {each.saved.key: each for each in buckets if not each.advice}
+    def _same_command_for(self, backup: Backup, stream_key: tuple[str, str]) -> str:
+        """Return the command that the user typed, changed to select one stream in ``backup``."""
+        return retyped(self.session.options.typed, self.backup, backup.folder, *self._stream_options(stream_key))
+
+    def _backup_command(self, verb: str, comparison: Comparison) -> str:
+        """Return the command ``backup VERB`` for one bucket of this backup."""
+        options = self._stream_options(comparison.saved.key)
+        return _command_with_same_access(self.session, "backup", verb, str(self.backup.folder), *options)
+
+    def _suggest_other_backups(self, buckets: list[Comparison]) -> None:
+        """Give each bucket without ``advice`` the command for the newest other backup that may suit it better."""
+        without_advice = {bucket.saved.key: bucket for bucket in buckets if not bucket.advice}
         for other in other_backups(self.backup):
             is_newer = other.manifest.started_at > self.backup.manifest.started_at
-            for copy, own in ((each, left[each.key].saved) for each in other.manifest.streams if each.key in left):
-                is_before = copy.last_seq < left[own.key].deleted_at
-                if copy.last_seq > own.last_seq if is_newer else is_before or is_fuller(copy, own):
-                    command = retyped(self.session.options.typed, self.backup, other.folder, *self._names(own.key))
-                    which = "backup from before an earlier deletion" if is_before else "fuller backup"
-                    left.pop(own.key).advice = [f"To use a {'newer backup' if is_newer else which}, run:", command]
+            for copy in other.manifest.streams:
+                bucket = without_advice.get(copy.key)
+                if bucket is None:
+                    continue
+                if alternative := _describe_alternative(bucket, copy, is_newer=is_newer):
+                    bucket.advice = [f"To use a {alternative}, run:", self._same_command_for(other, copy.key)]
+                    del without_advice[copy.key]
 
     async def _get_access(self, accounts: list[str]) -> bool:
-        """Get the consent to temporary keys, which the plan itself needs. Tell whether that began the change."""
+        """Get the consent to temporary keys, if the comparison needs them to log in to the accounts.
+
+        That begins the session's change, which ``stack`` ends. Tell whether it has begun. Raises ``InputError``.
+        """
         session = self.session
-        is_given = session.options.temporary_keys and (self.is_diff or session.dialogue.can_ask)
+        has_consent = session.options.temporary_keys and (self.is_diff or session.dialogue.can_ask)
         if not needing_keys(session, accounts) or session.options.dry_run:
             return False
         propose_keys(session)
@@ -131,105 +176,155 @@ class KeyCommand(Struct, frozen=True):
         if not session.options.temporary_keys:
             raise InputError(f"no credentials for the account. {offer(session, ['--temporary-keys'])}")
         session.dialogue.show(keys_lines(session, accounts))
-        await self.stack.enter_async_context(
-            session.change("" if is_given else "Add it, to compare the keys?", nodes=())
-        )
+        question = "" if has_consent else "Add it, to compare the keys?"
+        await self.stack.enter_async_context(session.change(question, nodes=()))
         return True
 
     @asynccontextmanager
-    async def _writer(self, clients: AccountClients, found: Comparison) -> AsyncIterator[Writer]:
-        # the login lasts, because each one can push a JWT; a connection would not survive a slow answer to the plan
-        if (account := found.saved.account) not in self.logins:
+    async def _writer(self, clients: AccountClients, comparison: Comparison) -> AsyncIterator[Writer]:
+        """Yield a writer for a bucket, on a new connection.
+
+        Logins are reused, because each one can push a JWT. A connection would not survive a slow confirmation.
+        """
+        account = comparison.saved.account
+        if account not in self.logins:
             self.logins[account] = await self.stack.enter_async_context(clients.log_in(Access(account, _SUBJECTS)))
         async with clients.connect(self.logins[account]) as client:
-            yield Writer(client, found.bucket, _has_old_mirror(self.session, found.saved.name))
+            yield Writer(client, comparison.bucket, is_serial=_has_old_mirror(self.session, comparison.saved.name))
 
-    async def _compare(self, clients: AccountClients, found: Comparison) -> None:
+    async def _compare(self, clients: AccountClients, comparison: Comparison) -> None:
+        """Compare a bucket with the cluster, and plan its restore unless it is a diff.
+
+        A failure becomes the comparison's ``error``. A dry run without credentials only reads the saved keys.
+        """
         session = self.session
-        key = found.saved.key
         try:
-            if session.options.dry_run and needing_keys(session, key[:1]):
-                await found.read()
-                found.advice = ["A dry run adds no signing key. To compare the keys, run:", self._for(key, "diff")]
+            if session.options.dry_run and needing_keys(session, [comparison.saved.account]):
+                await comparison.read()
+                diff_command = self._backup_command("diff", comparison)
+                comparison.advice = ["A dry run adds no signing key. To compare the keys, run:", diff_command]
                 if not self.is_diff:
-                    require_single_writes(found.saved.config)
+                    require_single_writes(comparison.saved.config)
                 return
-            async with self._writer(clients, found) as writer:
-                await writer.client.stream(found.saved.name)
-                keys = await found.compare(writer.client, with_added=self.is_diff)
-                if self.is_diff:
-                    return
-                for each in keys:
-                    each.is_wanted = not self.only_missing or each.state in MISSING
-                if found.bucket.has_objects and not session.options.dry_run:
-                    async with session.locks.held():
-                        steps = (it for it in last_of_each(session.journal.entries()).values() if it.action == ACTION)
-                        await writer.sweep([each.step for each in steps if each.phase in {BEGAN, FAILED}])
-                if found.pending:
-                    await writer.check(found, found.pending)
+            async with self._writer(clients, comparison) as writer:
+                # this fails if the bucket does not exist, before its archive is read
+                await writer.client.stream(comparison.saved.name)
+                await comparison.compare(writer.client, with_added=self.is_diff)
+                if not self.is_diff:
+                    await self._prepare_restore(writer, comparison)
         except WholeBucketOnly as error:
-            found.error = str(error)
-            found.advice = ["To plan its replacement, run:", self._for(key, "restore")]
+            comparison.error = str(error)
+            comparison.advice = ["To plan its replacement, run:", self._backup_command("restore", comparison)]
         except (RequestFailed, RepairRefused) as error:
-            is_gone = isinstance(error, RequestFailed) and error.code == Code.NO_STREAM
-            found.error = "The bucket does not exist" if is_gone else str(error)
-            found.advice = ["To restore it as a whole, run:", self._for(key, "restore")] if is_gone else []
+            if isinstance(error, RequestFailed) and error.code == Code.NO_STREAM:
+                comparison.error = "The bucket does not exist"
+                comparison.advice = ["To restore it as a whole, run:", self._backup_command("restore", comparison)]
+            else:
+                comparison.error = str(error)
+                comparison.advice = []
 
-    async def _restore(self, clients: AccountClients, buckets: list[Comparison], is_changing: bool) -> str:
-        if not is_changing:  # a second one would remove the temporary keys
+    async def _prepare_restore(self, writer: Writer, comparison: Comparison) -> None:
+        """Mark the keys to restore, remove the orphaned chunks of unfinished restores, and check that the keys fit."""
+        session = self.session
+        for key in comparison.keys:
+            key.is_wanted = not self.only_missing or key.state in MISSING
+        if comparison.bucket.has_objects and not session.options.dry_run:
+            async with session.locks.held():
+                last_entries = last_of_each(session.journal.entries()).values()
+                restores = [entry for entry in last_entries if entry.action == ACTION]
+                unfinished_steps = [entry.step for entry in restores if entry.phase in {BEGAN, FAILED}]
+                await writer.sweep(unfinished_steps)
+        if comparison.pending:
+            await writer.check(comparison, comparison.pending)
+
+    async def _restore(self, clients: AccountClients, buckets: list[Comparison], has_change_begun: bool) -> str:
+        """Write the pending keys, with a journal step for each bucket. Return the plan ID that ``fix undo`` takes."""
+        # beginning a second change would remove the temporary keys
+        if not has_change_begun:
             await self.stack.enter_async_context(self.session.change("", nodes=()))
-        plan = token_hex(3)
-        for number, found in enumerate((each for each in buckets if each.pending), 1):
-            (account, stream) = found.saved.key
-            title = f"Restore keys of {found.label} from {self.backup.folder.name}"
-            record = self.session.journal.step(f"{plan}-{number}", ACTION, title, account=account, stream=stream)
+        plan_id = token_hex(3)
+        to_restore = [bucket for bucket in buckets if bucket.pending]
+        for number, bucket in enumerate(to_restore, start=1):
+            account, stream = bucket.saved.key
+            title = f"Restore keys of {bucket.label} from {self.backup.folder.name}"
+            record = self.session.journal.step(f"{plan_id}-{number}", ACTION, title, account=account, stream=stream)
             try:
-                async with self._writer(clients, found) as writer:
-                    await writer.restore(found, record)
+                async with self._writer(clients, bucket) as writer:
+                    await writer.restore(bucket, record)
             except (*FAILURES, OSError) as error:
-                found.error = f"{error}. To continue, run the same command again"
-            record.write(FAILED if found.error else DONE, f"wrote {sum(each.is_restored for each in found.keys)}")
-        return plan
+                bucket.error = f"{error}. To continue, run the same command again"
+            restored_count = sum(1 for key in bucket.keys if key.is_restored)
+            record.write(FAILED if bucket.error else DONE, f"wrote {restored_count}")
+        return plan_id
+
+
+def _describe_alternative(bucket: Comparison, copy: SavedStream, *, is_newer: bool) -> str:
+    """Describe another backup if its ``copy`` of a bucket may have keys that the chosen one lacks; otherwise empty."""
+    if is_newer:
+        return "newer backup" if copy.last_seq > bucket.saved.last_seq else ""
+    if copy.last_seq < bucket.deleted_at:
+        return "backup from before an earlier deletion"
+    if is_fuller(copy, bucket.saved):
+        return "fuller backup"
+    return ""
 
 
 def _has_old_mirror(session: ChangeSession, stream: str) -> bool:
-    """Tell whether a mirror before NATS 2.12 may follow. It stalls at a key's guard that its own content fails."""
-    nodes = session.cluster.nodes
-    origins = {each.config.mirror for each in session.cluster.streams}
-    is_old = any(version_numbers(each.version.value) < (2, 12) for each in nodes if isinstance(each.version, Seen))
-    return is_old and (stream in origins or not all(isinstance(each.jetstream, Seen) for each in nodes))
+    """Tell whether a stream may have a mirror on a server before NATS 2.12.
+
+    Such a mirror checks the expected revision of a key against its own content, and stalls if that differs.
+    """
+    cluster = session.cluster
+    versions = [node.version.value for node in cluster.nodes if isinstance(node.version, Seen)]
+    if not any(version_numbers(version) < (2, 12) for version in versions):
+        return False
+    is_mirrored = any(other.config.mirror == stream for other in cluster.streams)
+    have_all_reported = all(isinstance(node.jetstream, Seen) for node in cluster.nodes)
+    return is_mirrored or not have_all_reported
 
 
-def _command(session: ChangeSession, *words: str) -> str:
-    """Return another command with the access of this one."""
-    typed = session.options.typed
-    named = {"--journal", "--repair-creds"}
-    flags = named | {"--temporary-keys", "--yes"}
-    kept = (word for before, word in pairwise(("", *typed)) if before in named or word.partition("=")[0] in flags)
-    return shell_line("symphony-doctor", *words, *session.request.options, *kept)
+def _command_with_same_access(session: ChangeSession, *arguments: str) -> str:
+    """Return a doctor command with the running one's options for the cluster, journal, credentials and consent."""
+    options_with_value = {"--journal", "--repair-creds"}
+    options_to_keep = options_with_value | {"--temporary-keys", "--yes"}
+    kept = []
+    for previous, word in pairwise(("", *session.options.typed)):
+        option, _, _ = word.partition("=")
+        if option in options_to_keep or previous in options_with_value:
+            kept.append(word)
+    return shell_line("symphony-doctor", *arguments, *session.request.options, *kept)
 
 
 async def undo(session: ChangeSession, entry: Entry) -> str:
-    """Put back the keys that a step has written, inside a change. Raises ``RepairRefused`` and ``RepairFailed``."""
+    """Revert the keys that a step has written, and return the result as text. The session's change must have begun.
+
+    Raises ``RepairRefused`` and ``RepairFailed``.
+    """
     record = StepRecord(session.journal, entry)
     account = entry.parameters["account"]
     stream = entry.parameters["stream"]
-    is_given = session.options.temporary_keys
+    has_consent = session.options.temporary_keys
     propose_keys(session)
-    session.dialogue.show(lines := keys_lines(session, [account]))
-    if lines and not is_given and not session.dialogue.agrees("Add it?"):
+    signing_key_lines = keys_lines(session, [account])
+    session.dialogue.show(signing_key_lines)
+    needs_consent = bool(signing_key_lines) and not has_consent
+    if needs_consent and not session.dialogue.agrees("Add it?"):
         raise RepairRefused("no credentials for its account. Use --repair-creds FILE")
     async with (
-        session.keys.clients(session.cluster, LOGIN_LASTS) as every,
-        every.client(Access(account, _SUBJECTS)) as one,
+        session.keys.clients(session.cluster, LOGIN_LASTS) as clients,
+        clients.client(Access(account, _SUBJECTS)) as client,
     ):
         try:
-            left = await Writer(one, Bucket(stream), _has_old_mirror(session, stream)).undo(record)
+            writer = Writer(client, Bucket(stream), is_serial=_has_old_mirror(session, stream))
+            failures = await writer.undo(record)
         except (OSError, DecodeError) as error:
             raise RepairFailed(f"cannot read the former values: {error}") from None
-    if left:
-        session.dialogue.show([f"All keys of {stream} are as before, except:", *key_text.reason_lines(left.items())])
-        raise RepairFailed(f"{len(left)} of its keys could not be put back")
-    record.write(UNDONE, words := f"the keys of {stream} are as before the restore")
-    kept_file(record).unlink()
-    return words
+    if failures:
+        session.dialogue.show(
+            [f"All keys of {stream} are as before, except:", *key_text.reason_lines(failures.items())]
+        )
+        raise RepairFailed(f"{len(failures)} of its keys could not be put back")
+    result = f"the keys of {stream} are as before the restore"
+    record.write(UNDONE, result)
+    undo_file(record).unlink()
+    return result
