@@ -10,16 +10,19 @@ from typing import Final
 from symphony_doctor.formats.backup_manifest import SavedFile
 from symphony_doctor.sources.backups import Backup, open_inside, reason_of
 
-_BLOCK: Final = 1024 * 1024
+_BLOCK_BYTES: Final = 1024 * 1024
 
 
 def damage_of(folder: Path, file: SavedFile) -> str:
-    """Return how a file differs from its entry; empty if it is intact."""
+    """Return how a file differs from its entry in the manifest; empty if it is intact."""
     digest = hashlib.sha256()
     size = 0
     try:
         with open_inside(folder, file.path) as opened:
-            while size <= file.size and (block := opened.read(_BLOCK)):
+            while size <= file.size:
+                block = opened.read(_BLOCK_BYTES)
+                if not block:
+                    break
                 digest.update(block)
                 size += len(block)
     except OSError as error:
@@ -31,5 +34,10 @@ def damage_of(folder: Path, file: SavedFile) -> str:
 
 def damaged_files(backup: Backup, files: Iterable[SavedFile] | None = None) -> dict[str, str]:
     """Return path and reason of each damaged file among ``files``, which are all by default."""
-    every = backup.manifest.files() if files is None else files
-    return {each.path: why for each in every if (why := damage_of(backup.folder, each))}
+    if files is None:
+        files = backup.manifest.files()
+    reasons = {}
+    for file in files:
+        if reason := damage_of(backup.folder, file):
+            reasons[file.path] = reason
+    return reasons

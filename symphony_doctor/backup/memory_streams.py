@@ -20,16 +20,20 @@ from symphony_doctor.formats.nats.stream_archive import Archive, Entry
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_trial
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain, failing_as
+from symphony_doctor.jetstream.responses import Sequences
 from symphony_doctor.polling import poll
 
-_STAGING: Final = "_symphony_doctor.replay"
-_FILLER: Final = "_symphony_doctor.filler"
-_FILLERS: Final = 2000
-_ANSWER: Final = 30.0
-_NOT_STAGED: Final = frozenset({"sources", "republish", "first_seq", "max_msg_size", "subject_delete_marker_ttl"})
-_LAST: Final = b"Nats-Expected-Last-Subject-Sequence"
-_BLOCK: Final = b"NATS/1.0\r\n%b\r\n\r\n"
-_SHORTEST_WINDOW: Final = 100_000_000
+_STAGING_PREFIX: Final = "_symphony_doctor.replay"
+_FILLER_SUBJECT: Final = "_symphony_doctor.filler"
+_FILLERS_PER_PURGE: Final = 2000
+_FILLER_BYTES: Final = 100
+_RESPONSE_SECONDS: Final = 30.0
+_SETTINGS_NOT_STAGED: Final = frozenset(
+    {"sources", "republish", "first_seq", "max_msg_size", "subject_delete_marker_ttl"}
+)
+_EXPECTED_SEQUENCE_HEADER: Final = b"Nats-Expected-Last-Subject-Sequence"
+_HEADER_BLOCK: Final = b"NATS/1.0\r\n%b\r\n\r\n"
+_MIN_DUPLICATE_WINDOW_NANOSECONDS: Final = 100_000_000
 
 
 class _Acknowledgement(Struct):
@@ -37,23 +41,47 @@ class _Acknowledgement(Struct):
     duplicate: bool = False
 
 
+class _Predecessors(Struct, frozen=True):
+    """The earlier messages to which ``Nats-Expected-`` headers refer, by sequence.
+
+    A server checks these headers again in a replay, so the filler for such a deleted message must resemble it.
+    """
+
+    subjects: dict[int, bytes]
+    id_headers: dict[int, bytes]
+    """a header block with the expected ``Nats-Msg-Id``"""
+
+
 def state_entries(stream: LiveStream) -> Iterator[Entry]:
-    """Yield the entries that precede the messages: the state of the stream, and of each consumer."""
-
-    def entry(name: str, content: object) -> Entry:
-        return Entry(name.encode(), time.time_ns(), 0, b"", json.dumps(content).encode())
-
-    state = {key: getattr(stream.info.state, key) for key in ("messages", "bytes", "first_seq", "last_seq")}
-    yield entry("state.json", {**state, "consumer_count": len(stream.consumers)})
-    for each in stream.consumers:
+    """Yield the archive entries that precede the messages: the state of the stream, and of each consumer."""
+    state = stream.info.state
+    counts = {
+        "messages": state.messages,
+        "bytes": state.bytes,
+        "first_seq": state.first_seq,
+        "last_seq": state.last_seq,
+        "consumer_count": len(stream.consumers),
+    }
+    yield _json_entry("state.json", counts)
+    for consumer in stream.consumers:
         # the API does not list the pending messages, so all after the acknowledgement floor are delivered again
-        delivered = each.ack_floor if each.num_ack_pending else each.delivered
+        delivered = consumer.ack_floor if consumer.num_ack_pending else consumer.delivered
         positions = {
-            key: {"consumer_seq": at.consumer_seq, "stream_seq": min(at.stream_seq, state["last_seq"])}
-            for key, at in (("delivered", delivered), ("ack_floor", each.ack_floor))
+            "delivered": _position_document(delivered, state.last_seq),
+            "ack_floor": _position_document(consumer.ack_floor, state.last_seq),
         }
-        config = {**each.config, "name": each.name}
-        yield entry(f"consumers/{each.name}", {"config": config, "state": positions})
+        config = {**consumer.config, "name": consumer.name}
+        yield _json_entry(f"consumers/{consumer.name}", {"config": config, "state": positions})
+
+
+def _json_entry(name: str, content: object) -> Entry:
+    """Return an archive entry that holds a JSON document instead of a message."""
+    return Entry(name=name.encode(), time=time.time_ns(), sequence=0, headers=b"", data=json.dumps(content).encode())
+
+
+def _position_document(position: Sequences, last_seq: int) -> dict[str, int]:
+    """Return a consumer's position for an archive, capped at the last saved sequence of its stream."""
+    return {"consumer_seq": position.consumer_seq, "stream_seq": min(position.stream_seq, last_seq)}
 
 
 async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -> None:
@@ -62,98 +90,179 @@ async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -
     The stream stays closed. The caller creates the consumers, and updates it to ``config``. Raises ``RequestFailed``.
     """
     name = config["name"]
-    client = replace(client, seconds=_ANSWER)
-    prefix = f"{_STAGING}.{name}"
-    # the transform stores the original subjects, although no subscriber of them receives the messages again
-    staging = {
-        **{key: value for key, value in config.items() if key not in _NOT_STAGED},
-        "subjects": [f"{prefix}.>"],
-        "subject_transform": {"src": f"{prefix}.>", "dest": ">"},
-        "retention": "workqueue" if config.get("retention") == "workqueue" else "limits",
-        "allow_rollup_hdrs": True,
-        **dict.fromkeys(("sealed", "deny_purge", "deny_delete", "no_ack", "discard_new_per_subject"), False),
-        "max_msgs": 1 if is_trial(config) else -1,
-    }
-    filler = _BLOCK % b"Nats-Incr: 0" if config.get("allow_msg_counter") else b""
-
-    async def skip(start: int, end: int) -> None:
-        """Use up the sequences of deleted messages: publish empty ones, and purge those that no message expects."""
-        for at in range(start, end):
-            if (is_purged := at == end - 1 or not at % _FILLERS) or at in subjects or at in ids:
-                await _publish(client, name, at, subjects.get(at, _FILLER.encode()), ids.get(at, filler), b"")
-            else:
-                await client.publish(f"{prefix}.{_FILLER}", headers=filler)
-            if is_purged:
-                await client.change(f"$JS.API.STREAM.PURGE.{name}", object, {"filter": _FILLER})
-
+    client = replace(client, seconds=_RESPONSE_SECONDS)
+    staging = _staging_config(config)
     try:
-        state = json.loads(next((archive := Archive(file)).entries()).data)
-        at = max(1, min((state["first_seq"], *(each for found in _expected(archive.messages()) for each in found))))
-        info = await client.create_stream(staging := staging | ({"first_seq": at} if at > 1 else {}))
-        time_now = datetime.fromisoformat(info.created)  # the doctor's clock must not decide what has expired
-        subjects, ids = _expected(each for each in archive.messages() if not each.is_expired(config, time_now))
-        if (room := config.get("max_bytes", 0)) > 0:
-            with suppress(RequestFailed):
-                await client.update_stream({**staging, "max_bytes": room + 100 * (_FILLERS + len(subjects))})
-        for entry, headers, data in as_published(config, archive, time_now):
-            await skip(at, entry.sequence)
-            await _publish(client, name, entry.sequence, entry.name, headers, data)
-            at, last = entry.sequence + 1, entry.header(_LAST)
-            if last.isdigit() and subjects.pop(int(last), b"") and await client.message(name, int(last)):
-                await client.change(f"$JS.API.STREAM.MSG.DELETE.{name}", object, {"seq": int(last)})
-        await skip(at, max((state["last_seq"], *(each.sequence for each in archive.messages()))) + 1)
+        archive = Archive(file)
+        state = json.loads(next(archive.entries()).data)
+        next_sequence = _start_sequence(archive, state["first_seq"])
+        if next_sequence > 1:
+            staging["first_seq"] = next_sequence
+        info = await client.create_stream(staging)
+
+        # the doctor's clock must not decide which messages have expired
+        server_time = datetime.fromisoformat(info.created)
+        unexpired = (message for message in archive.messages() if not message.is_expired(config, server_time))
+        fillers = _Fillers(client, config, _expected_predecessors(unexpired))
+        await fillers.make_room(staging)
+        for message, headers, data in as_published(config, archive, server_time):
+            await fillers.fill(next_sequence, message.sequence)
+            await _publish(client, name, message.sequence, message.name, headers, data)
+            await fillers.delete_predecessor_of(message)
+            next_sequence = message.sequence + 1
+
+        last_seq = state["last_seq"]
+        for message in archive.messages():
+            last_seq = max(last_seq, message.sequence)
+        await fillers.fill(next_sequence, last_seq + 1)
+        # this takes back the room for the fillers
         await client.update_stream(staging)
     except (ValueError, KeyError, StopIteration) as error:
         raise RequestFailed(f"cannot restore stream {name}: its archive is not valid: {error}") from None
 
 
+def _staging_config(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the configuration of a stream during its replay: private subjects, and no setting that obstructs it."""
+    prefix = f"{_STAGING_PREFIX}.{config['name']}"
+    settings = {key: value for key, value in config.items() if key not in _SETTINGS_NOT_STAGED}
+    return settings | {
+        "subjects": [f"{prefix}.>"],
+        # the transform stores the original subjects, although no subscriber of them receives the messages again
+        "subject_transform": {"src": f"{prefix}.>", "dest": ">"},
+        "retention": "workqueue" if config.get("retention") == "workqueue" else "limits",
+        "allow_rollup_hdrs": True,
+        "sealed": False,
+        "deny_purge": False,
+        "deny_delete": False,
+        "no_ack": False,
+        "discard_new_per_subject": False,
+        "max_msgs": 1 if is_trial(config) else -1,
+    }
+
+
+def _start_sequence(archive: Archive, first_seq: int) -> int:
+    """Return the first sequence of a replay. It is below ``first_seq`` if a message expects an older, deleted one."""
+    predecessors = _expected_predecessors(archive.messages())
+    lowest = min((first_seq, *predecessors.subjects, *predecessors.id_headers))
+    return max(1, lowest)
+
+
+class _Fillers:
+    """The empty messages that use up the sequences of deleted ones in a replay, because a server skips none."""
+
+    def __init__(self, client: JetStream, config: Mapping[str, Any], predecessors: _Predecessors) -> None:
+        self._client = client
+        self._stream: str = config["name"]
+        self._predecessors = predecessors
+        # a stream of counters accepts only increments
+        self._headers = _HEADER_BLOCK % b"Nats-Incr: 0" if config.get("allow_msg_counter") else b""
+
+    async def make_room(self, staging: Mapping[str, Any]) -> None:
+        """Try to raise the ``max_bytes`` of the ``staging`` configuration, so that fillers displace no message."""
+        max_bytes = staging.get("max_bytes", 0)
+        if max_bytes > 0:
+            max_fillers = _FILLERS_PER_PURGE + len(self._predecessors.subjects)
+            with suppress(RequestFailed):
+                await self._client.update_stream({**staging, "max_bytes": max_bytes + _FILLER_BYTES * max_fillers})
+
+    async def fill(self, start: int, end: int) -> None:
+        """Publish an empty message for each sequence in ``range(start, end)``, and purge them in batches.
+
+        A filler that a later message expects on its subject stays until ``delete_predecessor_of``.
+        """
+        subjects = self._predecessors.subjects
+        id_headers = self._predecessors.id_headers
+        for sequence in range(start, end):
+            ends_batch = sequence == end - 1 or sequence % _FILLERS_PER_PURGE == 0
+            is_expected = sequence in subjects or sequence in id_headers
+            if ends_batch or is_expected:
+                subject = subjects.get(sequence, _FILLER_SUBJECT.encode())
+                headers = id_headers.get(sequence, self._headers)
+                await _publish(self._client, self._stream, sequence, subject, headers, b"")
+            else:
+                # this needs no acknowledgement, because the end of the batch confirms the sequence
+                await self._client.publish(f"{_STAGING_PREFIX}.{self._stream}.{_FILLER_SUBJECT}", headers=self._headers)
+            if ends_batch:
+                await self._client.change(f"$JS.API.STREAM.PURGE.{self._stream}", object, {"filter": _FILLER_SUBJECT})
+
+    async def delete_predecessor_of(self, message: Entry) -> None:
+        """Delete the filler that a published message expected before it on its subject, if the stream still has it."""
+        expected = message.header(_EXPECTED_SEQUENCE_HEADER)
+        if not expected.isdigit():
+            return
+        sequence = int(expected)
+        filler_subject = self._predecessors.subjects.pop(sequence, b"")
+        if not filler_subject:
+            return
+        if await self._client.message(self._stream, sequence):
+            await self._client.change(f"$JS.API.STREAM.MSG.DELETE.{self._stream}", object, {"seq": sequence})
+
+
 async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, headers: bytes, data: bytes) -> None:
-    send = partial(client.deliver, f"{_STAGING}.{name}.{subject.decode()}", _Acknowledgement, data)
+    """Publish a message to the stream ``name`` in a replay. Raises ``RequestFailed`` unless it gets ``sequence``.
+
+    A refused message is sent again with its ``Nats-Expected-`` headers disabled. One that counts as a duplicate is sent
+    again with the shortest duplicate window.
+    """
+    send = partial(client.deliver, f"{_STAGING_PREFIX}.{name}.{subject.decode()}", _Acknowledgement, data)
     with failing_as(f"cannot restore message {sequence} of stream {name}"):
-        async for _ in poll(_ANSWER, every=0.1):
+        async for _ in poll(_RESPONSE_SECONDS, every=0.1):
             try:
-                answer = await send(headers)
+                acknowledgement = await send(headers)
             except RequestUncertain:
                 raise
             except RequestFailed:
-                answer = await send(_inert(headers, b"Expected-"))
-            if answer.seq == sequence:
+                acknowledgement = await send(_disable_headers(headers, b"Expected-"))
+            if acknowledgement.seq == sequence:
                 return
-            if not answer.duplicate:
+            if not acknowledgement.duplicate:
                 break
             # the original was published again after the duplicate window
-            await client.update_stream({**(await client.stream(name)).config, "duplicate_window": _SHORTEST_WINDOW})
+            info = await client.stream(name)
+            await client.update_stream({**info.config, "duplicate_window": _MIN_DUPLICATE_WINDOW_NANOSECONDS})
         raise RequestFailed("the server has not stored it with this sequence")
 
 
-def _expected(messages: Iterable[Entry]) -> tuple[dict[int, bytes], dict[int, bytes]]:
-    """Return subjects and headers of the deleted messages that others expect, by sequence. The server checks again."""
+def _expected_predecessors(messages: Iterable[Entry]) -> _Predecessors:
+    """Collect the deleted messages and the message IDs that the ``Nats-Expected-`` headers of ``messages`` name."""
     subjects = {}
-    ids = {}
+    id_headers = {}
+    # an expected sequence of 0 means that the subject was empty, which needs no filler
     present = {0}
-    for each in messages:
-        if (last := each.header(_LAST)).isdigit() and int(last) not in present and int(last) < each.sequence:
-            subjects[int(last)] = each.header(_LAST + b"-Subject") or each.name
-        if last := each.header(b"Nats-Expected-Last-Msg-Id"):
-            ids[each.sequence - 1] = _BLOCK % (b"Nats-Msg-Id: " + last)
-        present.add(each.sequence)
-    return subjects, ids
+    for message in messages:
+        expected = message.header(_EXPECTED_SEQUENCE_HEADER)
+        if expected.isdigit():
+            sequence = int(expected)
+            if sequence not in present and sequence < message.sequence:
+                subjects[sequence] = message.header(_EXPECTED_SEQUENCE_HEADER + b"-Subject") or message.name
+        if expected_id := message.header(b"Nats-Expected-Last-Msg-Id"):
+            id_headers[message.sequence - 1] = _HEADER_BLOCK % (b"Nats-Msg-Id: " + expected_id)
+        present.add(message.sequence)
+    return _Predecessors(subjects, id_headers)
 
 
-def as_published(config: Mapping[str, Any], archive: Archive, at: datetime) -> Iterator[tuple[Entry, bytes, bytes]]:
+def as_published(config: Mapping[str, Any], archive: Archive, now: datetime) -> Iterator[tuple[Entry, bytes, bytes]]:
     """Yield each unexpired message, with the headers and the payload that make a server store it and do no more."""
-    totals = Counter[bytes]()
-    for each in (each for each in archive.messages() if not each.is_expired(config, at)):
-        headers = _inert(each.headers, b"Batch-|Schedule" + (b"" if config.get("allow_msg_ttl") else b"|TTL:"))
-        if not config.get("allow_msg_counter"):
-            yield each, _inert(headers, b"Incr:"), each.data
+    disabled_names = b"Batch-|Schedule"
+    if not config.get("allow_msg_ttl"):
+        disabled_names += b"|TTL:"
+    counter_values = Counter[bytes]()
+    for message in archive.messages():
+        if message.is_expired(config, now):
             continue
-        # the server adds up again, without the increments that were deleted
-        totals[each.name] += (step := int(json.loads(each.data)["val"]) - totals[each.name])
-        is_same = step == int(each.header(b"Nats-Incr"))
-        yield each, headers if is_same else re.sub(rb"(?<=\nNats-Incr:)[^\r]*", b" %+d" % step, headers), b""
+        headers = _disable_headers(message.headers, disabled_names)
+        if not config.get("allow_msg_counter"):
+            yield message, _disable_headers(headers, b"Incr:"), message.data
+            continue
+        # the server computes a counter from its increments, so each must make up for the deleted ones before it
+        value = int(json.loads(message.data)["val"])
+        increment = value - counter_values[message.name]
+        counter_values[message.name] = value
+        if increment != int(message.header(b"Nats-Incr")):
+            headers = re.sub(rb"(?<=\nNats-Incr:)[^\r]*", b" %+d" % increment, headers)
+        yield message, headers, b""
 
 
-def _inert(headers: bytes, names: bytes) -> bytes:
-    """Begin some names with ``nats-``, so that a server ignores them."""
+def _disable_headers(headers: bytes, names: bytes) -> bytes:
+    """Change ``Nats-`` to ``nats-`` where the pattern ``names`` follows, so that a server ignores those headers."""
     return re.sub(rb"\nNats-(?=%b)" % names, b"\nnats-", headers)

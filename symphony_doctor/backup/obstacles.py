@@ -1,10 +1,11 @@
-"""Saved streams that a server does not take back as they are (stream_backup.go, ``RestoreStreamV2``)."""
+"""Saved streams that a server refuses or changes in a restore (stream_backup.go, ``RestoreStreamV2``)."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import product
 from time import thread_time
 from typing import Any, Final
 
@@ -16,99 +17,185 @@ from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.formats.nats.stream_archive import ENTRIES, Archive
+from symphony_doctor.formats.nats.stream_archive import ENTRIES, Archive, Entry
 from symphony_doctor.model.command import doctor_command, with_doctor_commands
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.safety.room import UNLIMITED, NodeRoom, Room, Space
+from symphony_doctor.safety.room import UNLIMITED, AccountRoom, NodeRoom, Room, Space
 from symphony_doctor.sources.backups import Backup
 
-_UNREAD: Final = "it is too large to check against max_payload. Run `symphony-doctor backup verify --restore-test`"
+_TOO_LARGE_TO_CHECK: Final = (
+    "it is too large to check against max_payload. Run `symphony-doctor backup verify --restore-test`"
+)
 
 
 def account_limits(backup: Backup, key: str) -> dict[str, Any]:
     """Return the limits in the saved JWT of an account; empty without a valid one."""
-    with suppress(StopIteration, ValueError, KeyError, TypeError):
-        file = next(each.jwt for each in backup.manifest.accounts if each.id == key and each.jwt)
-        return dict(claims_of(decode(backup.read(file), "account"))["nats"]["limits"])
+    with suppress(ValueError, KeyError, TypeError):
+        for account in backup.manifest.accounts:
+            if account.id == key and account.jwt:
+                jwt = decode(backup.read(account.jwt), "account")
+                return dict(claims_of(jwt)["nats"]["limits"])
     return {}
 
 
-def obstacle(backup: Backup, saved: SavedStream, payload: float, until: float = math.inf) -> tuple[str, str]:
-    """Return why a stream cannot be restored under a payload limit, and a lesser warning."""
-    warning = ""
-    is_replayed = saved.method == "messages"
-    if saved.archive is None or not saved.archive.path.endswith(ENTRIES) or thread_time() > until:
+def obstacle(backup: Backup, saved: SavedStream, max_payload: float, deadline: float = math.inf) -> tuple[str, str]:
+    """Return why a restore of a stream would fail, and how a restore would change it. At most one is not empty.
+
+    Only an archive in the format of NATS 2.15 is read, and only until ``thread_time`` passes the ``deadline``.
+    """
+    if saved.archive is None or not saved.archive.path.endswith(ENTRIES):
         return "", ""
+    if thread_time() > deadline:
+        return "", ""
+    is_replayed = saved.method == "messages"
+    replay_config = saved.config if is_replayed else {}
+    warning = ""
     with suppress(OSError, ValueError, KeyError), backup.open(saved.archive) as file:
-        for each, headers, _ in as_published(saved.config if is_replayed else {}, Archive(file), saved.saved_at):
-            size = len(each.headers) + len(each.data)
-            refused = f"it cannot be restored with message {each.sequence}"
-            if size > payload:
-                return f"{refused}. Raise max_payload of servers and account to {size}, or delete the message", ""
-            if each.ttl is None and not is_replayed:
-                return f"{refused}, whose Nats-TTL is not valid. Delete the message, and save again", ""
-            if is_replayed and saved.config.get("allow_msg_counter") and each.header(b"Nats-Stream-Source"):
-                return f"{refused} before NATS 2.15, because it is a sourced counter. Use file storage", ""
-            if is_replayed and headers != each.headers:
+        for message, published_headers, _ in as_published(replay_config, Archive(file), saved.saved_at):
+            ttl = message.ttl
+            if refusal := _message_refusal(saved, message, max_payload, has_valid_ttl=ttl is not None):
+                return refusal, ""
+            has_finite_ttl = ttl is not None and 0 < ttl < math.inf
+            if is_replayed and published_headers != message.headers:
                 warning = "before NATS 2.15, a restore changes Nats- headers; schedules do not fire. Use file storage"
-            elif 0 < (each.ttl or 0) < math.inf and not saved.config.get("allow_msg_ttl"):
+            elif has_finite_ttl and not saved.config.get("allow_msg_ttl"):
                 warning = "a restore drops messages whose Nats-TTL is over, although the stream keeps them"
-            if thread_time() > until:
+            if thread_time() > deadline:
                 break
         return "", warning
     return f"its archive cannot be read. Run {doctor_command('backup verify --restore-test')}", ""
 
 
-def _beyond_account(backup: Backup, room: Room) -> Iterator[tuple[Key, str]]:
-    """Yield the streams that their own account would not take back. Its limits can be lowered below their use."""
-    uses = by_key((use.account, use) for use in room.streams.values())
-    nodes = [
-        NodeRoom(name=it.name, file=Space(UNLIMITED), memory=Space(UNLIMITED), version=it.version) for it in room.nodes
-    ]
-    for saved in (each for each in backup.manifest.streams if each.archive and each.account in room.accounts):
-        account = room.accounts[saved.account]
-        replicas = saved_replicas(saved)
-        limits = account_limits(backup, saved.account) if saved.consumers else {}
-        most = (limits.get("tiered_limits") or {}).get(f"R{replicas}", limits).get("max_ack_pending", 0)
-        if names := [each.name for each in saved.consumers if 0 < most < each.config.get("max_ack_pending", 0)]:
-            yield saved.key, f"Consumer {names[0]} exceeds the max_ack_pending of {most}"
-        tier = account.tier(replicas)
-        if not (
-            tier
-            and account.is_complete
-            and max(tier.max_file, tier.max_memory, tier.max_streams, tier.max_consumers) > 0
-        ):
-            continue
-        own = Room.of(nodes, [account], uses.get(saved.account, ()))
-        anywhere = {**saved.config, "placement": None}
-        with suppress(OSError, ValueError), backup.open(saved.files[-1]) as file:
-            size = 0 if saved.files[-1].path.endswith(ENTRIES) else Archive(file).size
-            fit = fit_streams(own, [replace(saved, config=anywhere)])[saved.key]
-            ways = ({**anywhere, "num_replicas": n, "max_bytes": it} for n in (1, replicas) for it in (size, -1))
-            if reason := (size and load_obstacle(own, saved, ways, size, 0)) if fit.replicas else fit.reason:
-                yield saved.key, reason
+def _message_refusal(saved: SavedStream, message: Entry, max_payload: float, *, has_valid_ttl: bool) -> str:
+    """Return why a server would refuse a message in a restore; empty if it would accept it."""
+    is_replayed = saved.method == "messages"
+    size = len(message.headers) + len(message.data)
+    refused = f"it cannot be restored with message {message.sequence}"
+    if size > max_payload:
+        return f"{refused}. Raise max_payload of servers and account to {size}, or delete the message"
+    if not has_valid_ttl and not is_replayed:
+        return f"{refused}, whose Nats-TTL is not valid. Delete the message, and save again"
+    is_replayed_counter = is_replayed and saved.config.get("allow_msg_counter")
+    if is_replayed_counter and message.header(b"Nats-Stream-Source"):
+        return f"{refused} before NATS 2.15, because it is a sourced counter. Use file storage"
+    return ""
 
 
 def examined(backup: Backup, earlier: list[Backup], room: Room) -> Manifest:
-    """Return the manifest with warnings. Reading is slow, so without a suspicion it gets a twentieth of the time."""
+    """Return the manifest of a new backup, with a warning for each stream that a restore would refuse or change."""
     manifest = backup.manifest
-    found = {}
-    payload = backup.manifest.limits.get("max_payload", math.inf)
-    is_lowered = any(each.manifest.limits.get("max_payload", 0) > payload for each in earlier)
-    suspects = {each.key for before in earlier for each in before.manifest.streams if each.warning}
-    names = {each.id: each.name or each.id for each in manifest.accounts}
-    warnings = []
-    until = thread_time() + 0.2 + (manifest.finished_at - manifest.started_at).total_seconds() / 20
-    checked = [each for each in manifest.streams if each.archive and each.archive.path.endswith(ENTRIES)]
-    # a source adds a header to messages that can have the largest size already
-    for each in sorted(checked, key=lambda it: (not it.config.get("sources"), it.messages)):
-        own = account_limits(backup, each.account).get("payload", -1) if each.method == "messages" else -1
-        end = math.inf if is_lowered or each.key in suspects or each.method == "messages" else until
-        found[each.key] = "".join(obstacle(backup, each, own if 0 < own < payload else payload, end))
-        is_unread = each.config.get("sources") and each.bytes > payload and thread_time() > end
-        if text := found[each.key] or (with_doctor_commands(_UNREAD) if is_unread else ""):
-            warnings.append(f"Stream {names.get(each.account)}/{each.name}: {text}")
-    for (account, name), why in _beyond_account(backup, room):
-        warnings.append(f"Stream {names.get(account)}/{name}: it cannot be restored within its account's limits. {why}")
-    streams = tuple(replace(each, warning=found.get(each.key, "")) for each in manifest.streams)
-    return replace(manifest, streams=streams, warnings=(*manifest.warnings, *warnings))
+    account_names = {account.id: account.name or account.id for account in manifest.accounts}
+    warnings = list(manifest.warnings)
+    problems = {}
+    for saved, problem, needs_restore_test in _check_archives(backup, earlier):
+        problems[saved.key] = problem
+        label = f"Stream {account_names.get(saved.account)}/{saved.name}"
+        if problem:
+            warnings.append(f"{label}: {problem}")
+        elif needs_restore_test:
+            warnings.append(f"{label}: {with_doctor_commands(_TOO_LARGE_TO_CHECK)}")
+    for (account, name), reason in _streams_over_account_limits(backup, room):
+        label = f"Stream {account_names.get(account)}/{name}"
+        warnings.append(f"{label}: it cannot be restored within its account's limits. {reason}")
+    streams = tuple(replace(saved, warning=problems.get(saved.key, "")) for saved in manifest.streams)
+    return replace(manifest, streams=streams, warnings=tuple(warnings))
+
+
+def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[SavedStream, str, bool]]:
+    """Yield each stream in the format of NATS 2.15, its problem if any, and whether it needs a restore test.
+
+    Reading is slow, so it gets a twentieth of the time that the backup took. Only a suspect stream is always read to
+    its end. A stream needs the test if it can have an oversized message, and the time has run out.
+    """
+    manifest = backup.manifest
+    max_payload = manifest.limits.get("max_payload", math.inf)
+    was_limit_lowered = any(older.manifest.limits.get("max_payload", 0) > max_payload for older in earlier)
+    warned_before: set[Key] = set()
+    for older in earlier:
+        warned_before.update(saved.key for saved in older.manifest.streams if saved.warning)
+    backup_seconds = (manifest.finished_at - manifest.started_at).total_seconds()
+    shared_deadline = thread_time() + 0.2 + backup_seconds / 20
+
+    streams = [saved for saved in manifest.streams if saved.archive and saved.archive.path.endswith(ENTRIES)]
+    # streams with sources come first: a source adds a header to messages that can have the largest size already
+    streams.sort(key=lambda saved: (not saved.config.get("sources"), saved.messages))
+    for saved in streams:
+        is_suspect = was_limit_lowered or saved.key in warned_before or saved.method == "messages"
+        deadline = math.inf if is_suspect else shared_deadline
+        refusal, warning = obstacle(backup, saved, _payload_limit(backup, saved, max_payload), deadline)
+        can_have_oversized_message = bool(saved.config.get("sources")) and saved.bytes > max_payload
+        needs_restore_test = can_have_oversized_message and thread_time() > deadline
+        yield saved, refusal or warning, needs_restore_test
+
+
+def _payload_limit(backup: Backup, saved: SavedStream, server_limit: float) -> float:
+    """Return the largest message size in a restore. The account's limit applies only if the messages are published."""
+    if saved.method != "messages":
+        return server_limit
+    account_limit: float = account_limits(backup, saved.account).get("payload", -1)
+    return account_limit if 0 < account_limit < server_limit else server_limit
+
+
+def _streams_over_account_limits(backup: Backup, room: Room) -> Iterator[tuple[Key, str]]:
+    """Yield the streams whose account would refuse their restore, with the reason.
+
+    That is possible because the limits of an account can be lowered below its usage.
+    """
+    uses_by_account = by_key((use.account, use) for use in room.streams.values())
+    unlimited_nodes = [
+        NodeRoom(name=node.name, file=Space(UNLIMITED), memory=Space(UNLIMITED), version=node.version)
+        for node in room.nodes
+    ]
+    for saved in backup.manifest.streams:
+        if not saved.archive or saved.account not in room.accounts:
+            continue
+        account = room.accounts[saved.account]
+        replicas = saved_replicas(saved)
+        if reason := _consumer_refusal(backup, saved, replicas):
+            yield saved.key, reason
+        if not _has_known_limits(account, replicas):
+            continue
+        account_room = Room.of(unlimited_nodes, [account], uses_by_account.get(saved.account, ()))
+        if reason := _capacity_refusal(backup, saved, replicas, account_room):
+            yield saved.key, reason
+
+
+def _consumer_refusal(backup: Backup, saved: SavedStream, replicas: int) -> str:
+    """Name the first consumer of a stream that exceeds the account's ``max_ack_pending``; empty if none does."""
+    if not saved.consumers:
+        return ""
+    limits = account_limits(backup, saved.account)
+    tiers = limits.get("tiered_limits") or {}
+    tier_limits = tiers.get(f"R{replicas}", limits)
+    max_ack_pending = tier_limits.get("max_ack_pending", 0)
+    for consumer in saved.consumers:
+        if 0 < max_ack_pending < consumer.config.get("max_ack_pending", 0):
+            return f"Consumer {consumer.name} exceeds the max_ack_pending of {max_ack_pending}"
+    return ""
+
+
+def _has_known_limits(account: AccountRoom, replicas: int) -> bool:
+    """Tell whether an account's usage is fully known, and it limits streams with this number of replicas."""
+    tier = account.tier(replicas)
+    if not tier or not account.is_complete:
+        return False
+    return max(tier.max_file, tier.max_memory, tier.max_streams, tier.max_consumers) > 0
+
+
+def _capacity_refusal(backup: Backup, saved: SavedStream, replicas: int, room: Room) -> str:
+    """Return why a stream or its unpacked tar file does not fit into ``room``; empty if it fits or is unreadable."""
+    unplaced_config = {**saved.config, "placement": None}
+    archive = saved.files[-1]
+    with suppress(OSError, ValueError), backup.open(archive) as file:
+        unpacked_bytes = 0 if archive.path.endswith(ENTRIES) else Archive(file).size
+        fit = fit_streams(room, [replace(saved, config=unplaced_config)])[saved.key]
+        if not fit.replicas:
+            return fit.reason
+        if not unpacked_bytes:
+            return ""
+        configs_to_try = (
+            {**unplaced_config, "num_replicas": num_replicas, "max_bytes": max_bytes}
+            for num_replicas, max_bytes in product((1, replicas), (unpacked_bytes, -1))
+        )
+        return load_obstacle(room, saved, configs_to_try, unpacked_bytes, consumers=0)
+    return ""

@@ -26,23 +26,27 @@ def find_gaps(backup: Backup, streams: Iterable[SavedStream]) -> Gaps:
     """Return the gaps of saved streams whose files are intact. Reads each archive that was not checked when saved."""
     gaps = {}
     for saved in streams:
-        if gap := _gap_in_archive(backup, saved) if _is_unchecked(saved) else saved.gap:
+        gap = _gap_in_archive(backup, saved) if _is_unchecked(saved) else saved.gap
+        if gap:
             gaps[saved.key] = gap
     return gaps
 
 
 def gap_after_loading(backup: Backup, saved: SavedStream, loaded: State) -> str:
-    """Return what a loaded stream lacks. Its limits can displace keys that an unchecked archive has."""
-    return _fewer_keys(backup, saved, loaded.num_subjects) if _is_unchecked(saved) else ""
+    """Describe the keys that a stream lacks after a server has loaded its archive; empty if none.
+
+    Only an archive that was not checked when saved is affected: the stream's limits can displace some of its keys.
+    """
+    return _gap_in_key_count(backup, saved, loaded.num_subjects) if _is_unchecked(saved) else ""
 
 
 def gap_warning(label: str, gap: str) -> str:
-    """Return the line on a stream's gap."""
+    """Return the warning that the stream named ``label`` lacks data in a backup."""
     return f"Warning: {label} is not whole in this backup: {gap}."
 
 
 def saved_key_count(backup: Backup, saved: SavedStream) -> int | None:
-    """Return the subjects that the server counted in a stream, if known. Raises ``BadBackupError``."""
+    """Return how many subjects the server counted in a stream; ``None`` if unknown. Raises ``BadBackupError``."""
     if saved.config.get("max_msgs_per_subject") == 1 or not saved.messages:
         return saved.messages
     with suppress(ValueError, LookupError, TypeError):
@@ -52,42 +56,51 @@ def saved_key_count(backup: Backup, saved: SavedStream) -> int | None:
 
 
 def _is_unchecked(saved: SavedStream) -> bool:
+    """Tell whether a stream may have changed during its snapshot, and its archive was not compared with it."""
     return saved.archive is not None and saved.check == "none" and not saved.fingerprint
 
 
 def _gap_in_archive(backup: Backup, saved: SavedStream) -> str:
+    """Read an archive, and describe the keys or the blocks of messages that it lacks; empty if none."""
     # the restore itself reports an archive that cannot be read
     with suppress(OSError, ValueError), backup.open(saved.files[-1]) as file:
         archive = Archive(file, saved.first_seq)
-        if has_keys(saved.config) and (gap := _gap_in_keys(backup, saved, archive)):
-            return gap
-        if archive.is_tar and (blocks := skipped_blocks(archive, saved.last_seq)):
+        if has_keys(saved.config):
+            gap = _gap_in_keys(backup, saved, archive)
+            if gap:
+                return gap
+        if not archive.is_tar:
+            return ""
+        if blocks := skipped_blocks(archive, saved.last_seq):
             ranges = first_few((f"{block.first:,} to {block.last:,}" for block in blocks), 3)
             return f"the server has left out the messages {ranges}"
     return ""
 
 
 def _gap_in_keys(backup: Backup, saved: SavedStream, archive: Archive) -> str:
+    """Describe the objects that lack chunks in a bucket's archive, or else its missing keys; empty if none."""
     counts = Counter[bytes]()
     objects: dict[bytes, Chunks] = {}
     for message in archive.messages():
         counts[message.name] += 1
         if chunks := chunks_of_object(message.name, message.data):
             objects[message.name] = chunks
-    if partial := [subject for subject, chunks in objects.items() if counts[chunks.subject] < chunks.number]:
-        names = sorted(Bucket(saved.name).name(subject.decode(errors="replace")) for subject in partial)
+    incomplete_objects = [subject for subject, chunks in objects.items() if counts[chunks.subject] < chunks.number]
+    if incomplete_objects:
+        names = sorted(Bucket(saved.name).name(subject.decode(errors="replace")) for subject in incomplete_objects)
         return f"it lacks content of {plural(len(names), 'object')}: {first_few(names, 5)}"
-    return _fewer_keys(backup, saved, len(counts))
+    return _gap_in_key_count(backup, saved, len(counts))
 
 
-def _fewer_keys(backup: Backup, saved: SavedStream, found: int) -> str:
+def _gap_in_key_count(backup: Backup, saved: SavedStream, key_count: int) -> str:
+    """Describe by how much ``key_count`` is below the keys that the cluster had; empty if it is not, or if unknown."""
     if not has_keys(saved.config) or saved.config.get("retention", "limits") != "limits":
         return ""
-    had = saved_key_count(backup, saved)
-    if had is None or found >= had:
+    cluster_count = saved_key_count(backup, saved)
+    if cluster_count is None or key_count >= cluster_count:
         return ""
     noun = "keys" if saved.name.startswith("KV_") else "subjects"
     return (
-        f"it lacks {had - found:,} of the {had:,} {noun} that the cluster had. Unless they were removed during the "
-        "backup, it has missed them because clients were writing"
+        f"it lacks {cluster_count - key_count:,} of the {cluster_count:,} {noun} that the cluster had. "
+        "Unless they were removed during the backup, it has missed them because clients were writing"
     )

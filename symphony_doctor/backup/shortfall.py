@@ -7,83 +7,141 @@ import json
 from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.permissions import Subjects
-from symphony_doctor.formats.nats.stream_archive import Archive
+from symphony_doctor.formats.nats.stream_archive import Archive, Entry
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.sources.backups import Backup
 
-_RECORD: Final = 34
-_SMALL: Final = 4 * 1024 * 1024
-"""Bytes of a stream whose archive is read only to count what has expired."""
+_RECORD_OVERHEAD_BYTES: Final = 34
+_SMALL_STREAM_BYTES: Final = 4 * 1024 * 1024
+"""Up to this size, an archive is read just to count its expired messages."""
+
+
+class _ConsumerProgress(NamedTuple):
+    """The subjects that a consumer reads, and the last stream sequence that was delivered to it."""
+
+    subjects: Subjects
+    delivered: int
 
 
 def has_expired(saved: SavedStream, backup: Backup, now: datetime) -> bool:
-    """Tell whether saved messages are older than ``max_age``, or in a small stream than their TTL."""
+    """Tell whether any saved message is older than ``max_age``, or in a small stream than its TTL."""
     with suppress(OSError, ValueError, KeyError, TypeError):
-        if saved.archive and saved.config.get("allow_msg_ttl") and saved.bytes <= _SMALL:
+        checks_ttls = saved.config.get("allow_msg_ttl") and saved.bytes <= _SMALL_STREAM_BYTES
+        if saved.archive and checks_ttls:
             with backup.open(saved.archive) as file:
-                return any(each.is_expired(saved.config, now) for each in Archive(file, saved.first_seq).messages())
-        if saved.meta and saved.messages and (age := saved.config.get("max_age")):
-            first = datetime.fromisoformat(json.loads(backup.read(saved.meta))["state"]["first_ts"])
-            return bool((now - first).total_seconds() * 1e9 >= age)
+                messages = Archive(file, saved.first_seq).messages()
+                return any(message.is_expired(saved.config, now) for message in messages)
+        max_age_nanoseconds = saved.config.get("max_age")
+        if saved.meta and saved.messages and max_age_nanoseconds:
+            state = json.loads(backup.read(saved.meta))["state"]
+            oldest_age = now - datetime.fromisoformat(state["first_ts"])
+            return bool(oldest_age.total_seconds() * 1e9 >= max_age_nanoseconds)
     return False
 
 
 async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInfo) -> tuple[int, list[str]]:
-    """Return the messages that stay in a stream of any name, and a note on expired ones. Raises ``RequestFailed``."""
+    """Raise ``RequestFailed`` unless a ``loaded`` stream, which can have another name, has the saved messages.
+
+    Return the number of messages that will stay in it, and a note if some have expired.
+    """
     state = loaded.state
     now = datetime.fromisoformat(loaded.ts) if loaded.ts else datetime.now(UTC)
-    if saved.archive is None or (saved.config.get("mirror") and state.last_seq > saved.last_seq):
+    is_mirror_ahead = saved.config.get("mirror") and state.last_seq > saved.last_seq
+    if saved.archive is None or is_mirror_ahead:
         return state.messages, []
+
+    required = saved.messages
+    expired = 0
     # a server can remove expired messages just after it has confirmed the restore
-    due = saved.messages
-    expired = 0
-    is_late = has_expired(saved, backup, now)
-    if state.messages < due or (is_late and saved.bytes <= _SMALL):
+    has_expired_messages = has_expired(saved, backup, now)
+    should_count_expired = has_expired_messages and saved.bytes <= _SMALL_STREAM_BYTES
+    if state.messages < required or should_count_expired:
         with suppress(OSError, ValueError), backup.open(saved.archive) as file:
-            due, expired = await asyncio.to_thread(_due, saved, Archive(file, saved.first_seq), state, now)
+            archive = Archive(file, saved.first_seq)
+            required, expired = await asyncio.to_thread(_count_required_and_expired, saved, archive, state, now)
+
     is_exact = saved.has_exact_counts and state.last_seq == saved.last_seq and saved.config.get("retention") == "limits"
-    if state.last_seq < saved.last_seq or state.messages < due or (is_exact and state.messages > saved.messages):
-        found = f"the server has loaded {state.messages:,} messages up to sequence {state.last_seq:,}"
-        raise RequestFailed(f"{found}; expected {due:,} up to {saved.last_seq:,}")
-    notes = [f"{expired or 'some'} of the saved messages had expired"] if expired or is_late else []
-    return due if expired else state.messages, notes
+    has_too_few = state.last_seq < saved.last_seq or state.messages < required
+    has_too_many = is_exact and state.messages > saved.messages
+    if has_too_few or has_too_many:
+        raise RequestFailed(
+            f"the server has loaded {state.messages:,} messages up to sequence {state.last_seq:,}; "
+            f"expected {required:,} up to {saved.last_seq:,}"
+        )
+    if expired:
+        return required, [f"{expired} of the saved messages had expired"]
+    if has_expired_messages:
+        return state.messages, ["some of the saved messages had expired"]
+    return state.messages, []
 
 
-def _due(saved: SavedStream, archive: Archive, state: State, now: datetime) -> tuple[int, int]:
-    """Return how many messages the stream must have, and how many have expired."""
-    # NATS 2.15 applies a TTL also where the stream allows none
+def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: State, now: datetime) -> tuple[int, int]:
+    """Return how many messages of an archive the ``loaded`` stream must have, and how many have expired.
+
+    Expired and consumed messages are not required. If the saved counts are not exact, neither are those that a limit
+    or a rollup removes.
+    """
+    # NATS 2.15 applies a TTL even if the stream allows none
     config = {**saved.config, "allow_msg_ttl": True}
+    retention = config.get("retention", "")
+    removes_consumed = retention in {"workqueue", "interest"}
+    consumers = _consumer_progress(saved, archive) if removes_consumed else []
+    expires_in_order = not saved.config.get("allow_msg_ttl")
     expired = 0
-    finished = 0
-    kept = Counter[bytes]()
-    is_finished = {"workqueue": any, "interest": all}.get(config.get("retention", ""))
-    readers = [
-        (Subjects(it.config.get("filter_subjects") or (it.config.get("filter_subject") or ">",)), position)
-        for it in (saved.consumers if is_finished else ())
-        for position in [max(it.delivered, archive.delivered(it.name))]
-    ]
-    for each in archive.messages():
-        subject = each.name.decode(errors="replace")
-        size = _RECORD + len(each.name + each.headers + each.data)
-        if each.is_expired(config, now):
+    consumed = 0
+    kept_by_subject = Counter[bytes]()
+    for message in archive.messages():
+        if message.is_expired(config, now):
             expired += 1
-        elif saved.messages - expired <= state.messages and not saved.config.get("allow_msg_ttl"):
+        elif expires_in_order and saved.messages - expired <= loaded.messages:
+            # the expired messages explain the shortfall, so the rest need not be read
             return max(0, saved.messages - expired), expired
-        elif is_finished and is_finished(each.sequence <= at for wanted, at in readers if wanted.permits(subject)):
-            finished += 1
-        # messages that arrived during the backup displace earlier ones of the archive
-        elif each.sequence < state.first_seq and 0 < config.get("max_bytes", 0) < state.bytes + size:
-            kept.clear()
+        elif removes_consumed and _is_consumed(message, consumers, retention):
+            consumed += 1
+        elif message.sequence < loaded.first_seq and _would_overflow(loaded, message, config.get("max_bytes", 0)):
+            # messages that arrived during the backup displace this one and all before it
+            kept_by_subject.clear()
         else:
-            kept = Counter() if (rollup := each.header(b"Nats-Rollup").lower()) == b"all" else kept
-            kept[each.name] = 1 if rollup else kept[each.name] + 1
-    most = max(0, config.get("max_msgs_per_subject", 0)) or saved.messages
-    found = (
-        saved.messages - expired - finished if saved.has_exact_counts else sum(min(most, it) for it in kept.values())
-    )
-    return max(0, min(found, saved.messages)), expired
+            rollup = message.header(b"Nats-Rollup").lower()
+            if rollup == b"all":
+                kept_by_subject.clear()
+            kept_by_subject[message.name] = 1 if rollup else kept_by_subject[message.name] + 1
+
+    max_per_subject = config.get("max_msgs_per_subject", 0)
+    if max_per_subject <= 0:
+        max_per_subject = saved.messages
+    if saved.has_exact_counts:
+        required = saved.messages - expired - consumed
+    else:
+        required = sum(min(max_per_subject, count) for count in kept_by_subject.values())
+    return max(0, min(required, saved.messages)), expired
+
+
+def _consumer_progress(saved: SavedStream, archive: Archive) -> list[_ConsumerProgress]:
+    """Return the progress of each saved consumer, from the manifest or the archive, whichever is further."""
+    progress = []
+    for consumer in saved.consumers:
+        delivered = max(consumer.delivered, archive.delivered(consumer.name))
+        filters = consumer.config.get("filter_subjects")
+        if not filters:
+            filters = (consumer.config.get("filter_subject") or ">",)
+        progress.append(_ConsumerProgress(Subjects(filters), delivered))
+    return progress
+
+
+def _is_consumed(message: Entry, consumers: list[_ConsumerProgress], retention: str) -> bool:
+    """Tell whether a message was delivered: in a work queue to any consumer of its subject, otherwise to all."""
+    subject = message.name.decode(errors="replace")
+    deliveries = (message.sequence <= delivered for subjects, delivered in consumers if subjects.permits(subject))
+    return any(deliveries) if retention == "workqueue" else all(deliveries)
+
+
+def _would_overflow(state: State, message: Entry, max_bytes: int) -> bool:
+    """Tell whether a stream would exceed its ``max_bytes`` if it had this message too."""
+    size = _RECORD_OVERHEAD_BYTES + len(message.name) + len(message.headers) + len(message.data)
+    return 0 < max_bytes < state.bytes + size
