@@ -32,14 +32,14 @@ from symphony_doctor.polling import poll
 
 RECREATED: Final = "it was recreated, or its new leader is behind"
 
-_ROUNDS: Final = 30
-_PAUSE: Final = 0.02
-_SHRINKING: Final = 10.0
+_MAX_ROUNDS: Final = 30
+_PAUSE_SECONDS: Final = 0.02
+_SHRINK_WAIT_SECONDS: Final = 10.0
 """Seconds after which a selection only has to fit the stream's limits, even if the stream never was that large."""
 
 
 class CaughtUp(Struct, frozen=True):
-    """The counts of a completed archive, by their names in STREAM.INFO, and what it still lacks, if anything."""
+    """The counts of a completed archive, by their names in STREAM.INFO. ``gap`` describes any data that it lacks."""
 
     state: dict[str, Any]
     gap: str
@@ -71,48 +71,61 @@ class CatchUp:
         """the block of each message in the archive; these are the first rows of the catalog"""
         self._archived_until = last
         self._read_until = last
-        self._newest = last
+        self._highest_sequence = last
         self._peak_size = stream.state.bytes
 
     async def run(self, write: Callable[[bytes], object]) -> CaughtUp:
-        """Write the completed archive. Raises ``RequestFailed``, ``S2Error`` and ``OSError``."""
+        """Read from the stream in rounds until every key has a value or the rounds run out, and write the archive.
+
+        Raises ``RequestFailed``, ``S2Error`` and ``OSError``.
+        """
         await asyncio.to_thread(self._read_archive)
-        selection = await self._round()
+        selection = await self._run_round()
         missing = selection.missing
-        async for attempt in poll(every=_PAUSE):
+        async for attempt in poll(every=_PAUSE_SECONDS):
             # values from different moments can be larger together than the stream has ever been
-            is_small = selection.size <= self._peak_size or attempt.waited > _SHRINKING
-            if attempt.count == _ROUNDS or (is_small and not self._gap(selection, missing)):
+            is_size_accepted = selection.size <= self._peak_size or attempt.waited > _SHRINK_WAIT_SECONDS
+            if attempt.count == _MAX_ROUNDS:
                 break
-            selection = await self._round()
-            # a key that one listing lacks has not existed during the whole backup
+            if is_size_accepted and not self._describe_gap(selection, missing):
+                break
+            selection = await self._run_round()
+            # only a key that every listing has can have existed during the whole backup
             missing = missing & selection.missing
         state = await asyncio.to_thread(self._write, selection, write)
-        return CaughtUp(state, self._gap(selection, missing))
+        return CaughtUp(state, self._describe_gap(selection, missing))
 
     def _read_archive(self) -> None:
+        """Add the messages of the snapshot to the catalog."""
         for block, message, span in self._archive.all_records():
             self._catalog.add(message, span)
             self._blocks.append(block)
 
-    async def _round(self) -> Selection:
+    async def _run_round(self) -> Selection:
+        """List the stream's subjects, read the messages that the catalog lacks, and select those to save.
+
+        Raises ``RequestFailed``, also if the stream was recreated.
+        """
         at_once = live_messages.requests_at_once(self._client)
         listing = await live_messages.list_subjects(self._client, self._stream.name)
         self._note_state(listing.state)
         self._read_until = max(self._read_until, listing.state.first_seq - 1)
         await self._read_up_to(listing.state.last_seq)
-        await for_each(self._find_first, await asyncio.to_thread(self._catalog.shrunken, listing), at_once)
+        shrunken_subjects = await asyncio.to_thread(self._catalog.shrunken_subjects, listing)
+        await for_each(self._note_oldest_message, shrunken_subjects, at_once)
         selection = await asyncio.to_thread(self._catalog.select, listing)
         if selection.missing:
-            await for_each(self._read_value, selection.missing, 1 if self._bucket.has_objects else at_once)
+            values_at_once = 1 if self._bucket.has_objects else at_once
+            await for_each(self._read_value, selection.missing, values_at_once)
             # restored mirrors and consumers continue after the last sequence, so none before it may be skipped
-            await self._read_up_to(self._newest)
+            await self._read_up_to(self._highest_sequence)
             selection = await asyncio.to_thread(self._catalog.select, listing)
-        now = await self._client.stream(self._stream.name)
+        current = await self._client.stream(self._stream.name)
         # each server has its own time of creation
-        if now.cluster.leader == self._stream.cluster.leader and now.created != self._stream.created:
+        has_same_leader = current.cluster.leader == self._stream.cluster.leader
+        if has_same_leader and current.created != self._stream.created:
             raise RequestFailed(RECREATED)
-        self._note_state(now.state)
+        self._note_state(current.state)
         return selection
 
     @property
@@ -120,16 +133,19 @@ class CatchUp:
         return Bucket(self._stream.name)
 
     def _note_state(self, state: State) -> None:
+        """Track the stream's largest size. Raises ``RequestFailed`` if its last sequence has gone backwards."""
         if state.last_seq < max(self._read_until, self._stream.state.last_seq):
             raise RequestFailed(RECREATED)
         self._peak_size = max(self._peak_size, state.bytes)
 
     async def _read_up_to(self, last: int) -> None:
+        """Spool the unread messages of the stream up to the sequence ``last``."""
         unread = range(self._read_until + 1, last + 1)
-        await live_messages.read_unordered(self._client, self._stream.name, unread, self._keep)
+        await live_messages.read_unordered(self._client, self._stream.name, unread, self._spool_message)
         self._read_until = max(self._read_until, last)
 
-    async def _find_first(self, subject: str) -> None:
+    async def _note_oldest_message(self, subject: str) -> None:
+        """Request the oldest message that a subject still has, so that the catalog drops the ones before it."""
         if first := await live_messages.next_message(self._client, self._stream.name, 1, subject):
             self._catalog.note_first(first)
 
@@ -140,20 +156,29 @@ class CatchUp:
         message = await live_messages.last_message(client, name, subject)
         if message is None:
             return
-        self._keep(message)
+        self._spool_message(message)
         chunks = chunks_of_object(message.name, message.data)
         if chunks is None or self._catalog.count(chunks.subject) >= chunks.number:
             return
         pattern = chunks.subject.decode()
         if first := await live_messages.next_message(client, name, self._read_until + 1, pattern):
             unread = range(first.sequence, message.sequence)
-            await live_messages.read_unordered(client, name, unread, self._keep, pattern)
-        stored = (await live_messages.list_subjects(client, name, pattern)).counts.get(pattern, 0)
-        is_damaged = stored <= self._catalog.count(chunks.subject) < chunks.number
-        if is_damaged and await live_messages.last_message(client, name, subject) == message:
+            await live_messages.read_unordered(client, name, unread, self._spool_message, pattern)
+        listing = await live_messages.list_subjects(client, name, pattern)
+        chunks_in_stream = listing.counts.get(pattern, 0)
+        chunks_read = self._catalog.count(chunks.subject)
+        stream_lacks_chunks = chunks_in_stream <= chunks_read < chunks.number
+        if not stream_lacks_chunks:
+            return
+        # the chunks also vanish if a client replaces the object, which is not damage
+        if await live_messages.last_message(client, name, subject) == message:
             self._catalog.note_damaged(message)
 
-    def _keep(self, message: Entry) -> None:
+    def _spool_message(self, message: Entry) -> None:
+        """Append a live message to the spool file and add it to the catalog, unless the catalog has it.
+
+        Raises ``RequestFailed`` if the snapshot should have had the message.
+        """
         if self._catalog.has(message):
             return
         if message.sequence <= self._archived_until:
@@ -161,10 +186,10 @@ class CatchUp:
         start = self._spool.seek(0, os.SEEK_END)
         size = self._spool.write(msgspec.msgpack.encode(message))
         self._catalog.add(message, Span(start, start + size))
-        self._newest = max(self._newest, message.sequence)
+        self._highest_sequence = max(self._highest_sequence, message.sequence)
         self._advance(size)
 
-    def _gap(self, selection: Selection, missing: set[str]) -> str:
+    def _describe_gap(self, selection: Selection, missing: set[str]) -> str:
         """Return why a restore would not have every key; empty if it would."""
         if missing:
             count = plural(len(missing), "object" if self._bucket.has_objects else "key")
@@ -176,50 +201,55 @@ class CatchUp:
         return ""
 
     def _write(self, selection: Selection, write: Callable[[bytes], object]) -> dict[str, Any]:
-        """Write the selected messages, and return their counts."""
+        """Write an archive of the selected messages from the snapshot and from the spool. Return its counts."""
         catalog = self._catalog
         is_selected = bytearray(len(catalog.sequences))
         for rows in selection.rows.values():
             for row in rows:
                 is_selected[row] = True
-        kept = (row for row in range(len(self._blocks)) if is_selected[row])
-        added = [row for row in range(len(self._blocks), len(is_selected)) if is_selected[row]]
-        added.sort(key=catalog.sequences.__getitem__)
+        archived_rows = (row for row in range(len(self._blocks)) if is_selected[row])
+        spooled_rows = [row for row in range(len(self._blocks), len(is_selected)) if is_selected[row]]
+        spooled_rows.sort(key=catalog.sequences.__getitem__)
         state = self._state_of(selection)
         if self._archive.is_tar:
             writer = TarWriter(self._archive, write, self._stream.name)
-            for block, block_rows in groupby(kept, self._blocks.__getitem__):
+            for block, block_rows in groupby(archived_rows, self._blocks.__getitem__):
                 writer.copy_block(block, [catalog.span(row) for row in block_rows])
-            writer.append(self._spooled(added))
-            last_message = max((catalog.sequences[rows[-1]] for rows in selection.rows.values()), default=0)
-            writer.finish(last_message, self._read_until)
+            writer.append(self._read_spooled(spooled_rows))
+            last_message_sequence = max((catalog.sequences[rows[-1]] for rows in selection.rows.values()), default=0)
+            writer.finish(last_message_sequence, self._read_until)
         else:
-            write_entries(self._archive, write, state, map(catalog.span, kept), self._spooled(added))
+            write_entries(
+                self._archive, write, state, map(catalog.span, archived_rows), self._read_spooled(spooled_rows)
+            )
         return state
 
-    def _spooled(self, rows: list[int]) -> Iterator[Entry]:
+    def _read_spooled(self, rows: list[int]) -> Iterator[Entry]:
+        """Yield the messages of some rows of the catalog from the spool file."""
         for span in map(self._catalog.span, rows):
             self._spool.seek(span.start)
             yield msgspec.msgpack.decode(self._spool.read(span.end - span.start), type=Entry)
 
     def _state_of(self, selection: Selection) -> dict[str, Any]:
+        """Return the state that STREAM.INFO would report for a stream with only the selected messages."""
         catalog = self._catalog
-        subjects = selection.rows.values()
-        first = min((catalog.sequences[rows[0]] for rows in subjects), default=self._read_until + 1)
+        rows_of_subjects = selection.rows.values()
+        first_seq = min((catalog.sequences[rows[0]] for rows in rows_of_subjects), default=self._read_until + 1)
         state: dict[str, Any] = {
             "messages": selection.messages,
             "bytes": selection.size,
-            "first_seq": first,
+            "first_seq": first_seq,
             "last_seq": self._read_until,
-            "num_subjects": len(subjects),
-            "num_deleted": self._read_until + 1 - first - selection.messages,
+            "num_subjects": len(rows_of_subjects),
+            "num_deleted": self._read_until + 1 - first_seq - selection.messages,
         }
-        if subjects:
-            state["first_ts"] = _time_text(min(catalog.times[rows[0]] for rows in subjects))
-            state["last_ts"] = _time_text(max(catalog.times[rows[-1]] for rows in subjects))
+        if rows_of_subjects:
+            state["first_ts"] = _time_text(min(catalog.times[rows[0]] for rows in rows_of_subjects))
+            state["last_ts"] = _time_text(max(catalog.times[rows[-1]] for rows in rows_of_subjects))
         return state
 
 
 def _time_text(nanoseconds: int) -> str:
+    """Format nanoseconds since the epoch as an RFC 3339 time in UTC."""
     seconds, fraction = divmod(nanoseconds, 10**9)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{fraction:09}Z"

@@ -42,7 +42,7 @@ class Draft(Struct):
 
 
 def makes_tar(stream: StreamInfo) -> bool:
-    """Tell whether the leader of a stream is older than NATS 2.15."""
+    """Tell whether a stream's snapshot is a tar file, because its leader is older than NATS 2.15."""
     return version_numbers(stream.version) < NEW_ARCHIVES
 
 
@@ -51,33 +51,40 @@ async def can_do_without_snapshot(client: JetStream, before: StreamInfo) -> bool
 
     A server before 2.15 aborts when clients empty a block that it has yet to read. That would happen again.
     """
-    # with another retention, the messages depend on consumers, whose state only a snapshot has
-    if not (makes_tar(before) and has_keys(before.config) and before.config.get("retention") == "limits"):
+    if not makes_tar(before) or not has_keys(before.config):
         return False
-    return _has_removed(before.state, (await client.stream(before.name)).state)
+    # with another retention, the messages depend on consumers, whose state only a snapshot has
+    if before.config.get("retention") != "limits":
+        return False
+    after = await client.stream(before.name)
+    return _has_removed(before.state, after.state)
 
 
 async def complete(client: JetStream, draft: Draft, before: StreamInfo, after: StreamInfo, advance: Advance) -> None:
-    """Correct a draft for what clients did between two states of its stream. Raises ``RequestFailed``, ``OSError``."""
+    """Correct a draft for the writes of clients between the states ``before`` and ``after`` its snapshot.
+
+    A tar file gets the blocks that the server has skipped, and a bucket gets its missing keys from the live stream.
+    The counts of any other stream are marked as inexact. Raises ``RequestFailed`` and ``OSError``.
+    """
     if _is_exact(draft, before, after):
         return
     is_bucket = has_keys(before.config)
-    last = 0 if draft.is_empty else draft.head.state["last_seq"]
+    last_seq = 0 if draft.is_empty else draft.head.state["last_seq"]
     try:
         if draft.kind == TAR and not draft.is_empty:
             with draft.path.open("rb") as file:
                 archive = await asyncio.to_thread(Archive, file)
-                skipped = await asyncio.to_thread(skipped_blocks, archive, last)
+                skipped = await asyncio.to_thread(skipped_blocks, archive, last_seq)
                 if skipped or is_bucket:
                     with _replacing(draft, advance) as write:
-                        await repair_tar(client, before.name, archive, last, write)
+                        await repair_tar(client, before.name, archive, last_seq, write)
         if not is_bucket:
             draft.has_exact_counts = False
             return
         with draft.path.open("rb") as file, tempfile.TemporaryFile(dir=draft.path.parent) as spool:
             archive = await asyncio.to_thread(Archive, file)
             with _replacing(draft, advance) as write:
-                result = await CatchUp(client, before, archive, last, spool, advance).run(write)
+                result = await CatchUp(client, before, archive, last_seq, spool, advance).run(write)
     except S2Error as error:
         raise RequestFailed(f"the server's snapshot is not valid: {error}") from None
     draft.head = Head(draft.head.config, draft.head.state | result.state)
@@ -91,18 +98,21 @@ def _is_exact(draft: Draft, before: StreamInfo, after: StreamInfo) -> bool:
     if before.state.last_seq == after.state.last_seq or not has_keys(before.config):
         return True
     can_have_unfinished_upload = Bucket(before.name).has_objects
+    # the blocks of a tar file can still hold deleted messages, which a restore may load
     can_revive_messages = draft.kind == TAR and after.state.messages < after.state.last_seq
     return not can_have_unfinished_upload and not can_revive_messages
 
 
 def _has_removed(before: State, after: State) -> bool:
     """Tell whether a stream has removed a message between two states."""
-    return after.messages - before.messages != after.last_seq - before.last_seq
+    published = after.last_seq - before.last_seq
+    growth = after.messages - before.messages
+    return growth != published
 
 
 @contextmanager
 def _replacing(draft: Draft, advance: Advance) -> Iterator[Callable[[bytes], None]]:
-    """Yield a function that writes the next version of a draft."""
+    """Yield a function that writes a new file, which replaces the draft at the end. The digest is then unknown."""
     # a thread can outlive a cancelled block; unlike a descriptor, a closed file object refuses its writes
     with writing(draft.path) as handle, open(handle, "wb", closefd=False) as file:
         yield lambda data: advance(file.write(data))

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import shutil
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -33,11 +32,11 @@ from symphony_doctor.formats.backup_manifest import (
 )
 from symphony_doctor.sources.backups import Backup, describe, folders_in
 
-_PROGRESS: Final = "progress.jsonl"
+_PROGRESS_FILE: Final = "progress.jsonl"
 """One line for each stream that an unfinished backup has."""
 
-_SYNCING: Final = 16
-"""Threads: a file system commits concurrent syncs together."""
+_SYNC_THREADS: Final = 16
+"""A file system commits concurrent syncs together."""
 
 
 class EarlierCopy(Struct, frozen=True):
@@ -51,37 +50,53 @@ EarlierCopies = dict[tuple[str, str], list[EarlierCopy]]
 
 
 def latest_backups(directory: Path) -> list[Backup]:
-    """Return the newest whole backup and the newest incomplete one, as far as they exist. Raises ``OSError``."""
-    kinds = [folders_in(directory, suffix) for suffix in ("", INCOMPLETE) if directory.exists()]
-    found = filter(None, (next((it.backup for it in map(describe, each) if it.backup), None) for each in kinds))
-    return sorted(found, key=lambda each: each.manifest.started_at, reverse=True)
+    """Return the newest usable complete backup and incomplete backup, if any, the later first. Raises ``OSError``."""
+    if not directory.exists():
+        return []
+    complete_folders = folders_in(directory)
+    incomplete_folders = folders_in(directory, INCOMPLETE)
+    backups = []
+    for folders in (complete_folders, incomplete_folders):
+        for folder in folders:
+            if backup := describe(folder).backup:
+                backups.append(backup)
+                break
+    return sorted(backups, key=lambda backup: backup.manifest.started_at, reverse=True)
 
 
 def interrupted_in(directory: Path) -> Path | None:
-    """Return the folder of an interrupted backup. Raises ``OSError``."""
-    folders = folders_in(directory, PARTIAL) if directory.exists() else []
-    return next((each for each in folders if not each.is_symlink()), None)
+    """Return the folder of the newest interrupted backup, if any. Raises ``OSError``."""
+    if not directory.exists():
+        return None
+    for folder in folders_in(directory, PARTIAL):
+        if not folder.is_symlink():
+            return folder
+    return None
 
 
 def earlier_copies(interrupted: Path | None, backups: list[Backup]) -> EarlierCopies:
     """Return the copies of each stream that a new backup can reuse, the interrupted backup's first."""
-    found: EarlierCopies = {}
-    kept = [EarlierCopy(interrupted, each) for each in _progress(interrupted).values()] if interrupted else []
-    for copy in chain(kept, (EarlierCopy(each.folder, it) for each in backups for it in each.manifest.streams)):
-        found.setdefault(copy.stream.key, []).append(copy)
-    return found
+    copies: EarlierCopies = {}
+    if interrupted:
+        for key, stream in _read_progress(interrupted).items():
+            copies[key] = [EarlierCopy(interrupted, stream)]
+    for backup in backups:
+        for stream in backup.manifest.streams:
+            copies.setdefault(stream.key, []).append(EarlierCopy(backup.folder, stream))
+    return copies
 
 
-def _progress(folder: Path) -> dict[tuple[str, str], SavedStream]:
-    found = {}
+def _read_progress(folder: Path) -> dict[tuple[str, str], SavedStream]:
+    """Return the streams that an interrupted backup has recorded as saved, by account and name."""
+    streams = {}
     with suppress(FileNotFoundError):
-        for line in (folder / _PROGRESS).read_bytes().splitlines():
+        for line in (folder / _PROGRESS_FILE).read_bytes().splitlines():
             # a killed doctor can leave half a line
             with suppress(msgspec.DecodeError, ValueError):
                 stream = msgspec.json.decode(line, type=SavedStream)
-                if all(is_safe_path(each.path) for each in stream.files):
-                    found[stream.key] = stream
-    return found
+                if all(is_safe_path(file.path) for file in stream.files):
+                    streams[stream.key] = stream
+    return streams
 
 
 class OpenFolder:
@@ -94,18 +109,25 @@ class OpenFolder:
         (self.path / MANIFEST).unlink(missing_ok=True)
 
     def note(self, stream: SavedStream) -> None:
-        """Record a saved stream for a continuation, which verifies its files before it relies on them."""
-        handle = os.open(self.path / _PROGRESS, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        """Append a saved stream to the progress file. After an interruption, the next run verifies and reuses it."""
+        handle = os.open(self.path / _PROGRESS_FILE, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o600)
         with os.fdopen(handle, "ab") as file:
             file.write(b"\n" + msgspec.json.encode(stream))
 
     def reuse(self, copy: EarlierCopy, relative: str) -> SavedStream | None:
-        """Take over the files of an earlier copy; ``None`` if they are damaged, or cannot be linked."""
+        """Hard-link the files of an earlier copy into the directory ``relative``, and return the stream's new entry.
+
+        Return ``None`` if they are damaged, or cannot be linked.
+        """
         stream = copy.stream
-        if stream.meta is None or stream.archive is None or any(damage_of(copy.folder, each) for each in stream.files):
+        if stream.meta is None or stream.archive is None:
             return None
-        meta, archive = (replace(each, path=f"{relative}/{each.path.rpartition('/')[2]}") for each in stream.files)
+        if any(damage_of(copy.folder, file) for file in stream.files):
+            return None
+        meta = replace(stream.meta, path=f"{relative}/{posixpath.basename(stream.meta.path)}")
+        archive = replace(stream.archive, path=f"{relative}/{posixpath.basename(stream.archive.path)}")
         if copy.folder == self.path:
+            # the files of the interrupted run need no link, but must be in the right place
             return stream if (meta, archive) == stream.files else None
         shutil.rmtree(self.path / relative, ignore_errors=True)
         make_directory(self.path / relative)
@@ -119,43 +141,65 @@ class OpenFolder:
     def finish(self, manifest: Manifest) -> Backup:
         """Seal the folder, and give it its final name."""
         seal(self.path, manifest)
-        final = self.path.rename(self.path.with_name(self._name + ("" if manifest.is_whole else INCOMPLETE)))
+        suffix = "" if manifest.is_whole else INCOMPLETE
+        final = self.path.rename(self.path.with_name(self._name + suffix))
         synchronise(final.parent)
         return Backup(final, manifest)
 
 
 def seal(folder: Path, manifest: Manifest) -> None:
-    """Make a folder a backup: sync its files, and then write the manifest. Raises ``OSError``."""
+    """Make a folder a backup: remove stray files, sync the others, and then write the manifest. Raises ``OSError``."""
     content = write_manifest(manifest)
+    # this raises an error for a manifest that a restore would reject
     read_manifest(content, checksum_of(content), str(folder / MANIFEST))
-    wanted = {each.path for each in manifest.files()}
-    with ThreadPoolExecutor(_SYNCING) as pool:
-        list(pool.map(synchronise, list(_without_strays(folder, {*wanted, _PROGRESS}))))
+    listed_paths = {file.path for file in manifest.files()}
+    remaining_paths = _remove_strays(folder, listed_paths | {_PROGRESS_FILE})
+    with ThreadPoolExecutor(_SYNC_THREADS) as pool:
+        # reading the results raises the errors of the threads
+        list(pool.map(synchronise, remaining_paths))
     write_file(folder, CHECKSUM, checksum_of(content))
     write_file(folder, MANIFEST, content)
-    (folder / _PROGRESS).unlink(missing_ok=True)
-    for each in (folder / CHECKSUM, folder / MANIFEST, folder):
-        synchronise(each)
+    (folder / _PROGRESS_FILE).unlink(missing_ok=True)
+    for path in (folder / CHECKSUM, folder / MANIFEST, folder):
+        synchronise(path)
 
 
-def _without_strays(folder: Path, wanted: set[str]) -> Iterator[str]:
-    """Remove what an interrupted run has left, such as streams that are deleted now. Yield the other paths."""
-    start = len(str(folder)) + 1
+def _remove_strays(folder: Path, paths_to_keep: set[str]) -> list[str]:
+    """Remove all files but the relative ``paths_to_keep``, and empty directories. Return the paths that remain.
+
+    An interrupted run can leave such files, for example those of a stream that was deleted since.
+    """
+    prefix_length = len(f"{folder}/")
+    remaining = []
     for parent, _, names in os.walk(folder, topdown=False):
         paths = [f"{parent}/{name}" for name in names]
-        kept = [each for each in paths if each[start:] in wanted]
-        for each in {*paths} - {*kept}:
-            Path(each).unlink()
-        yield from kept
-        if kept or parent == str(folder) or any(Path(parent).iterdir()):
-            yield parent
-        else:
+        kept = [path for path in paths if path[prefix_length:] in paths_to_keep]
+        for stray in set(paths) - set(kept):
+            Path(stray).unlink()
+        remaining += kept
+        is_empty_subdirectory = not kept and parent != str(folder) and not any(Path(parent).iterdir())
+        if is_empty_subdirectory:
             Path(parent).rmdir()
+        else:
+            remaining.append(parent)
+    return remaining
 
 
 def _new_name(directory: Path, started_at: datetime) -> str:
-    """Return a name that sorts after all others, also within one second or after the clock was set back."""
+    """Return a folder name that sorts after all others, also within one second or after the clock was set back.
+
+    It is the start time, or else the time of the newest folder with the next number, as in ``20250101T000000Z-2``.
+    """
     name = f"{started_at:%Y%m%dT%H%M%SZ}"
-    newest = (each.name.removesuffix(it) for it in ("", INCOMPLETE) for each in folders_in(directory, it)[:1])
-    taken = [(time, int(count or 1)) for time, _, count in (each.partition("-") for each in newest) if time >= name]
-    return f"{max(taken)[0]}-{max(taken)[1] + 1}" if taken else name
+    conflicts = []
+    for suffix in ("", INCOMPLETE):
+        newest_first = folders_in(directory, suffix)
+        if not newest_first:
+            continue
+        time, _, number = newest_first[0].name.removesuffix(suffix).partition("-")
+        if time >= name:
+            conflicts.append((time, int(number or 1)))
+    if not conflicts:
+        return name
+    latest_time, latest_number = max(conflicts)
+    return f"{latest_time}-{latest_number + 1}"

@@ -16,7 +16,7 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.formats.backup_manifest import BadBackupError
 from symphony_doctor.sources.backups import Backup
 
-_AGE_KEY: Final = "AGE-SECRET-KEY-"
+_AGE_KEY_PREFIX: Final = "AGE-SECRET-KEY-"
 
 
 class Encryption(Struct, frozen=True):
@@ -27,19 +27,22 @@ class Encryption(Struct, frozen=True):
 
     def __post_init__(self) -> None:
         """Raise ``InputError`` for an invalid recipient."""
-        for each in self.recipients:
-            _recipient(each)
+        for recipient in self.recipients:
+            _parse_recipient(recipient)
 
     def __repr__(self) -> str:
         """Return a representation without secrets."""
         return "Encryption()"
 
 
-def _recipient(text: str) -> Any:  # noqa: ANN401 - pyrage has no common type
+def _parse_recipient(text: str) -> Any:  # noqa: ANN401 - pyrage has no common type
+    """Parse a public key of SSH or age. Raises ``InputError``."""
     try:
-        return (pyrage.ssh if text.startswith("ssh-") else pyrage.x25519).Recipient.from_str(text)
+        if text.startswith("ssh-"):
+            return pyrage.ssh.Recipient.from_str(text)
+        return pyrage.x25519.Recipient.from_str(text)
     except pyrage.RecipientError:
-        # the text can be a private key
+        # the error must not quote the text, which can be a private key
         raise InputError("a recipient is not a valid public key; expected age1..., ssh-ed25519 or ssh-rsa") from None
 
 
@@ -53,7 +56,8 @@ def encrypt_identity(files: Mapping[str, bytes], encryption: Encryption) -> byte
             member.mode = 0o600
             archive.addfile(member, io.BytesIO(content))
     if encryption.recipients:
-        return bytes(pyrage.encrypt(packed.getvalue(), [_recipient(each) for each in encryption.recipients]))
+        recipients = [_parse_recipient(recipient) for recipient in encryption.recipients]
+        return bytes(pyrage.encrypt(packed.getvalue(), recipients))
     return bytes(pyrage.passphrase.encrypt(packed.getvalue(), encryption.passphrase))
 
 
@@ -77,22 +81,32 @@ def decrypt_identity(backup: Backup, secret: str) -> dict[str, bytes]:
         raise InputError(f"cannot decrypt {path}: expected an unencrypted private key of age or SSH") from None
     except pyrage.DecryptError:
         raise InputError(f"cannot decrypt {path}: wrong {'key' if identity.recipients else 'passphrase'}") from None
-    wanted = {each.member for node in backup.manifest.nodes for each in node.files}
+    member_names: set[str] = set()
+    for node in backup.manifest.nodes:
+        member_names.update(file.member for file in node.files)
     try:
-        with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
-            files = {
-                each.name: opened.read()
-                for each in archive
-                if each.name in wanted and each.isreg() and (opened := archive.extractfile(each))
-            }
+        files = _unpack(packed, member_names)
     except tarfile.TarError:
         raise BadBackupError(f"{path} does not contain a tar archive") from None
-    if absent := sorted(wanted - files.keys()):
+    if absent := sorted(member_names - files.keys()):
         raise BadBackupError(f"{path} does not contain {absent[0]}")
     return files
 
 
+def _unpack(packed: bytes, names: set[str]) -> dict[str, bytes]:
+    """Return the content of those regular files in a tar archive that have one of the names. Raises ``TarError``."""
+    files = {}
+    with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
+        for member in archive:
+            if member.name not in names or not member.isreg():
+                continue
+            if opened := archive.extractfile(member):
+                files[member.name] = opened.read()
+    return files
+
+
 def _decrypt_with_any(content: bytes, passphrases: Sequence[str]) -> bytes:
+    """Decrypt with the first passphrase that fits. Raises ``pyrage.DecryptError`` if none does."""
     for passphrase in passphrases[:-1]:
         with suppress(pyrage.DecryptError):
             return bytes(pyrage.passphrase.decrypt(content, passphrase))
@@ -100,5 +114,8 @@ def _decrypt_with_any(content: bytes, passphrases: Sequence[str]) -> bytes:
 
 
 def _private_keys(text: str) -> list[Any]:
-    lines = [line.strip() for line in text.splitlines() if line.strip().startswith(_AGE_KEY)]
-    return [*map(pyrage.x25519.Identity.from_str, lines)] or [pyrage.ssh.Identity.from_buffer(text.encode())]
+    """Parse the age keys in the text of a key file, or else the whole text as an SSH key."""
+    age_keys = [line.strip() for line in text.splitlines() if line.strip().startswith(_AGE_KEY_PREFIX)]
+    if age_keys:
+        return [pyrage.x25519.Identity.from_str(key) for key in age_keys]
+    return [pyrage.ssh.Identity.from_buffer(text.encode())]

@@ -18,13 +18,13 @@ from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.responses import Message, Replicated, State
 
-_IN_FLIGHT: Final = 16 * 1024 * 1024
+_IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
 """Bytes of the messages that are requested at once, if each has the largest size."""
 
 _BATCH_BYTES: Final = 4 * 1024 * 1024
-_SLICES: Final = 256
-_SHORTEST_SLICE: Final = 4
-_OVERLAP: Final = 0.05
+_MAX_SLICES: Final = 256
+_MIN_SLICE_LENGTH: Final = 4
+_PAGE_OVERLAP: Final = 0.05
 """The share of a page of subjects that the next one repeats."""
 
 
@@ -45,8 +45,8 @@ class Listing(Struct, frozen=True):
 
 
 def requests_at_once(client: JetStream) -> int:
-    """Return how many messages can be under way."""
-    return max(1, min(AT_ONCE, _IN_FLIGHT // client.max_payload))
+    """Return how many messages may be requested concurrently, given the server's largest payload."""
+    return max(1, min(AT_ONCE, _IN_FLIGHT_BYTES // client.max_payload))
 
 
 async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> Listing:
@@ -59,16 +59,18 @@ async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> L
     page = await read_page(0)
     listing = Listing(page.state, page.state.subjects or {})
     end = len(listing.counts)
-    overlap = math.ceil(end * _OVERLAP)
+    overlap = math.ceil(end * _PAGE_OVERLAP)
     while 0 < end < page.total:
-        highest = max(listing.counts)
+        last_listed_subject = max(listing.counts)
         offset = end
-        # subjects are paged in sorted order, so each removal moves one to a page that was already read
+        # subjects are paged in sorted order, so each removal moves one to a page that was already read;
+        # step back until the page overlaps the listing
         while True:
             offset = max(0, offset - overlap)
             page = await read_page(offset)
             subjects = page.state.subjects or {}
-            if not offset or (subjects and min(subjects) <= highest):
+            overlaps_listing = bool(subjects) and min(subjects) <= last_listed_subject
+            if offset == 0 or overlaps_listing:
                 break
         listing.counts.update(subjects)
         end = offset + len(subjects)
@@ -86,32 +88,37 @@ async def next_message(client: JetStream, stream: str, sequence: int, subject: s
 
 
 async def read_in_order(client: JetStream, stream: str, first: int, last: int) -> AsyncIterator[list[Entry]]:
-    """Yield batches of the messages from ``first`` to ``last``."""
+    """Yield batches of the messages from the sequence ``first`` to ``last``, in order.
+
+    The messages of a batch are requested concurrently. Batches grow while the messages are small and have few gaps.
+    """
     sequence = max(1, first)
     window = 1
     while sequence <= last:
         batch = []
-        wanted = range(sequence, min(sequence + window, last + 1))
-        for message in await for_each(partial(next_message, client, stream), wanted):
+        requested = range(sequence, min(sequence + window, last + 1))
+        for message in await for_each(partial(next_message, client, stream), requested):
             if message is None or message.sequence > last:
                 sequence = last + 1
                 break
+            # all requests for the sequences of a gap return the same message
             if message.sequence >= sequence:
                 batch.append(message)
                 sequence = message.sequence + 1
         yield batch
-        largest = max((len(message.data) for message in batch), default=0)
-        window = max(1, min(AT_ONCE, 2 * len(batch), _BATCH_BYTES // (largest + 1)))
+        largest_payload = max((len(message.data) for message in batch), default=0)
+        window = max(1, min(AT_ONCE, 2 * len(batch), _BATCH_BYTES // (largest_payload + 1)))
 
 
 async def read_unordered(
     client: JetStream, stream: str, sequences: range, receive: Callable[[Entry], None], subject: str = ">"
 ) -> None:
     """Pass the messages of a range to ``receive``. Unlike ``read_in_order``, this stays fast among many gaps."""
-    length = max(_SHORTEST_SLICE, math.ceil(len(sequences) / _SLICES))
+    slice_length = max(_MIN_SLICE_LENGTH, math.ceil(len(sequences) / _MAX_SLICES))
 
     async def read_slice(sequence: int) -> None:
-        end = min(sequence + length, sequences.stop)
+        """Read the slice that starts at ``sequence``, one message after the other."""
+        end = min(sequence + slice_length, sequences.stop)
         while sequence < end:
             message = await next_message(client, stream, sequence, subject)
             if message is None or message.sequence >= end:
@@ -119,16 +126,24 @@ async def read_unordered(
             receive(message)
             sequence = message.sequence + 1
 
-    await for_each(read_slice, sequences[::length], requests_at_once(client))
+    slice_starts = sequences[::slice_length]
+    await for_each(read_slice, slice_starts, requests_at_once(client))
 
 
 def _as_entry(message: Message | None) -> Entry | None:
+    """Convert a message from the JetStream API to an entry of an archive."""
     if message is None:
         return None
-    return Entry(message.subject.encode(), _nanoseconds(message.time), message.seq, message.hdrs, message.data)
+    return Entry(
+        name=message.subject.encode(),
+        time=_nanoseconds(message.time),
+        sequence=message.seq,
+        headers=message.hdrs,
+        data=message.data,
+    )
 
 
 def _nanoseconds(text: str) -> int:
-    """Convert a time in UTC as Go prints it."""
+    """Convert a time in UTC, as Go prints it, to nanoseconds since the epoch."""
     seconds, _, fraction = text.removesuffix("Z").partition(".")
     return int(datetime.fromisoformat(f"{seconds}Z").timestamp()) * 10**9 + int(fraction.ljust(9, "0"))

@@ -15,14 +15,18 @@ from symphony_doctor.jetstream.responses import ConsumerInfo, Page, StreamInfo
 from symphony_doctor.model import timing
 from symphony_doctor.safety.ledger import is_durable
 
-ELECTION: Final = timing.LOST_QUORUM + timing.REPLICATION
+ELECTION_SECONDS: Final = timing.LOST_QUORUM + timing.REPLICATION
 """Seconds to wait for a leader."""
 
-_STATE: Final = ("messages", "bytes", "first_seq", "last_seq", "first_ts", "last_ts")
+_FINGERPRINTED_STATE: Final = ("messages", "bytes", "first_seq", "last_seq", "first_ts", "last_ts")
 
 
 class LiveStream(Struct, frozen=True):
-    """STREAM.INFO, and CONSUMER.INFO of each durable consumer. The ``unanswered`` ones may be durable."""
+    """STREAM.INFO, and CONSUMER.INFO of each durable consumer.
+
+    ``unanswered`` names the consumers that did not respond and may be durable. ``positions`` has the origin's sequence
+    that each source has reached.
+    """
 
     info: StreamInfo
     consumers: tuple[ConsumerInfo, ...] = ()
@@ -35,15 +39,15 @@ class LiveStream(Struct, frozen=True):
         """Return the consumers as the manifest has them."""
         return tuple(
             SavedConsumer(
-                name=each.name,
-                config=each.config,
-                acknowledged=each.ack_floor.stream_seq,
-                delivered=each.delivered.stream_seq,
-                created=each.created,
-                pending=each.num_ack_pending,
-                deliveries=each.delivered.consumer_seq,
+                name=consumer.name,
+                config=consumer.config,
+                acknowledged=consumer.ack_floor.stream_seq,
+                delivered=consumer.delivered.stream_seq,
+                created=consumer.created,
+                pending=consumer.num_ack_pending,
+                deliveries=consumer.delivered.consumer_seq,
             )
-            for each in self.consumers
+            for consumer in self.consumers
         )
 
     @property
@@ -53,21 +57,27 @@ class LiveStream(Struct, frozen=True):
         Messages never change and sequences only grow, so every deletion changes the counts. ``created`` distinguishes a
         stream from an earlier one of the same name.
         """
-        state = [getattr(self.info.state, key) for key in _STATE]
+        state = [getattr(self.info.state, key) for key in _FINGERPRINTED_STATE]
         parts = self.info.created, self.info.config, state, self.saved_consumers, *self.positions
         content = msgspec.json.encode(parts, order="sorted")
         return "" if self.unanswered else hashlib.sha256(content).hexdigest()
 
 
-async def read_stream(client: JetStream, name: str, seconds: float = ELECTION) -> LiveStream:
+async def read_stream(client: JetStream, name: str, seconds: float = ELECTION_SECONDS) -> LiveStream:
     """Query a stream and its consumers. Raises ``RequestFailed``, with the code ``NO_STREAM`` if it does not exist."""
     info = await client.stream(name, seconds)
-    reached = await positions(client, info)
+    source_positions = await positions(client, info)
     if not info.state.consumer_count:
-        return LiveStream(info, positions=reached)
-    found, unanswered = await client.pages(f"$JS.API.CONSUMER.LIST.{name}", Page[ConsumerInfo], ELECTION)
+        return LiveStream(info, positions=source_positions)
+    listed, unanswered = await client.pages(f"$JS.API.CONSUMER.LIST.{name}", Page[ConsumerInfo], ELECTION_SECONDS)
     # an offline consumer can be listed too, with its configuration and without a name
-    watchers = {each.config.get("name") for each in found if not is_durable(each.config)}
-    named = [each for _, each in sorted({each.name: each for each in found if each.name}.items())]
-    durable, others = (tuple(each for each in named if is_durable(each.config) is kind) for kind in (True, False))
-    return LiveStream(info, durable, tuple(each for each in unanswered if each not in watchers), reached, others)
+    ephemeral_names = {consumer.config.get("name") for consumer in listed if not is_durable(consumer.config)}
+    online_by_name = {consumer.name: consumer for consumer in listed if consumer.name}
+    online = sorted(online_by_name.values(), key=lambda consumer: consumer.name)
+    return LiveStream(
+        info,
+        consumers=tuple(consumer for consumer in online if is_durable(consumer.config)),
+        unanswered=tuple(consumer for consumer in unanswered if consumer not in ephemeral_names),
+        positions=source_positions,
+        ephemeral=tuple(consumer for consumer in online if not is_durable(consumer.config)),
+    )

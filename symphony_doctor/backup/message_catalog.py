@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Any
 
 from msgspec import Struct
@@ -27,17 +28,17 @@ class Selection(Struct, frozen=True):
 class MessageCatalog:
     """A table with a row for each message. The stream had each of them at some time during the backup.
 
-    ``start`` is the stream's last sequence before the backup. The columns are arrays, to fit millions of rows.
+    The columns are arrays, to fit millions of rows.
     """
 
-    def __init__(self, config: Mapping[str, Any], start: int) -> None:
+    def __init__(self, config: Mapping[str, Any], last_seq_before_backup: int) -> None:
         self.sequences = array("Q")
         self.times = array("q")
         self._sizes = array("I")
         self._starts = array("Q")
         self._ends = array("Q")
         self._config = config
-        self._start = start
+        self._last_seq_before_backup = last_seq_before_backup
         self._rows: dict[bytes, array[int]] = {}
         """the rows of each subject, by rising sequence"""
         self._objects: dict[bytes, dict[int, Chunks]] = {}
@@ -52,9 +53,10 @@ class MessageCatalog:
         return position < len(rows) and self.sequences[rows[position]] == message.sequence
 
     def add(self, message: Entry, span: Span) -> None:
-        """Add a new message, whose content is stored at ``span``."""
+        """Add a row for a new message, whose content is stored at ``span``. Note which older ones it rolls up."""
         rows = self._rows.setdefault(message.name, array("I"))
-        rows.insert(self._position(rows, message.sequence), len(self.sequences))
+        new_row = len(self.sequences)
+        rows.insert(self._position(rows, message.sequence), new_row)
         self.sequences.append(message.sequence)
         self.times.append(message.time)
         self._sizes.append(message.stored_size(self._config.get("storage", "file")))
@@ -82,77 +84,96 @@ class MessageCatalog:
         self._first_of_subject[message.name] = max(self._first_of_subject.get(message.name, 0), message.sequence)
 
     def note_damaged(self, description: Entry) -> None:
-        """Note that an object lacks chunks in the stream too, so that it is kept as it is."""
+        """Accept an object with the chunks that were read, because the live stream lacks the others too."""
         versions = self._objects[description.name]
         subject = versions[description.sequence].subject
         versions[description.sequence] = Chunks(subject, self.count(subject))
 
-    def shrunken(self, listing: Listing) -> list[str]:
-        """Return the listed subjects that have fewer messages than a selection would keep."""
+    def shrunken_subjects(self, listing: Listing) -> list[str]:
+        """Return the subjects that have fewer messages in the live stream than a selection would keep."""
         subjects = []
-        for subject, count in listing.counts.items():
-            if self.count(subject.encode()) > count:
-                rows = self._current_rows(subject.encode(), listing)
-                if bisect_right(rows, listing.state.last_seq, key=self.sequences.__getitem__) > count:
-                    subjects.append(subject)
+        for subject, live_count in listing.counts.items():
+            if self.count(subject.encode()) <= live_count:
+                continue
+            rows = self._current_rows(subject.encode(), listing)
+            count_up_to_listing = bisect_right(rows, listing.state.last_seq, key=self.sequences.__getitem__)
+            if count_up_to_listing > live_count:
+                subjects.append(subject)
         return subjects
 
     def select(self, listing: Listing) -> Selection:
         """Select the newest messages of the listed subjects, and those that were written after the listing."""
-        chosen: dict[bytes, Sequence[int]] = {}
+        selected: dict[bytes, Sequence[int]] = {}
         for subject in self._rows:
             if rows := self._current_rows(subject, listing):
-                chosen[subject] = rows
+                selected[subject] = rows
         if self._objects:
-            self._keep_whole_objects(chosen)
-        missing = {subject for subject in listing.counts if subject.encode() not in chosen}
+            used_chunk_subjects = self._select_complete_versions(selected)
+            self._drop_unused_chunks(selected, used_chunk_subjects)
+        missing = {subject for subject in listing.counts if subject.encode() not in selected}
         missing = {subject for subject in missing if not is_chunk_subject(subject.encode())}
         if missing:
-            missing.difference_update(map(_as_listed, chosen))
-        size = sum(self._sizes[row] for rows in chosen.values() for row in rows)
-        return Selection(chosen, sum(map(len, chosen.values())), size, missing)
+            # the listing spells a subject differently if it is not UTF-8
+            missing.difference_update(map(_as_listed, selected))
+        size = sum(self._sizes[row] for row in chain.from_iterable(selected.values()))
+        message_count = sum(map(len, selected.values()))
+        return Selection(rows=selected, messages=message_count, size=size, missing=missing)
 
     def _position(self, rows: Sequence[int], sequence: int) -> int:
+        """Return the index in ``rows`` of the first message that has this sequence or a higher one."""
         return bisect_left(rows, sequence, key=self.sequences.__getitem__)
 
     def _current_rows(self, subject: bytes, listing: Listing) -> Sequence[int]:
         """Return the rows of a subject, without those that the stream is known to have removed."""
         rows = self._rows[subject]
-        first = max(listing.state.first_seq, self._first_of_subject.get(subject, 0))
+        first_seq = max(listing.state.first_seq, self._first_of_subject.get(subject, 0))
         if _as_listed(subject) in listing.counts:
             # the newest value that was read stands in for one that a client has written since
-            first = min(first, self.sequences[rows[-1]])
+            first_seq = min(first_seq, self.sequences[rows[-1]])
         else:
-            first = max(first, listing.state.last_seq + 1)
-        start = self._position(rows, max(first, self._last_full_rollup))
-        if (history := self._config.get("max_msgs_per_subject", 0)) > 0:
+            # the subject was empty at the time of the listing, so only later messages count
+            first_seq = max(first_seq, listing.state.last_seq + 1)
+        start = self._position(rows, max(first_seq, self._last_full_rollup))
+        history = self._config.get("max_msgs_per_subject", 0)
+        if history > 0:
             start = max(start, len(rows) - history)
         return rows[start:] if start else rows
 
-    def _keep_whole_objects(self, chosen: dict[bytes, Sequence[int]]) -> None:
-        """Give each chosen object its newest whole version, and leave out the chunks that then belong to none."""
-        used = set()
-        for subject in self._objects.keys() & chosen.keys():
+    def _select_complete_versions(self, selected: dict[bytes, Sequence[int]]) -> set[bytes]:
+        """Give each object in ``selected`` its newest version that has all its chunks, or else remove the object.
+
+        The chunks of these versions are selected too. Return their subjects.
+        """
+        used_chunk_subjects = set()
+        for subject in self._objects.keys() & selected.keys():
             versions = self._objects[subject]
-            current = chosen.pop(subject)
+            current_rows = selected.pop(subject)
             for row in reversed(self._rows[subject]):
                 chunks = versions.get(self.sequences[row])
                 if chunks and self.count(chunks.subject) < chunks.number:
                     continue
-                chosen[subject] = current if row == current[-1] else [row]
+                is_newest_version = row == current_rows[-1]
+                selected[subject] = current_rows if is_newest_version else [row]
                 if chunks and chunks.number:
-                    chosen[chunks.subject] = self._rows[chunks.subject]
-                    used.add(chunks.subject)
+                    selected[chunks.subject] = self._rows[chunks.subject]
+                    used_chunk_subjects.add(chunks.subject)
                 break
+        return used_chunk_subjects
+
+    def _drop_unused_chunks(self, selected: dict[bytes, Sequence[int]], used_chunk_subjects: set[bytes]) -> None:
+        """Remove from ``selected`` the chunks of object versions that are not saved, and of unfinished uploads."""
         # a restored mirror still gets the rest of an upload from its origin
         if self._config.get("mirror") or self._config.get("sources"):
             return
-        described = {chunks.subject for versions in self._objects.values() for chunks in versions.values()}
-        for subject in filter(is_chunk_subject, chosen.keys() - used):
-            is_unfinished_upload = self.sequences[chosen[subject][-1]] > self._start
+        subjects_of_any_version: set[bytes] = set()
+        for versions in self._objects.values():
+            subjects_of_any_version.update(chunks.subject for chunks in versions.values())
+        for subject in filter(is_chunk_subject, selected.keys() - used_chunk_subjects):
+            newest_row = selected[subject][-1]
+            is_unfinished_upload = self.sequences[newest_row] > self._last_seq_before_backup
             # no client would ever remove these from a restored stream
-            if subject in described or is_unfinished_upload:
-                del chosen[subject]
+            if subject in subjects_of_any_version or is_unfinished_upload:
+                del selected[subject]
 
 
 _INVALID_BYTES = dict.fromkeys(range(0xDC80, 0xDD00), "\ufffd")

@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
@@ -21,7 +21,14 @@ from symphony_doctor.model.evidence import Seen
 
 Role = Literal["nats.config", "symphony.config", "include", "tls"]
 
-_TLS_FILES: Final = frozenset({"cert_file", "key_file", "ca_file"})
+_TLS_FILE_KEYS: Final = frozenset({"cert_file", "key_file", "ca_file"})
+
+
+class ConfigFile(NamedTuple):
+    """A file that was read from a node. Its content can have secrets."""
+
+    role: Role
+    content: bytes
 
 
 class NodeFiles(Struct, frozen=True):
@@ -30,7 +37,7 @@ class NodeFiles(Struct, frozen=True):
     node: Node
     directory: str = ""
     resolver: str = ""
-    found: dict[str, tuple[Role, bytes]] = {}
+    by_path: dict[str, ConfigFile] = {}
     unread: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
@@ -39,12 +46,15 @@ class NodeFiles(Struct, frozen=True):
 
     @property
     def members(self) -> dict[str, str]:
-        """Return the name of each file in the identity, by its path."""
+        """Return the member name that each file gets in the encrypted tar archive, by its path on the node."""
         folder = f"nodes/{safe_name(self.node.name)}"
-        names = dict[str, str]()
-        for path, (role, _) in self.found.items():
-            other = safe_name(posixpath.basename(path), is_ambiguous=True)
-            names[path] = f"{folder}/{role}" if role.endswith(".config") else f"{folder}/{role}/{len(names)}-{other}"
+        names = {}
+        for number, (path, file) in enumerate(self.by_path.items()):
+            if file.role.endswith(".config"):
+                names[path] = f"{folder}/{file.role}"
+            else:
+                base_name = safe_name(posixpath.basename(path), is_ambiguous=True)
+                names[path] = f"{folder}/{file.role}/{number}-{base_name}"
         return names
 
 
@@ -52,72 +62,113 @@ async def read_node_files(node: Node, shell: NodeShell | None) -> NodeFiles:
     """Read nats.config with its includes and TLS files, and symphony.config."""
     if shell is None:
         return NodeFiles(node)
-    found: dict[str, tuple[Role, bytes]] = {}
+    files: dict[str, ConfigFile] = {}
     unread: list[str] = []
-    main = shell.path("nats.config")
-    wanted: dict[str, Role] = {main: "nats.config", str(shell.place.symphony_config.absolute()): "symphony.config"}
-    while wanted:
-        for path, role in wanted.items():
+    nats_config = shell.path("nats.config")
+    symphony_config = str(shell.place.symphony_config.absolute())
+    to_read: dict[str, Role] = {nats_config: "nats.config", symphony_config: "symphony.config"}
+    while to_read:
+        for path, role in to_read.items():
             content = None
             with suppress(NodeFailed, OSError):
                 content = await shell.read(path)
             if content is None:
                 unread.append(path)
             else:
-                found[path] = role, content
-        wanted = {path: role for path, role in _named_in(main, found, shell) if path not in {*found, *unread}}
+                files[path] = ConfigFile(role, content)
+        # each include that was just read can name further files
+        tried = {*files, *unread}
+        to_read = {path: role for path, role in _referenced_files(nats_config, files, shell) if path not in tried}
     resolver = node.account_files.where if isinstance(node.account_files, Seen) else ""
-    return NodeFiles(node, shell.directory, resolver, found, tuple(unread))
+    return NodeFiles(node, directory=shell.directory, resolver=resolver, by_path=files, unread=tuple(unread))
 
 
-def _named_in(main: str, found: Mapping[str, tuple[Role, bytes]], shell: NodeShell) -> list[tuple[str, Role]]:
-    """Return the files that nats.config names, as far as its includes have been read."""
-    named: list[tuple[str, Role]] = []
+def _referenced_files(nats_config: str, files: Mapping[str, ConfigFile], shell: NodeShell) -> list[tuple[str, Role]]:
+    """Return path and role of each file that nats.config names, directly or in the includes among ``files``."""
+    if nats_config not in files:
+        return []
+    referenced: list[tuple[str, Role]] = []
 
-    def include(path: str) -> bytes:
-        named.append((path, "include"))
-        return found[path][1] if path in found else b""
+    def read_include(path: str) -> bytes:
+        """Note an include, and return its content; empty if it has not been read."""
+        referenced.append((path, "include"))
+        return files[path].content if path in files else b""
 
+    content = files[nats_config].content
     with suppress(FormatError):
-        if main in found:
-            tree = parse(found[main][1], main, read_include=include, environment={}, keep_unknown=True)
-            named += [(shell.data_path(each), "tls") for each in _tls_files(tree)]
-    return named
+        tree = parse(content, nats_config, read_include=read_include, environment={}, keep_unknown=True)
+        referenced += [(shell.data_path(path), "tls") for path in _tls_files(tree)]
+    return referenced
 
 
 def _tls_files(block: Map) -> Iterator[str]:
+    """Yield the paths of the certificates and keys in a block of nats.config, at any depth."""
     for entry in block.entries:
         if isinstance(entry.value, Map):
             yield from _tls_files(entry.value)
-        elif entry.key.lower() in _TLS_FILES and isinstance(entry.value, Scalar):
+        elif entry.key.lower() in _TLS_FILE_KEYS and isinstance(entry.value, Scalar):
             yield str(entry.value.value)
 
 
 def save_node(root: Path, files: NodeFiles, redact: Callable[[str], str]) -> SavedNode:
-    """Write the settings of a node without secrets, and return its entry. Raises ``OSError``."""
+    """Write the settings of a node without secrets, and return its entry for the manifest. Raises ``OSError``."""
     node = files.node
-    saved = []
+    configs_by_role = {"nats.config": node.nats_config, "symphony.config": node.symphony_config}
+    entries = []
     for path, member in files.members.items():
-        role = files.found[path][0]
-        config = {"nats.config": node.nats_config, "symphony.config": node.symphony_config}.get(role)
+        role = files.by_path[path].role
+        config = configs_by_role.get(role)
         redacted = None
         if isinstance(config, Seen):
-            text = "".join(f"{each.key} = {each.shown}\n" for each in config.value.settings)
+            text = "".join(f"{setting.key} = {setting.shown}\n" for setting in config.value.settings)
             redacted = write_file(root, f"{member}.txt", redact(text).encode("utf-8", "replace"))
-        saved.append(NodeFile(role, path, member, redacted))
-    version = node.version.value if isinstance(node.version, Seen) else ""
-    return SavedNode(node.name, version, tuple(saved), files.directory, files.resolver)
+        entries.append(NodeFile(role=role, origin=path, member=member, redacted=redacted))
+    return SavedNode(
+        name=node.name,
+        version=node.version.value if isinstance(node.version, Seen) else "",
+        files=tuple(entries),
+        directory=files.directory,
+        resolver_directory=files.resolver,
+    )
 
 
 def server_limits(nodes: Sequence[Node]) -> dict[str, int]:
     """Return the limits that a restore meets: the lowest of any server, and the largest store."""
-    texts = [pair for it in nodes if isinstance(it.server, Seen) for pair in it.server.value.settings]
-    settings = [each for it in nodes if isinstance(it.nats_config, Seen) for each in it.nats_config.value.settings]
-    texts += [(each.path[-1], each.shown) for each in settings if each.key.startswith("jetstream.limits.")]
-    found = [(key, int(text) if text.isdecimal() else int(1000 * (duration(text) or 0))) for key, text in texts]
-    limits = {
-        key: it for key, it in sorted(found, reverse=True) if it > 0 and key in {"max_payload", *JETSTREAM_LIMITS}
+    return _lowest_limits(nodes) | _largest_stores(nodes)
+
+
+def _lowest_limits(nodes: Sequence[Node]) -> dict[str, int]:
+    """Return the lowest positive value that any node has for ``max_payload`` and for each JetStream limit."""
+    limit_names = {"max_payload", *JETSTREAM_LIMITS}
+    values = [(name, _parse_limit(text)) for name, text in _limit_settings(nodes)]
+    # the last value of a name wins
+    return {name: value for name, value in sorted(values, reverse=True) if value > 0 and name in limit_names}
+
+
+def _limit_settings(nodes: Sequence[Node]) -> Iterator[tuple[str, str]]:
+    """Yield name and text of the settings that the servers report, and of ``jetstream.limits`` in each nats.config."""
+    for node in nodes:
+        if isinstance(node.server, Seen):
+            yield from node.server.value.settings
+        if isinstance(node.nats_config, Seen):
+            for setting in node.nats_config.value.settings:
+                if setting.key.startswith("jetstream.limits."):
+                    yield setting.path[-1], setting.shown
+
+
+def _parse_limit(text: str) -> int:
+    """Return a number as it is, a duration in milliseconds, and 0 for any other text."""
+    if text.isdecimal():
+        return int(text)
+    seconds = duration(text) or 0
+    return int(1000 * seconds)
+
+
+def _largest_stores(nodes: Sequence[Node]) -> dict[str, int]:
+    """Return the largest ``max_file`` and ``max_mem`` of any node, in bytes, if they are positive."""
+    reports = [node.jetstream.value for node in nodes if isinstance(node.jetstream, Seen)]
+    sizes = {
+        "max_file": max((report.max_storage for report in reports), default=0),
+        "max_mem": max((report.max_memory for report in reports), default=0),
     }
-    views = [it.jetstream.value for it in nodes if isinstance(it.jetstream, Seen)]
-    stores = sorted(pair for it in views for pair in (("max_file", it.max_storage), ("max_mem", it.max_memory)))
-    return limits | {key: each for key, each in stores if each > 0}
+    return {name: size for name, size in sizes.items() if size > 0}

@@ -6,7 +6,7 @@ import unicodedata
 from typing import Final
 
 _BYTE_ORDER_MARK: Final = "\ufeff"
-_LAYOUT: Final = "\t\n"
+_KEPT_CONTROL_CHARACTERS: Final = "\t\n"
 _SPACE_CATEGORY: Final = "Zs"
 _INVISIBLE_CATEGORIES: Final = frozenset({"Cc", "Cf"})
 
@@ -21,7 +21,7 @@ def visible_passphrase(text: str) -> str:
         category = unicodedata.category(character)
         if category == _SPACE_CATEGORY:
             characters.append(" ")
-        elif character in _LAYOUT or category not in _INVISIBLE_CATEGORIES:
+        elif character in _KEPT_CONTROL_CHARACTERS or category not in _INVISIBLE_CATEGORIES:
             characters.append(character)
     return unicodedata.normalize("NFC", "".join(characters)).strip()
 

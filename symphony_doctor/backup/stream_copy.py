@@ -30,8 +30,11 @@ from symphony_doctor.jetstream.errors import Code, RequestFailed, failing_as, ig
 from symphony_doctor.jetstream.responses import ConsumerInfo, Sequences, StreamInfo
 from symphony_doctor.jetstream.snapshots import Head, snapshot
 
-_BATCH: Final = 2 * 1024 * 1024
+_BATCH_BYTES: Final = 2 * 1024 * 1024
 """Bytes that a thread hashes and writes while the next ones arrive."""
+
+_S2_CHUNK_HEADER_BYTES: Final = 4
+"""One byte for the type of the chunk, and three for its length."""
 
 
 def make_directory(path: Path) -> None:
@@ -49,18 +52,19 @@ def create(path: Path) -> BinaryIO:
 
 
 def write_file(root: Path, path: str, content: bytes) -> SavedFile:
-    """Write a small private file, without a sync, and return its entry."""
+    """Write a small private file, without a sync, and return its entry for the manifest."""
     with create(root / path) as file:
         file.write(content)
     return SavedFile(path, len(content), hashlib.sha256(content).hexdigest())
 
 
 def _head_of(info: StreamInfo) -> Head:
+    """Return the configuration and the state of a stream, in the form that precedes a snapshot."""
     return Head(info.config, asdict(info.state))
 
 
 def entry_of(account: str, stream: LiveStream, head: Head | None = None) -> SavedStream:
-    """Return the entry of a stream without files. ``head`` is that of its snapshot."""
+    """Return a stream's entry for the manifest, without files. The counts are from its snapshot's ``head``, if any."""
     head = head or _head_of(stream.info)
     state = head.state
     return SavedStream(
@@ -98,26 +102,31 @@ async def save_stream(
     try:
         with failing_as(f"cannot back up stream {name}"):
             if makes_tar(before.info):
-                return await _save(client, account, before, root, relative, advance)
-            # one consumer that does not respond fails the snapshot (stream_backup.go)
+                return await _save_once(client, account, before, root, relative, advance)
+            # one consumer that does not respond aborts the snapshot (stream_backup.go), so try again without consumers
             with ignoring(Code.SNAPSHOT_ABORTED):
-                return await _save(client, account, before, root, relative, advance)
-            return await _save(client, account, before, root, relative, advance, no_consumers=True)
+                return await _save_once(client, account, before, root, relative, advance)
+            return await _save_once(client, account, before, root, relative, advance, no_consumers=True)
     except BaseException:
         shutil.rmtree(root / relative, ignore_errors=True)
         raise
 
 
-async def _save(
+async def _save_once(
     client: JetStream, account: str, before: LiveStream, root: Path, relative: str, advance: Advance, **options: bool
 ) -> SavedStream:
-    draft = await _draft(client, before, root / relative / "stream.part", advance, **options)
+    """Take a snapshot with the ``options``, correct it for concurrent writes, and write backup.json beside it.
+
+    Return the stream's entry for the manifest.
+    """
+    draft = await _write_draft(client, before, root / relative / "stream.part", advance, **options)
     after = await read_stream(client, before.info.name)
     if min(draft.head.state["last_seq"], after.info.state.last_seq) < before.info.state.last_seq:
         raise RequestFailed(RECREATED)
     await complete(client, draft, before.info, after.info, advance)
     digest = draft.digest or await asyncio.to_thread(_digest_of, draft.path)
-    size = draft.path.rename(draft.path.with_name(draft.kind)).stat().st_size
+    archive_path = draft.path.rename(draft.path.with_name(draft.kind))
+    size = archive_path.stat().st_size
     meta = write_file(root, f"{relative}/{META}", json.dumps(asdict(draft.head), indent=2).encode())
     return replace(
         entry_of(account, before, draft.head),
@@ -130,14 +139,19 @@ async def _save(
     )
 
 
-async def _draft(client: JetStream, stream: LiveStream, path: Path, advance: Advance, **options: bool) -> Draft:
-    """Write the server's snapshot to a file, or else what can replace it."""
+async def _write_draft(client: JetStream, stream: LiveStream, path: Path, advance: Advance, **options: bool) -> Draft:
+    """Write the server's snapshot to a file, or a substitute if the server fails.
+
+    A stream in memory is then read message by message. A busy bucket gets an empty tar file, which ``complete`` fills.
+    """
     info = stream.info
     with create(path) as file:
         try:
-            return Draft(path, *await _receive(client, stream, file, advance, **options))
+            head, kind, digest = await _receive_snapshot(client, stream, file, advance, **options)
+            return Draft(path, head, kind, digest)
         except RequestFailed as error:
-            file.truncate(file.seek(0))
+            file.seek(0)
+            file.truncate(0)
             if error.code == Code.SNAPSHOT_FAILED and info.config.get("storage") == "memory":
                 await _write_messages(client, stream, file, advance)
                 return Draft(path, _head_of(info), ENTRIES, method="messages")
@@ -147,37 +161,39 @@ async def _draft(client: JetStream, stream: LiveStream, path: Path, advance: Adv
             raise
 
 
-async def _receive(
+async def _receive_snapshot(
     client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance, **options: bool
 ) -> tuple[Head, str, str]:
     """Write the server's snapshot to a file. Return its head, its file name, and its digest."""
     digest = hashlib.sha256()
     batch = list[bytes]()
-    size = 0
-    writing: asyncio.Future[None] | None = None
+    batch_bytes = 0
+    pending_write: asyncio.Future[None] | None = None
 
-    def write(chunks: list[bytes]) -> None:
+    def hash_and_write(chunks: list[bytes]) -> None:
         for chunk in chunks:
             digest.update(chunk)
             file.write(chunk)
 
     try:
         async with snapshot(client, stream.info, **options) as (head, chunks):
-            batch += [await _start_with_consumers(chunks, stream)] if options.get("no_consumers") else []
+            if options.get("no_consumers"):
+                batch.append(await _start_with_consumers(chunks, stream))
             async for chunk in chunks:
                 batch.append(chunk)
-                size += len(chunk)
+                batch_bytes += len(chunk)
                 advance(len(chunk))
-                if size >= _BATCH:
-                    if writing is not None:
-                        await writing
-                    writing = asyncio.get_running_loop().run_in_executor(None, write, batch)
+                if batch_bytes >= _BATCH_BYTES:
+                    # a thread writes one batch while the next one arrives
+                    if pending_write is not None:
+                        await pending_write
+                    pending_write = asyncio.get_running_loop().run_in_executor(None, hash_and_write, batch)
                     batch = []
-                    size = 0
+                    batch_bytes = 0
     finally:
-        if writing is not None:
-            await writing
-    write(batch)
+        if pending_write is not None:
+            await pending_write
+    hash_and_write(batch)
     file.seek(0)
     kind = stream_archive.name_of(file.read(64))
     if flaw := stream_archive.flaw_of(file, kind):
@@ -186,28 +202,50 @@ async def _receive(
 
 
 async def _start_with_consumers(chunks: AsyncIterator[bytes], stream: LiveStream) -> bytes:
-    """Read the start of an archive without consumers, and return it with those that have responded.
+    """Read the start of an archive that has no consumers, and return it with the stream's consumers inserted.
 
-    They must precede the messages, which an interest stream would drop. There, stand-ins replace the others.
+    They must precede the messages, because an interest stream drops each message that has no consumer.
     """
-    data = b""
-    at = len(S2_HEAD)
-    end = 0
-    start = Sequences(0, 0)
-    async for chunk in chunks:
-        data += chunk
-        if len(data) >= (end := at + 4 + int.from_bytes(data[at + 1 : at + 4], "little")):
-            break
+    first_chunk, later_bytes = await _read_first_s2_chunk(chunks)
     try:
-        state = next(stream_archive.Archive(first := BytesIO(data[:end])).entries())
-        rest = stream_archive.tail_of(first, 1)[1][len(MAGIC + state.encode()) :]
+        file = BytesIO(first_chunk)
+        state_entry = next(stream_archive.Archive(file).entries())
+        _, uncompressed = stream_archive.tail_of(file, 1)
+        after_state = uncompressed[len(MAGIC + state_entry.encode()) :]
     except S2Error as error:
         raise RequestFailed(f"the server has aborted the snapshot, and the next one is not valid: {error}") from None
-    absent = stream.unanswered if stream.info.config.get("retention") == "interest" else ()
-    held = (ConsumerInfo(it, start, start, config={"durable_name": it, "ack_policy": "explicit"}) for it in absent)
-    _, *entries = state_entries(replace(stream, consumers=(*stream.consumers, *stream.ephemeral, *held)))
-    state = replace(state, data=json.dumps(json.loads(state.data) | {"consumer_count": len(entries)}).encode())
-    return S2_HEAD + chunks_of(b"".join((MAGIC, *(each.encode() for each in (state, *entries)), rest))) + data[end:]
+    consumers = (*stream.consumers, *stream.ephemeral, *_stand_in_consumers(stream))
+    _, *consumer_entries = state_entries(replace(stream, consumers=consumers))
+    state = json.loads(state_entry.data) | {"consumer_count": len(consumer_entries)}
+    state_entry = replace(state_entry, data=json.dumps(state).encode())
+    entries = b"".join(entry.encode() for entry in (state_entry, *consumer_entries))
+    return S2_HEAD + chunks_of(MAGIC + entries + after_state) + later_bytes
+
+
+async def _read_first_s2_chunk(chunks: AsyncIterator[bytes]) -> tuple[bytes, bytes]:
+    """Return the bytes of a snapshot up to the end of its first S2 data chunk, and those that were read beyond it."""
+    header_start = len(S2_HEAD)
+    header_end = header_start + _S2_CHUNK_HEADER_BYTES
+    data = b""
+    end = 0
+    async for chunk in chunks:
+        data += chunk
+        length = int.from_bytes(data[header_start + 1 : header_end], "little")
+        end = header_end + length
+        if len(data) >= end:
+            break
+    return data[:end], data[end:]
+
+
+def _stand_in_consumers(stream: LiveStream) -> list[ConsumerInfo]:
+    """Return a consumer at position 0 for each that did not respond, so that an interest stream keeps its messages."""
+    if stream.info.config.get("retention") != "interest":
+        return []
+    start = Sequences(stream_seq=0, consumer_seq=0)
+    return [
+        ConsumerInfo(name, delivered=start, ack_floor=start, config={"durable_name": name, "ack_policy": "explicit"})
+        for name in stream.unanswered
+    ]
 
 
 def _digest_of(path: Path) -> str:
@@ -218,7 +256,10 @@ def _digest_of(path: Path) -> str:
 async def _write_messages(client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance) -> None:
     """Write a stream.arc.s2 message by message."""
     state = stream.info.state
-    file.write(S2_HEAD + chunks_of(MAGIC + b"".join(entry.encode() for entry in state_entries(stream))))
+    encoded_states = b"".join(entry.encode() for entry in state_entries(stream))
+    file.write(S2_HEAD + chunks_of(MAGIC + encoded_states))
     async for batch in read_in_order(client, stream.info.name, state.first_seq, state.last_seq):
-        advance(file.write(chunks_of(b"".join(message.encode() for message in batch))))
+        encoded_messages = (message.encode() for message in batch)
+        written_bytes = file.write(chunks_of(b"".join(encoded_messages)))
+        advance(written_bytes)
     file.write(chunks_of(END))

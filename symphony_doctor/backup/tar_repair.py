@@ -30,32 +30,34 @@ async def repair_tar(
 ) -> None:
     """Write a tar file with exactly those messages up to ``last`` that the stream had at the end of its snapshot.
 
-    Raises ``RequestFailed`` and ``S2Error``.
+    The blocks that the snapshot has skipped are read from the live stream. Raises ``RequestFailed`` and ``S2Error``.
     """
     blocks = await asyncio.to_thread(_indexed_blocks, archive, last)
     writer = await asyncio.to_thread(TarWriter, archive, write, stream)
-    last_message = 0
+    last_message_sequence = 0
     for block in blocks:
         if block.number in archive.blocks:
-            newest = await asyncio.to_thread(_copy_block, archive, writer, block, last)
+            last_in_block = await asyncio.to_thread(_copy_block, archive, writer, block, last)
         else:
             messages: list[Entry] = []
-            await read_unordered(client, stream, range(block.first, min(block.last, last) + 1), messages.append)
+            sequences = range(block.first, min(block.last, last) + 1)
+            await read_unordered(client, stream, sequences, messages.append)
             messages.sort(key=lambda message: message.sequence)
             await asyncio.to_thread(writer.add_block, block.number, messages)
-            newest = messages[-1].sequence if messages else 0
-        last_message = max(last_message, newest)
-    writer.finish(last_message, last)
+            last_in_block = messages[-1].sequence if messages else 0
+        last_message_sequence = max(last_message_sequence, last_in_block)
+    writer.finish(last_message_sequence, last)
 
 
 def _indexed_blocks(archive: Archive, last: int) -> list[IndexedBlock]:
+    """Return the blocks that a tar file's index lists, up to the sequence ``last``. Raises ``S2Error``."""
     if archive.index is None or archive.index.last < last:
         raise S2Error("it has no current index")
     return [block for block in archive.index.blocks if block.first <= last]
 
 
 def _copy_block(archive: Archive, writer: TarWriter, block: IndexedBlock, last: int) -> int:
-    """Copy the messages of a block that the index lists. Return the last sequence among them."""
+    """Copy a block without its deleted messages and those after ``last``. Return the last copied sequence, or 0."""
     content = archive.blocks[block.number]
     has_only_messages = block.size == content.end - content.start
     if has_only_messages and block.last < last:
@@ -63,7 +65,8 @@ def _copy_block(archive: Archive, writer: TarWriter, block: IndexedBlock, last: 
         return block.last
     records = {}
     for message, span in archive.records(block.number):
-        if block.first <= message.sequence <= min(block.last, last) and not block.is_deleted(message.sequence):
+        is_in_range = block.first <= message.sequence <= min(block.last, last)
+        if is_in_range and not block.is_deleted(message.sequence):
             records[message.sequence] = span
     writer.copy_block(block.number, list(records.values()))
     return max(records, default=0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
@@ -12,8 +12,8 @@ from symphony_doctor.backup.folder import EarlierCopies, EarlierCopy
 from symphony_doctor.backup.retention.losses import ExpectedStreams
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.errors import UsageError
-from symphony_doctor.formats.backup_manifest import Omission, SavedStream
-from symphony_doctor.jetstream.server_reports import StreamRecord
+from symphony_doctor.formats.backup_manifest import Omission, SavedConsumer, SavedStream
+from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
@@ -26,11 +26,18 @@ Key = tuple[str, str]
 
 NO_ACCESS: Final = "no credentials for the account"
 
-_OVERHEAD: Final = 16 * 1024
+_OVERHEAD_BYTES: Final = 16 * 1024
 """Bytes for the directory and the files of an empty stream."""
 
-_LONGEST_CHAIN: Final = 16
+_MAX_CHAIN_LENGTH: Final = 16
 """Streams can source each other in a circle."""
+
+
+class _Rank(NamedTuple):
+    """The position of a stream in the order of the backup, as ``PlannedStream`` explains it."""
+
+    phase: int = 0
+    depth: int = 0
 
 
 class PlannedStream(Struct, frozen=True):
@@ -50,11 +57,11 @@ class PlannedStream(Struct, frozen=True):
 
 
 class SavePlan(Struct, frozen=True):
-    """The streams of each account to log in to, by name. The accounts' own lists decide what is saved."""
+    """The streams of each account to log in to, by name. The backup lists them again after the login."""
 
     accounts: dict[str, dict[str, PlannedStream]]
     temporary_keys: tuple[str, ...]
-    """the accounts that need one"""
+    """the accounts that need a temporary signing key"""
     missing: tuple[Omission, ...]
     excluded: frozenset[Key]
     warnings: tuple[str, ...]
@@ -68,16 +75,19 @@ class SavePlan(Struct, frozen=True):
     @property
     def streams(self) -> list[PlannedStream]:
         """Return the streams of all accounts."""
-        return [each for streams in self.accounts.values() for each in streams.values()]
+        streams: list[PlannedStream] = []
+        for streams_by_name in self.accounts.values():
+            streams.extend(streams_by_name.values())
+        return streams
 
     @property
     def space(self) -> int:
         """Return the estimated bytes that the backup adds to the disk."""
-        return sum(each.space for each in self.streams)
+        return sum(stream.space for stream in self.streams)
 
     @property
     def expected_streams(self) -> ExpectedStreams:
-        """Return what the backup will probably contain."""
+        """Return the expected message count of each stream, and the accounts for which some are unknown."""
         messages = {}
         unlisted = set() if self.sees_all else set(self.accounts)
         for account, streams in self.accounts.items():
@@ -91,132 +101,250 @@ class SavePlan(Struct, frozen=True):
 
 def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, exclude: Collection[str]) -> SavePlan:
     """Plan a backup. ``exclude`` has ``ACCOUNT`` or ``ACCOUNT/STREAM``. Raises ``UsageError``."""
-    excluded = frozenset(key for each in exclude for key in _excluded(each, cluster))
-    live = [each for each in cluster.streams if each.listed_by or each.assigned]
-    ranks = _ranks(live)
+    excluded = frozenset(_parse_exclusion(text, cluster) for text in exclude)
+    live_streams = [stream for stream in cluster.streams if stream.listed_by or stream.assigned]
+    ranks = _ranks(live_streams)
+    assigned = _assignments(cluster)
+    sees_all = _sees_all_streams(cluster)
+
     accounts: dict[str, dict[str, PlannedStream]] = {}
-    # the log of a node that is down or cut off can be old
-    logs = [meta for node, meta in meta_logs(cluster) if isinstance(node.jetstream, Seen)]
-    assigned = {(each.account, each.stream): each for meta in logs for each in meta.assignments or ()}
-    if not (sees_all := _sees_all_streams(cluster)):
+    if not sees_all:
         # only an account's own list has the streams of servers that do not respond
-        able = {each.key for each in cluster.accounts if each.token.grants_jetstream} - {system_account(cluster)}
-        accounts = {key: {} for key in sorted(able & {account for account, _ in assigned} if assigned else able)}
-    for each in (each for each in live if (each.account, each.name) not in excluded):
-        size = each.state.stored_bytes if each.state and not is_definition(each) else 0
-        leader = each.state.leader if each.state else ""
-        messages = each.state.messages if each.state else None
-        planned = PlannedStream(size, leader, *ranks[each.account, each.name], _space(each, size, earlier), messages)
-        accounts.setdefault(each.account, {})[each.name] = planned
-    accounts = {key: streams for key, streams in accounts.items() if (key, "") not in excluded}
-    locked = {key for key in accounts if not access.can(key, cluster)}
-    warnings = [f"Excluded: {first_few(sorted(exclude), 10)}"] if exclude else []
-    unloaded = [each.name for each in cluster.streams if not (each.listed_by or each.assigned)]
-    if unloaded and sees_all:
-        warnings.append(
-            f"Not saved, because no server has loaded them from its disk: {plural(len(unloaded), 'stream')} "
-            f"({first_few(unloaded, 3)}). Run {doctor_command('run')} for the reason"
-        )
+        accounts = {account: {} for account in _accounts_that_may_have_streams(cluster, assigned)}
+    for stream in live_streams:
+        key = (stream.account, stream.name)
+        if key not in excluded:
+            accounts.setdefault(stream.account, {})[stream.name] = _plan_stream(stream, ranks[key], earlier)
+
+    included = [account for account in accounts if (account, "") not in excluded]
+    locked = {account for account in included if not access.can(account, cluster)}
+    accessible = {account: accounts[account] for account in included if account not in locked}
     return SavePlan(
-        accounts={key: streams for key, streams in accounts.items() if key not in locked},
-        temporary_keys=tuple(key for key in accounts if key not in locked and not access.has_key(key, cluster)),
-        missing=tuple(Omission(key, "", NO_ACCESS) for key in sorted(locked)),
+        accounts=accessible,
+        temporary_keys=tuple(account for account in accessible if not access.has_key(account, cluster)),
+        missing=tuple(Omission(account, stream="", reason=NO_ACCESS) for account in sorted(locked)),
         excluded=excluded,
-        warnings=tuple(warnings),
+        warnings=tuple(_warnings(cluster, exclude, sees_all=sees_all)),
         sees_all=sees_all,
         assigned=assigned,
     )
 
 
+def _assignments(cluster: Cluster) -> dict[Key, Assignment]:
+    """Return the streams in the meta logs of the nodes that respond. The log of any other node can be old."""
+    assignments = {}
+    for node, meta in meta_logs(cluster):
+        if isinstance(node.jetstream, Seen):
+            for assignment in meta.assignments or ():
+                assignments[assignment.account, assignment.stream] = assignment
+    return assignments
+
+
+def _accounts_that_may_have_streams(cluster: Cluster, assigned: Mapping[Key, Assignment]) -> list[str]:
+    """Return the ordinary accounts with JetStream; if any assignment is known, only those that have one."""
+    accounts = {account.key for account in cluster.accounts if account.token.grants_jetstream}
+    accounts -= {system_account(cluster)}
+    if assigned:
+        accounts &= {account for account, _ in assigned}
+    return sorted(accounts)
+
+
+def _plan_stream(stream: Stream, rank: _Rank, earlier: EarlierCopies) -> PlannedStream:
+    """Return the plan for one stream. Its size is 0 if it is unknown, or if only the configuration is saved."""
+    state = stream.state
+    size = state.stored_bytes if state and not is_memory_mirror(stream) else 0
+    return PlannedStream(
+        size=size,
+        leader=state.leader if state else "",
+        phase=rank.phase,
+        depth=rank.depth,
+        space=_estimate_space(stream, size, earlier),
+        messages=state.messages if state else None,
+    )
+
+
+def _warnings(cluster: Cluster, exclude: Collection[str], *, sees_all: bool) -> Iterator[str]:
+    """Yield the warnings about streams that are not saved: the excluded ones, and those that exist only on a disk."""
+    if exclude:
+        yield f"Excluded: {first_few(sorted(exclude), 10)}"
+    unloaded = [stream.name for stream in cluster.streams if not (stream.listed_by or stream.assigned)]
+    if unloaded and sees_all:
+        yield (
+            f"Not saved, because no server has loaded them from its disk: {plural(len(unloaded), 'stream')} "
+            f"({first_few(unloaded, 3)}). Run {doctor_command('run')} for the reason"
+        )
+
+
 def unchanged_accounts(
     plan: SavePlan, reported: Iterable[StreamRecord], earlier: EarlierCopies, doubtful: Collection[str]
 ) -> Iterator[tuple[str, list[EarlierCopy]]]:
-    """Yield the accounts whose streams, as all servers have ``reported`` them, equal earlier copies."""
-    live = {each.key: each for each in reported}
+    """Yield each account whose streams all equal earlier copies, with these copies.
+
+    ``reported`` has the streams of all servers. The ``doubtful`` accounts always count as changed.
+    """
+    live = {record.key: record for record in reported}
     copies = defaultdict(list)
+    changed_accounts = set()
     for key in {*live, *earlier, *plan.assigned} - plan.excluded:
-        same = (each for each in earlier.get(key, ()) if key in live and _is_same(live[key], each.stream))
-        copies[key[0]].append(None if key[0] in doubtful else next(same, None))
+        account, _ = key
+        if account in doubtful or key not in live:
+            changed_accounts.add(account)
+        elif copy := _first_equal_copy(live[key], earlier.get(key, ())):
+            copies[account].append(copy)
+        else:
+            changed_accounts.add(account)
     for account, streams in plan.accounts.items():
+        if account in changed_accounts or not copies[account]:
+            continue
         # an origin must not be older than its mirror in another account
-        if copies[account] and all(copies[account]) and not any(each.phase for each in streams.values()):
-            yield account, [each for each in copies[account] if each]
+        is_followed_by_other_account = any(stream.phase > 0 for stream in streams.values())
+        if not is_followed_by_other_account:
+            yield account, copies[account]
 
 
-def _is_same(live: StreamRecord, saved: SavedStream) -> bool:
-    def own(config: Mapping[str, Any]) -> dict[str, Any]:
-        """Leave out what a server adds to some of its responses."""
-        metadata = (config.get("metadata") or {}).items()
-        return {**config, "metadata": {key: value for key, value in metadata if not key.startswith("_nats.")}}
-
-    durable = [each for each in live.consumers if each.is_durable]
-    now = {it.name: (it.created, own(it.config), it.acknowledged, it.delivered, it.counts[1], 0) for it in durable}
-    then = {
-        it.name: (it.created, own(it.config), it.acknowledged, it.delivered, it.deliveries, it.pending)
-        for it in saved.consumers
-    }
-    had = saved.created, saved.messages, saved.bytes, saved.first_seq, saved.last_seq
-    has_same = bool(saved.fingerprint) and had == (live.created, live.messages, live.size, live.first, live.last)
-    has_same &= len(saved.positions) == len(saved.config.get("sources") or ())  # older backups have none
-    is_led = live.leader in live.copies and all(each.is_by_leader for each in durable)
-    return is_led and now == then and own(live.config) == own(saved.config) and (has_same or not saved.files)
+def _first_equal_copy(live: StreamRecord, copies: Iterable[EarlierCopy]) -> EarlierCopy | None:
+    """Return the first earlier copy since which a stream has not changed, if any."""
+    for copy in copies:
+        if _is_unchanged(live, copy.stream):
+            return copy
+    return None
 
 
-def is_definition(stream: Stream) -> bool:
+def _is_unchanged(live: StreamRecord, saved: SavedStream) -> bool:
+    """Tell whether the reports of their leaders show that a stream and its durable consumers are as they were saved."""
+    if live.leader not in live.copies:
+        return False
+    if not _has_same_consumers(live, saved):
+        return False
+    if _without_server_metadata(live.config) != _without_server_metadata(saved.config):
+        return False
+    if not saved.files:
+        # only the configuration of a mirror in memory is saved
+        return True
+    # older backups have no positions
+    has_source_positions = len(saved.positions) == len(saved.config.get("sources") or ())
+    if not saved.fingerprint or not has_source_positions:
+        return False
+    saved_state = (saved.created, saved.messages, saved.bytes, saved.first_seq, saved.last_seq)
+    live_state = (live.created, live.messages, live.size, live.first, live.last)
+    return saved_state == live_state
+
+
+def _has_same_consumers(live: StreamRecord, saved: SavedStream) -> bool:
+    """Tell whether a stream has exactly the saved durable consumers, each unchanged and reported by its leader."""
+    durable = [consumer for consumer in live.consumers if consumer.is_durable]
+    if not all(consumer.is_by_leader for consumer in durable):
+        return False
+    live_by_name = {consumer.name: consumer for consumer in durable}
+    saved_by_name = {consumer.name: consumer for consumer in saved.consumers}
+    if live_by_name.keys() != saved_by_name.keys():
+        return False
+    return all(_is_consumer_unchanged(live_by_name[name], saved_by_name[name]) for name in live_by_name)
+
+
+def _is_consumer_unchanged(live: ConsumerRecord, saved: SavedConsumer) -> bool:
+    """Tell whether a consumer is as it was saved. One that had pending messages always counts as changed."""
+    _, live_deliveries = live.counts
+    return (
+        saved.pending == 0
+        and live.created == saved.created
+        and live.acknowledged == saved.acknowledged
+        and live.delivered == saved.delivered
+        and live_deliveries == saved.deliveries
+        and _without_server_metadata(live.config) == _without_server_metadata(saved.config)
+    )
+
+
+def _without_server_metadata(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a configuration without the metadata that a server adds to only some of its responses."""
+    metadata = config.get("metadata") or {}
+    user_metadata = {key: value for key, value in metadata.items() if not key.startswith("_nats.")}
+    return {**config, "metadata": user_metadata}
+
+
+def is_memory_mirror(stream: Stream) -> bool:
     """Tell whether a stream is a mirror in memory, whose messages are not saved."""
     return stream.config.mirror is not None and not stream.config.is_file
 
 
-def _excluded(text: str, cluster: Cluster) -> list[Key]:
-    account, _, stream = text.partition("/")
-    keys = {each.key for each in cluster.accounts if account in {each.key, each.name}}
-    keys |= {each.account for each in cluster.streams if each.account == account}
+def _parse_exclusion(text: str, cluster: Cluster) -> Key:
+    """Return the account's key and the stream's name, if any, for a value of ``--exclude``. Raises ``UsageError``."""
+    name_or_key, _, stream_name = text.partition("/")
+    keys = {account.key for account in cluster.accounts if name_or_key in {account.key, account.name}}
+    keys |= {stream.account for stream in cluster.streams if stream.account == name_or_key}
     if len(keys) != 1:
-        why = "several accounts have this name; use the public key" if keys else "the cluster has no such account"
-        raise UsageError(f"--exclude {text}: {why}")
-    return [(key, stream) for key in keys]
+        reason = "several accounts have this name; use the public key" if keys else "the cluster has no such account"
+        raise UsageError(f"--exclude {text}: {reason}")
+    return keys.pop(), stream_name
 
 
 def _sees_all_streams(cluster: Cluster) -> bool:
-    views = [each.jetstream.value for each in cluster.nodes if isinstance(each.jetstream, Seen)]
-    is_partial = any(isinstance(each.jetstream, Seen) and each.jetstream.lacking for each in cluster.nodes)
-    peers = max((each.meta.size for each in views if each.meta), default=0)
-    return not is_partial and len(views) >= max(peers, cluster.size)
+    """Tell whether every node and every peer of the meta group has returned a complete JetStream report."""
+    reports = [node.jetstream for node in cluster.nodes if isinstance(node.jetstream, Seen)]
+    if any(report.lacking for report in reports):
+        return False
+    peer_count = max((report.value.meta.size for report in reports if report.value.meta), default=0)
+    return len(reports) >= max(peer_count, cluster.size)
 
 
-def _space(stream: Stream, size: int, earlier: EarlierCopies) -> int:
-    copies = [each.stream for each in earlier.get((stream.account, stream.name), ())]
-    state = stream.state
-    if state and any(
-        each.fingerprint and (each.last_seq, each.messages) == (state.last_sequence, state.messages) for each in copies
-    ):
-        return 0
+def _estimate_space(stream: Stream, size: int, earlier: EarlierCopies) -> int:
+    """Estimate the disk space for the backup of a stream of ``size`` bytes; 0 if an earlier copy seems reusable."""
+    copies = [copy.stream for copy in earlier.get((stream.account, stream.name), ())]
+    if state := stream.state:
+        for saved in copies:
+            has_same_counts = saved.last_seq == state.last_sequence and saved.messages == state.messages
+            if saved.fingerprint and has_same_counts:
+                return 0
     # an earlier archive shows how well the stream compresses
-    share = next((each.archive.size / each.bytes for each in copies if each.archive and each.bytes), 1.0)
-    return _OVERHEAD + int(size * min(1.0, 1.25 * share))
+    compression_ratio = 1.0
+    for saved in copies:
+        if saved.archive and saved.bytes:
+            compression_ratio = saved.archive.size / saved.bytes
+            break
+    ratio_with_margin = min(1.0, 1.25 * compression_ratio)
+    return _OVERHEAD_BYTES + int(size * ratio_with_margin)
 
 
-def _ranks(streams: Collection[Stream]) -> Mapping[Key, tuple[int, int]]:
+def _ranks(streams: Collection[Stream]) -> Mapping[Key, _Rank]:
     """Return phase and depth of each stream, so that each origin comes after the streams that copy from it."""
-    edges = list(_origins(streams))
-    ranks: dict[Key, tuple[int, int]] = defaultdict(lambda: (0, 0))
-    for _ in range(_LONGEST_CHAIN):
-        for copy, origin in edges:
-            phase, depth = ranks[copy]
-            ranks[origin] = max(ranks[origin], (phase, depth + 1) if copy[0] == origin[0] else (phase + 1, 0))
+    links = list(_followers_and_origins(streams))
+    ranks: dict[Key, _Rank] = defaultdict(_Rank)
+    # each pass carries the ranks at least one link further along a chain
+    for _ in range(_MAX_CHAIN_LENGTH):
+        for follower, origin in links:
+            follower_account, _follower_name = follower
+            origin_account, _origin_name = origin
+            phase, depth = ranks[follower]
+            earliest = _Rank(phase, depth + 1) if follower_account == origin_account else _Rank(phase + 1, 0)
+            ranks[origin] = max(ranks[origin], earliest)
     return ranks
 
 
-def _origins(streams: Collection[Stream]) -> Iterator[tuple[Key, Key]]:
-    """Yield each stream with each of its possible origins. One in another account is known only by its name."""
-    owners = defaultdict(list)
-    for each in streams:
+def _followers_and_origins(streams: Collection[Stream]) -> Iterator[tuple[Key, Key]]:
+    """Yield each stream that mirrors or sources others with each of its possible origins, except mirrors in memory.
+
+    An origin in another account is known only by its name, so every stream of that name is a candidate.
+    """
+    accounts_by_stream_name = defaultdict(list)
+    for stream in streams:
         # the tenants' copies of a stream often have its name, and are not each other's origins
-        if each.name not in {each.config.mirror, *each.config.sources}:
-            owners[each.name].append(each.account)
-    for each in (each for each in streams if not is_definition(each)):
-        for name in filter(None, (each.config.mirror, *each.config.sources)):
-            is_external = any("external" in path or '"external"' in value for path, value in each.config.settings)
-            for account in {each.account, *(owners[name] if is_external else ())}:
-                if (account, name) != (each.account, each.name):
-                    yield (each.account, each.name), (account, name)
+        if stream.name not in _origin_names(stream):
+            accounts_by_stream_name[stream.name].append(stream.account)
+    for stream in streams:
+        if is_memory_mirror(stream):
+            continue
+        follower = (stream.account, stream.name)
+        for name in _origin_names(stream):
+            accounts = {stream.account}
+            is_external = any("external" in path or '"external"' in value for path, value in stream.config.settings)
+            if is_external:
+                accounts.update(accounts_by_stream_name[name])
+            for account in accounts:
+                origin = (account, name)
+                if origin != follower:
+                    yield follower, origin
+
+
+def _origin_names(stream: Stream) -> list[str]:
+    """Return the names of the streams that a stream mirrors or sources."""
+    return [name for name in (stream.config.mirror, *stream.config.sources) if name]

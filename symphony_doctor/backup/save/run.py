@@ -1,4 +1,4 @@
-"""Saving the streams and the JWTs of all accounts. What cannot be saved is recorded, and the rest continues."""
+"""Saving the streams and the JWTs of all accounts. A failure is recorded, and the backup continues."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.backup.folder import EarlierCopies, EarlierCopy, OpenFolder
-from symphony_doctor.backup.live_stream import ELECTION, LiveStream, read_stream
-from symphony_doctor.backup.save.plan import PlannedStream, SavePlan, is_definition
+from symphony_doctor.backup.live_stream import ELECTION_SECONDS, LiveStream, read_stream
+from symphony_doctor.backup.save.plan import PlannedStream, SavePlan, is_memory_mirror
 from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.node_shell import NodeFailed
-from symphony_doctor.changes.temporary_keys import AccountClients
+from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedStream, safe_name
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
@@ -39,23 +39,29 @@ from symphony_doctor.polling import poll
 from symphony_doctor.reports.stream_progress import Progress
 
 SUBJECTS: Final = (
-    *(f"$JS.API.STREAM.{each}" for each in ("NAMES", "INFO.*", "SNAPSHOT.*", "MSG.GET.*")),
+    "$JS.API.STREAM.NAMES",
+    "$JS.API.STREAM.INFO.*",
+    "$JS.API.STREAM.SNAPSHOT.*",
+    "$JS.API.STREAM.MSG.GET.*",
     "$JS.API.CONSUMER.LIST.*",
     "$JS.SNAPSHOT.ACK.>",
 )
 """The subjects that a backup publishes to. None of them changes a stream."""
 
 
-_ACCOUNTS: Final = 8
-_STREAMS: Final = 16
-_LARGE_STREAMS: Final = 2
-"""Accounts and streams at the same time. A server sends up to 8 MB of each stream ahead."""
+_ACCOUNTS_AT_ONCE: Final = 8
+_STREAMS_AT_ONCE: Final = 16
+_LARGE_STREAMS_AT_ONCE: Final = 2
+"""A server sends up to 8 MB of each stream ahead."""
 
-_LARGE: Final = 2 * 1024 * 1024
-_ATTEMPTS: Final = 3
-_PAUSE: Final = 0.75
-_RESERVE: Final = 256 * 1024 * 1024
-_CHECK_EVERY: Final = 16 * 1024 * 1024
+_LARGE_STREAM_BYTES: Final = 2 * 1024 * 1024
+_MAX_ATTEMPTS: Final = 3
+_RETRY_SECONDS: Final = 0.75
+_RESERVE_BYTES: Final = 256 * 1024 * 1024
+_BYTES_PER_SPACE_CHECK: Final = 16 * 1024 * 1024
+
+_ALL_STREAMS: Final = ""
+"""The stream name under which a failure of a whole account is recorded."""
 
 
 class NoSpaceError(NotDoneError):
@@ -63,9 +69,11 @@ class NoSpaceError(NotDoneError):
 
 
 def usable_space(directory: Path) -> int:
-    """Return the free bytes without a reserve, because a server can use the same disk. Raises ``OSError``."""
-    usage = shutil.disk_usage(next(each for each in (directory, *directory.parents) if each.exists()))
-    return max(0, usage.free - min(_RESERVE, usage.total // 20))
+    """Return the free bytes minus a reserve, because a server can use the same disk. Raises ``OSError``."""
+    nearest_existing = next(path for path in (directory, *directory.parents) if path.exists())
+    usage = shutil.disk_usage(nearest_existing)
+    reserve = min(_RESERVE_BYTES, usage.total // 20)
+    return max(0, usage.free - reserve)
 
 
 class AccountSaver:
@@ -75,174 +83,236 @@ class AccountSaver:
         self._clients = clients
         self._access = access
         cluster = clients.cluster
-        keys = {each.key for each in cluster.accounts}
-        keys |= {each.account for each in cluster.streams if each.listed_by or each.assigned}
-        keys |= {key for node in cluster.nodes if isinstance(node.accounts, Seen) for key in node.accounts.value}
+        keys = {account.key for account in cluster.accounts}
+        keys.update(stream.account for stream in cluster.streams if stream.listed_by or stream.assigned)
+        for node in cluster.nodes:
+            if isinstance(node.accounts, Seen):
+                keys.update(node.accounts.value)
         self._jwts: dict[str, Jwt | None] = dict.fromkeys(sorted(keys))
+        # every account counts as missing until its JWT is read
         self.missing = {key: Omission(key, "", "no server returned the JWT of the account") for key in self._jwts}
 
     async def read(self) -> None:
         """Read the newest JWT of every account. Raises ``RepairRefused``."""
-        await for_each(partial(self._read, await self._clients.system(resolvers.SUBJECTS)), self._jwts, _STREAMS)
+        system = await self._clients.system(resolvers.SUBJECTS)
+        await for_each(partial(self._read_jwt, system), self._jwts, _STREAMS_AT_ONCE)
 
-    async def _read(self, system: JetStream, key: str) -> None:
+    async def _read_jwt(self, system: JetStream, key: str) -> None:
+        """Update an account's JWT to the newest trusted one of the resolvers, or else of the nodes' files."""
         cluster = self._clients.cluster
-        held = []
-        known = self._jwts[key]
-        servers = sum(each.is_up for each in cluster.nodes)
-        trusted = operator_keys(cluster)
+        previous = self._jwts[key]
+        server_count = sum(1 for node in cluster.nodes if node.is_up)
+        trusted_keys = operator_keys(cluster)
+        responses = []
         with suppress(RequestFailed):
-            held = await resolvers.look_up(system, key, servers)
-        if not (jwts := list(trusted_jwts(held, key, trusted))):
+            responses = await resolvers.look_up(system, key, server_count)
+        have_all_responded = len(responses) >= server_count
+        jwts = list(trusted_jwts(responses, key, trusted_keys))
+        if not jwts:
             with suppress(NodeFailed):
-                jwts = list(trusted_jwts(await self._access.account_files(key, cluster.nodes), key, trusted))
-        jwt = max(jwts, key=issued_at, default=None)
-        if jwt and not (known and (covers(known, jwt) or (len(held) < servers and issued_at(jwt) < issued_at(known)))):
-            self._jwts[key] = jwt
-        # if all resolvers have responded, the cluster has no valid JWT either
-        if jwt or len(held) >= servers:
+                files = await self._access.account_files(key, cluster.nodes)
+                jwts = list(trusted_jwts(files, key, trusted_keys))
+        newest = max(jwts, key=issued_at, default=None)
+        if newest and _supersedes(newest, previous, have_all_responded=have_all_responded):
+            self._jwts[key] = newest
+        # if all resolvers have responded without a valid JWT, the backup lacks nothing that the cluster has
+        if newest or have_all_responded:
             self.missing.pop(key, None)
 
     def write(self, root: Path) -> Iterator[SavedAccount]:
-        """Write the files. Raises ``OSError``."""
+        """Write the JWT of each account, and yield its entry for the manifest. Raises ``OSError``."""
         for key, jwt in self._jwts.items():
-            named = jwt or self._clients.cluster.account(key)
-            file = write_file(root, f"accounts/{safe_name(key)}/account.jwt", jwt.text.encode()) if jwt else None
-            yield SavedAccount(key, named.name if named else "", file)
+            if jwt:
+                file = write_file(root, f"accounts/{safe_name(key)}/account.jwt", jwt.text.encode())
+                yield SavedAccount(key, name=jwt.name, jwt=file)
+            else:
+                account = self._clients.cluster.account(key)
+                yield SavedAccount(key, name=account.name if account else "", jwt=None)
+
+
+def _supersedes(jwt: Jwt, previous: Jwt | None, *, have_all_responded: bool) -> bool:
+    """Tell whether a JWT is to be saved instead of the one that was read before.
+
+    It must have other claims or further revocations. If some resolvers have not responded, it must not be older.
+    """
+    if previous is None:
+        return True
+    if covers(previous, jwt):
+        return False
+    return have_all_responded or issued_at(jwt) >= issued_at(previous)
 
 
 class StreamSaver:
     """The copying of a plan's streams into a folder. ``saved`` and ``missing`` are the result."""
 
     def __init__(
-        self, plan: SavePlan, accounts: AccountClients, folder: OpenFolder, earlier: EarlierCopies, progress: Progress
+        self, plan: SavePlan, clients: AccountClients, folder: OpenFolder, earlier: EarlierCopies, progress: Progress
     ) -> None:
         self._plan = plan
-        self._accounts = accounts
+        self._clients = clients
         self._folder = folder
         self._earlier = earlier
         self._progress = progress
-        self._turns = asyncio.Semaphore(_STREAMS)
-        self._large_turns = asyncio.Semaphore(_LARGE_STREAMS)
-        self._unchecked = 0
+        self._slots = asyncio.Semaphore(_STREAMS_AT_ONCE)
+        self._large_slots = asyncio.Semaphore(_LARGE_STREAMS_AT_ONCE)
+        self._bytes_since_space_check = 0
         self.saved: dict[tuple[str, str], SavedStream] = {}
         self.offline_mirrors: list[str] = []
         self.trials: list[str] = []
         self.missing: dict[tuple[str, str], Omission] = {}
 
     async def run(self) -> None:
-        """Save all streams. Raises ``OSError`` and ``NoSpaceError``."""
-        phases = defaultdict(list)
+        """Save all streams, one phase after the other. Raises ``OSError`` and ``NoSpaceError``."""
+        accounts_by_phase = defaultdict(list)
         for account, streams in self._plan.accounts.items():
-            for phase in {each.phase for each in streams.values()} or {0}:
-                phases[phase].append(account)
-        for phase in sorted(phases):
-            await for_each(partial(self._account, phase), phases[phase], _ACCOUNTS)
+            # an account without planned streams can have some that no server has reported
+            phases = {stream.phase for stream in streams.values()} if streams else {0}
+            for phase in phases:
+                accounts_by_phase[phase].append(account)
+        for phase in sorted(accounts_by_phase):
+            await for_each(partial(self._save_account, phase), accounts_by_phase[phase], _ACCOUNTS_AT_ONCE)
 
-    async def _account(self, phase: int, account: str) -> None:
-        planned = self._plan.accounts[account]
-        if account in self._plan.unchanged and await self._link(self._plan.unchanged[account]):
-            return
-        # a large stream should not cross a route, where it would delay the replication
-        leader = max(planned.values(), key=lambda each: each.size, default=PlannedStream()).leader
-        access = Access(account, SUBJECTS)
+    async def _save_account(self, phase: int, account: str) -> None:
+        """Save an account's streams of one phase, and add the failures to ``missing``.
+
+        An unchanged account needs no login if its earlier copies can be linked.
+        """
+        if account in self._plan.unchanged:
+            is_linked = await self._link_account(self._plan.unchanged[account])
+            if is_linked:
+                return
         failures = dict[str, str]()
-        done = set[str]()
-        at_once = _STREAMS
         try:
-            async with self._accounts.log_in(access) as login:
-                async for attempt in poll(every=_PAUSE):
-                    is_last = attempt.count == _ATTEMPTS
-                    try:
-                        async with self._accounts.connect(login, leader) as client:
-                            failures = await self._streams(client, account, phase, done, at_once, is_last=is_last)
-                            # each snapshot needs a subscription, and the account can limit them
-                            at_once = 1 if client.is_closed else at_once
-                    except (RepairRefused, RequestFailed) as error:
-                        failures = {"": f"{error}{self._flaw(account)}"}
-                    if not failures or is_last:
-                        break
+            async with self._clients.log_in(Access(account, SUBJECTS)) as login:
+                failures = await self._save_with_retries(login, account, phase)
         except (RepairRefused, NodeFailed) as error:
-            failures = {"": str(error)}
+            failures = {_ALL_STREAMS: str(error)}
         for name, reason in failures.items():
             self.missing[account, name] = Omission(account, name, reason)
 
-    def _flaw(self, account: str) -> str:
-        """Return why the JWT of an account allows no login. A server reports only an authorization violation."""
-        token = newest_token(account, self._accounts.cluster)
-        now = time.time()
-        if token and (why := untimely(token.expires_at, token.not_before, now)):
-            return f". Reissue its JWT: {why}"
-        return ". Its JWT revokes all users" if token and dict(token.revocations).get("*", 0) >= int(now) else ""
+    async def _save_with_retries(self, login: Login, account: str, phase: int) -> dict[str, str]:
+        """Save an account's streams of one phase, and retry the failed ones on a new connection.
 
-    async def _streams(
-        self, client: JetStream, account: str, phase: int, done: set[str], at_once: int, *, is_last: bool
+        Return the reason of each failure of the last attempt, by the name of the stream.
+        """
+        largest = max(self._plan.accounts[account].values(), key=lambda stream: stream.size, default=PlannedStream())
+        failures = dict[str, str]()
+        done = set[str]()
+        at_once = _STREAMS_AT_ONCE
+        async for attempt in poll(every=_RETRY_SECONDS):
+            is_last_attempt = attempt.count == _MAX_ATTEMPTS
+            try:
+                # a large stream should not cross a route, where it would delay the replication
+                async with self._clients.connect(login, largest.leader) as client:
+                    failures = await self._save_streams(
+                        client, account, phase, done, at_once, is_last_attempt=is_last_attempt
+                    )
+                    if client.is_closed:
+                        # each snapshot needs a subscription, and the account can limit them
+                        at_once = 1
+            except (RepairRefused, RequestFailed) as error:
+                failures = {_ALL_STREAMS: f"{error}{self._login_hint(account)}"}
+            if not failures or is_last_attempt:
+                break
+        return failures
+
+    def _login_hint(self, account: str) -> str:
+        """Return a sentence to append to an error if the account's JWT allows no login; otherwise empty.
+
+        A server reports only an authorization violation.
+        """
+        token = newest_token(account, self._clients.cluster)
+        if not token:
+            return ""
+        now = time.time()
+        if reason := untimely(token.expires_at, token.not_before, now):
+            return f". Reissue its JWT: {reason}"
+        all_revoked_until = dict(token.revocations).get("*", 0)
+        if all_revoked_until >= int(now):
+            return ". Its JWT revokes all users"
+        return ""
+
+    async def _save_streams(
+        self, client: JetStream, account: str, phase: int, done: set[str], at_once: int, *, is_last_attempt: bool
     ) -> dict[str, str]:
-        """Save an account's streams of one phase that are not ``done``. Return the reason of each failure."""
+        """List an account's streams, and save those of one phase that are not ``done``, in the order of their depth.
+
+        Add the finished ones to ``done``. Return the reason of each failure, by the name of the stream.
+        """
         planned = self._plan.accounts[account]
-        names = await client.stream_names(ELECTION)
+        names = await client.stream_names(ELECTION_SECONDS)
         # some file systems ignore case
-        spellings = Counter(each.lower() for each in names)
-        new = PlannedStream(phase=min((each.phase for each in planned.values()), default=0))
-        levels = defaultdict(list)
+        spelling_counts = Counter(name.lower() for name in names)
+        first_phase = min((stream.phase for stream in planned.values()), default=0)
+        unplanned = PlannedStream(phase=first_phase)
+        names_by_depth = defaultdict(list)
         for name in names:
-            stream = planned.get(name, new)
-            if stream.phase == phase and name not in done and (account, name) not in self._plan.excluded:
-                levels[stream.depth].append(name)
+            stream = planned.get(name, unplanned)
+            is_skipped = name in done or (account, name) in self._plan.excluded
+            if stream.phase == phase and not is_skipped:
+                names_by_depth[stream.depth].append(name)
         failures = {}
 
         async def save(name: str) -> None:
-            folder = safe_name(name, is_ambiguous=spellings[name.lower()] > 1)
-            size = planned.get(name, new).size
+            """Save a stream when a slot is free. One that was deleted meanwhile counts as done."""
+            folder = safe_name(name, is_ambiguous=spelling_counts[name.lower()] > 1)
+            size = planned.get(name, unplanned).size
+            relative = f"accounts/{safe_name(account)}/streams/{folder}"
+            large_slot = self._large_slots if size > _LARGE_STREAM_BYTES else nullcontext()
             try:
-                async with self._large_turns if size > _LARGE else nullcontext(), self._turns:
-                    await self._stream(client, account, name, f"accounts/{safe_name(account)}/streams/{folder}", size)
+                async with large_slot, self._slots:
+                    await self._save_stream(client, account, name, relative, size)
             except RequestFailed as error:
                 if error.code != Code.NO_STREAM:
-                    failures[name] = self._reason(error)
+                    failures[name] = self._failure_reason(error)
                     return
             done.add(name)
             self._progress.end((account, name), size)
 
-        for depth in sorted(levels):
-            await for_each(save, levels[depth], at_once)
+        for depth in sorted(names_by_depth):
+            await for_each(save, names_by_depth[depth], at_once)
             # origins wait for the next attempt of their mirrors
-            if failures and not is_last:
+            if failures and not is_last_attempt:
                 break
         return failures
 
-    def _reason(self, error: RequestFailed) -> str:
-        down = [each.name for each in self._accounts.cluster.nodes if not each.is_up]
+    def _failure_reason(self, error: RequestFailed) -> str:
+        """Return the reason of an error, followed by the nodes that are down, if any."""
+        down = [node.name for node in self._clients.cluster.nodes if not node.is_up]
         return f"{error.reason}. Down: {first_few(down, 3)}" if down else error.reason
 
-    async def _stream(self, client: JetStream, account: str, name: str, relative: str, size: int) -> None:
-        def advance(count: int) -> None:
-            self._progress.advance((account, name), count, size)
-            self._check_space(count)
+    async def _save_stream(self, client: JetStream, account: str, name: str, relative: str, size: int) -> None:
+        """Save or link a stream to the directory ``relative``, and add it to ``saved``. ``size`` is its planned bytes.
 
-        self.saved.pop((account, name), None)
-        is_view = self._may_be_definition(account, name)
-        try:
-            live = await read_stream(client, name, 0 if is_view else ELECTION)
-        except RequestFailed as error:
-            if not is_view or error.code == Code.NO_STREAM or client.was_lost:
-                raise
-            self._keep_definition(account, name)
+        The trial stream of a restore is skipped, and of a mirror in memory only the configuration is saved. Raises
+        ``RequestFailed``, also if the stream is saved but lacks keys or consumers.
+        """
+        key = (account, name)
+
+        def advance(written_bytes: int) -> None:
+            self._progress.advance(key, written_bytes, size)
+            self._check_space(written_bytes)
+
+        self.saved.pop(key, None)
+        live = await self._read_live_stream(client, account, name)
+        if live is None:
+            self._note_offline_mirror(account, name)
             return
-        if is_trial(live.info.config):
+        config = live.info.config
+        if is_trial(config):
             self.trials.append(name)
             return
-        if (assigned := self._plan.assigned.get((account, name))) is not None:
-            live = replace(live, unanswered=tuple(each for each in live.unanswered if each in assigned.consumers))
-        if restoring(live.info.config) or has_own_subjects(live.info.config):
+        if restoring(config) or has_own_subjects(config):
             raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
-        if live.info.config.get("mirror") and live.info.config.get("storage") == "memory":
-            self.saved[account, name] = entry_of(account, live)
+        if config.get("mirror") and config.get("storage") == "memory":
+            self.saved[key] = entry_of(account, live)
             return
-        saved = await self._reused(account, live, relative)
-        saved = saved or await save_stream(client, account, name, self._folder.path, relative, live, advance)
+
+        saved = await self._reuse_if_unchanged(account, live, relative)
+        if saved is None:
+            saved = await save_stream(client, account, name, self._folder.path, relative, live, advance)
         self._folder.note(saved)
-        self.saved[account, name] = saved
+        self.saved[key] = saved
         if saved.gap:
             raise RequestFailed(saved.gap)
         if live.unanswered:
@@ -250,50 +320,90 @@ class StreamSaver:
                 f"its messages are saved, but consumers do not respond: {first_few(live.unanswered, 3)}"
             )
 
-    def _may_be_definition(self, account: str, name: str) -> bool:
+    async def _read_live_stream(self, client: JetStream, account: str, name: str) -> LiveStream | None:
+        """Query a stream and its consumers; ``None`` for an offline mirror in memory. Raises ``RequestFailed``.
+
+        If the meta log has the stream, a consumer that does not respond counts only if the log has it too.
+        """
+        may_be_offline_mirror = self._may_be_offline_mirror(account, name)
+        wait_seconds = 0 if may_be_offline_mirror else ELECTION_SECONDS
+        try:
+            live = await read_stream(client, name, wait_seconds)
+        except RequestFailed as error:
+            is_offline_mirror = may_be_offline_mirror and error.code != Code.NO_STREAM and not client.was_lost
+            if is_offline_mirror:
+                return None
+            raise
+        assignment = self._plan.assigned.get((account, name))
+        if assignment is None:
+            return live
+        unanswered = tuple(consumer for consumer in live.unanswered if consumer in assignment.consumers)
+        return replace(live, unanswered=unanswered)
+
+    def _may_be_offline_mirror(self, account: str, name: str) -> bool:
         """Tell whether a stream is a mirror in memory, which has nothing to save, on a node that may be down."""
-        cluster = self._accounts.cluster
+        cluster = self._clients.cluster
         if self._plan.sees_all:
             return False
-        if (stream := cluster.stream(account, name)) is not None:
-            return is_definition(stream)
+        stream = cluster.stream(account, name)
+        if stream is not None:
+            return is_memory_mirror(stream)
         earlier = self._earlier.get((account, name))
         if earlier:
+            # only a mirror in memory is saved without files
             return not earlier[0].stream.files
-        return cluster.symphony_account not in {None, account} and is_system_view(name, "memory")
+        # the name is the last clue: it can be that of a tenant's mirror of a system bucket
+        is_tenant = cluster.symphony_account is not None and cluster.symphony_account != account
+        return is_tenant and is_system_view(name, "memory")
 
-    def _keep_definition(self, account: str, name: str) -> None:
+    def _note_offline_mirror(self, account: str, name: str) -> None:
+        """Record that a mirror in memory is offline, and take its configuration from the latest copy, if any."""
         self.offline_mirrors.append(name)
-        for copy in self._earlier.get((account, name), ())[:1]:
-            if not copy.stream.files:
-                self.saved[account, name] = copy.stream
+        copies = self._earlier.get((account, name))
+        if not copies:
+            return
+        latest = copies[0].stream
+        if not latest.files:
+            self.saved[account, name] = latest
 
-    async def _reused(self, account: str, live: LiveStream, relative: str) -> SavedStream | None:
+    async def _reuse_if_unchanged(self, account: str, live: LiveStream, relative: str) -> SavedStream | None:
+        """Link the first intact earlier copy that has the stream's fingerprint. Return its entry, or ``None``."""
         for copy in self._earlier.get((account, live.info.name), ()):
-            is_same = copy.stream.fingerprint and copy.stream.fingerprint == live.fingerprint
-            if is_same and (saved := await self._reuse(copy, relative)):
+            fingerprint = copy.stream.fingerprint
+            if not fingerprint or fingerprint != live.fingerprint:
+                continue
+            if saved := await self._reuse(copy, relative):
                 return saved
         return None
 
     async def _reuse(self, copy: EarlierCopy, relative: str) -> SavedStream | None:
-        reuse = partial(self._folder.reuse, copy, relative)
-        return await asyncio.to_thread(reuse) if copy.stream.bytes > _LARGE else reuse()
+        """Verify and link an earlier copy, a large one in a thread. Return its entry; ``None`` if that fails."""
+        if copy.stream.bytes > _LARGE_STREAM_BYTES:
+            return await asyncio.to_thread(self._folder.reuse, copy, relative)
+        return self._folder.reuse(copy, relative)
 
-    async def _link(self, copies: list[EarlierCopy]) -> bool:
+    async def _link_account(self, copies: list[EarlierCopy]) -> bool:
         """Take over the earlier copies of all streams of an account. Return false if one is damaged."""
         for copy in copies:
             meta = copy.stream.meta
-            if not (saved := await self._reuse(copy, meta.path.rpartition("/")[0]) if meta else copy.stream):
+            if meta is None:
+                # a mirror in memory has no files to link
+                self.saved[copy.stream.key] = copy.stream
+                continue
+            directory, _, _ = meta.path.rpartition("/")
+            saved = await self._reuse(copy, directory)
+            if saved is None:
                 return False
             self.saved[saved.key] = saved
         for copy in copies:
             self._progress.end(copy.stream.key, copy.stream.bytes if copy.stream.files else 0)
         return True
 
-    def _check_space(self, count: int) -> None:
-        self._unchecked += count
-        if self._unchecked >= _CHECK_EVERY:
-            self._unchecked = 0
+    def _check_space(self, written_bytes: int) -> None:
+        """Count written bytes, and check the disk at intervals. Raises ``NoSpaceError`` if only the reserve is free."""
+        self._bytes_since_space_check += written_bytes
+        if self._bytes_since_space_check >= _BYTES_PER_SPACE_CHECK:
+            self._bytes_since_space_check = 0
             if not usable_space(self._folder.path):
                 raise NoSpaceError(
                     f"the disk of {self._folder.path.parent} is almost full. Free some space, and run the command again"

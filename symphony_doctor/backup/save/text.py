@@ -11,7 +11,7 @@ import msgspec
 
 from symphony_doctor.backup.save.plan import NO_ACCESS, SavePlan
 from symphony_doctor.backup.saved_gaps import Gaps, gap_warning
-from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
+from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedFile, SavedIdentity, SavedStream
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import cut_middle, first_few, plural, wrap
@@ -23,39 +23,50 @@ _WIDTH: Final = 79
 
 def names_of(manifest: Manifest) -> dict[str, str]:
     """Return the name of each account by its public key."""
-    return {each.id: each.name for each in manifest.accounts}
+    return {account.id: account.name for account in manifest.accounts}
 
 
-def plan_lines(plan: SavePlan, directory: Path, free: int, names: Mapping[str, str]) -> Iterator[str]:
-    """Yield what a backup will do."""
+def plan_lines(plan: SavePlan, directory: Path, free_bytes: int, account_names: Mapping[str, str]) -> Iterator[str]:
+    """Yield the plan of a backup: its streams, the space that it needs, and the parts that it will lack."""
     streams = plan.streams
-    size = size_words(sum(each.size for each in streams))
+    size = size_words(sum(stream.size for stream in streams))
     yield f"Back up {plural(len(streams), 'stream')} ({size}) to {directory}"
-    if unchanged := sum(not each.space for each in streams):
+    if unchanged := sum(1 for stream in streams if stream.space == 0):
         yield f"  Saved before, and probably unchanged: {plural(unchanged, 'stream')}"
-    yield f"  Space: about {size_words(plan.space)} needed, {size_words(free)} available"
+    yield f"  Space: about {size_words(plan.space)} needed, {size_words(free_bytes)} available"
     if plan.missing:
         yield "  The backup will be incomplete:"
-        yield from (f"  {line}" for line in missing_lines(plan.missing, names))
+        yield from (f"  {line}" for line in missing_lines(plan.missing, account_names))
 
 
-def missing_lines(missing: Iterable[Omission], names: Mapping[str, str]) -> Iterator[str]:
+def missing_lines(missing: Iterable[Omission], account_names: Mapping[str, str]) -> Iterator[str]:
     """Yield the parts that a backup lacks, with the reasons."""
-    every = list(missing)
-    if locked := [one_line(names.get(each.account) or each.account) for each in every if each.reason == NO_ACCESS]:
-        yield f"  No credentials for {plural(len(locked), 'account')}: {first_few(locked, 3)}"
+    locked_accounts = []
+    others = []
+    for omission in missing:
+        if omission.reason == NO_ACCESS:
+            locked_accounts.append(one_line(account_names.get(omission.account) or omission.account))
+        else:
+            others.append(omission)
+    if locked_accounts:
+        yield f"  No credentials for {plural(len(locked_accounts), 'account')}: {first_few(locked_accounts, 3)}"
         yield "  Use --lasting-keys, --temporary-keys, or --repair-creds FILE for each"
-    others = [each for each in every if each.reason != NO_ACCESS]
-    for each in others[:_MAX_LISTED]:
-        account = f"account {names.get(each.account) or each.account}"
-        what = f"Stream {each.stream} of {account}" if each.stream else f"The {account}"
-        yield from _wrapped(one_line(f"{what}: {each.reason}"), "  ")
+    for omission in others[:_MAX_LISTED]:
+        account = f"account {account_names.get(omission.account) or omission.account}"
+        part = f"Stream {omission.stream} of {account}" if omission.stream else f"The {account}"
+        yield from _wrapped(one_line(f"{part}: {omission.reason}"), "  ")
     if len(others) > _MAX_LISTED:
         yield f"  and {len(others) - _MAX_LISTED} more"
 
 
-def plan_document(plan: SavePlan, directory: Path, free: int, *, lasts: bool) -> dict[str, Any]:
+def plan_document(plan: SavePlan, directory: Path, free_bytes: int, *, has_lasting_keys: bool) -> dict[str, Any]:
     """Return the plan for ``--dry-run --json``."""
+    temporary_keys = []
+    lasting_keys = []
+    if has_lasting_keys:
+        lasting_keys = list(plan.temporary_keys)
+    else:
+        temporary_keys = [account for account in plan.temporary_keys if account not in plan.unchanged]
     return {
         "dry_run": True,
         "directory": str(directory),
@@ -63,16 +74,16 @@ def plan_document(plan: SavePlan, directory: Path, free: int, *, lasts: bool) ->
         "accounts": len(plan.accounts),
         "streams": len(plan.streams),
         "bytes_needed": plan.space,
-        "bytes_available": free,
-        "temporary_keys": [each for each in plan.temporary_keys if each not in plan.unchanged and not lasts],
-        "lasting_keys": list(plan.temporary_keys if lasts else ()),
+        "bytes_available": free_bytes,
+        "temporary_keys": temporary_keys,
+        "lasting_keys": lasting_keys,
         "missing": msgspec.to_builtins(plan.missing),
         "warnings": list(plan.warnings),
     }
 
 
 def summary(backup: Backup) -> dict[str, Any]:
-    """Return the keys that all documents about a backup have."""
+    """Return the fields that all JSON documents about a backup have."""
     manifest = backup.manifest
     return {
         "path": str(backup.folder),
@@ -80,9 +91,9 @@ def summary(backup: Backup) -> dict[str, Any]:
         "started_at": msgspec.to_builtins(manifest.started_at),
         "accounts": len(manifest.accounts),
         "streams": len(manifest.streams),
-        "linked": sum(each.is_linked for each in manifest.streams),
-        "messages": sum(each.messages for each in manifest.streams if each.files),
-        "bytes": sum(each.size for each in manifest.files()),
+        "linked": sum(1 for stream in manifest.streams if stream.is_linked),
+        "messages": sum(stream.messages for stream in manifest.streams if stream.files),
+        "bytes": sum(file.size for file in manifest.files()),
         "has_identity": manifest.identity is not None,
         "missing": msgspec.to_builtins(manifest.missing),
         "warnings": list(manifest.warnings),
@@ -90,24 +101,30 @@ def summary(backup: Backup) -> dict[str, Any]:
 
 
 def _totals(backup: Backup) -> str:
-    found = summary(backup)
-    counts = (
-        f"{found[f'{word}s']:,} {word}{'s' * (found[f'{word}s'] != 1)}" for word in ("account", "stream", "message")
-    )
-    return f"{', '.join(counts)}, {size_words(found['bytes'])}"
+    """Return the numbers of a backup's accounts, streams and messages, and its size, in one line."""
+    totals = summary(backup)
+    parts = []
+    for singular, plural_noun in (("account", "accounts"), ("stream", "streams"), ("message", "messages")):
+        count = totals[plural_noun]
+        noun = singular if count == 1 else plural_noun
+        parts.append(f"{count:,} {noun}")
+    parts.append(size_words(totals["bytes"]))
+    return ", ".join(parts)
 
 
 def _wrapped(text: str, indent: str = "") -> list[str]:
+    """Break a text into indented lines. Those after the first get two more spaces."""
     return wrap(text, _WIDTH, indent, f"{indent}  ")
 
 
 def warning_lines(warnings: Iterable[str]) -> Iterator[str]:
     """Yield the lines of warnings."""
-    for each in warnings:
-        yield from _wrapped(f"Warning: {one_line(each)}")
+    for warning in warnings:
+        yield from _wrapped(f"Warning: {one_line(warning)}")
 
 
-def _gaps(manifest: Manifest) -> Iterator[str]:
+def _warning_and_missing_lines(manifest: Manifest) -> Iterator[str]:
+    """Yield the warnings of a backup, and the parts that it lacks."""
     yield from warning_lines(manifest.warnings)
     if manifest.missing:
         yield "Missing from the backup:"
@@ -116,104 +133,159 @@ def _gaps(manifest: Manifest) -> Iterator[str]:
 
 def saved_lines(backup: Backup, removal_lines: Iterable[str]) -> Iterator[str]:
     """Yield the result of a backup, with the verdict last."""
-    linked = sum(each.is_linked for each in backup.manifest.streams)
+    linked = sum(1 for stream in backup.manifest.streams if stream.is_linked)
     yield f"Saved {_totals(backup)}"
     if linked:
         yield f"Unchanged and linked from an earlier backup: {plural(linked, 'stream')}"
     yield from removal_lines
-    yield from _gaps(backup.manifest)
+    yield from _warning_and_missing_lines(backup.manifest)
     yield f"The backup is {'complete' if backup.manifest.is_whole else 'INCOMPLETE'}: {backup.folder}"
 
 
 def contents_lines(backup: Backup, others: Iterable[Path], *, is_detailed: bool) -> Iterator[str]:
-    """Yield the contents of a backup: its accounts, or with ``is_detailed`` its streams."""
+    """Yield the report of ``backup inspect``. ``others`` are the folders of the other backups in the directory."""
     manifest = backup.manifest
-    names = names_of(backup.manifest)
-    by_account = defaultdict(list)
-    for each in manifest.streams:
-        by_account[names[each.account] or each.account, each.account].append(each)
-    yield _row("ACCOUNT / STREAM", "MESSAGES", "LAST SEQ", "CONSUMERS", "SIZE")
-    for (name, _), streams in sorted(by_account.items()):
-        yield _streams_row(f"{cut_middle(one_line(name), 20)} ({plural(len(streams), 'stream')})", streams, "")
-        for each in (each for each in streams if each.files and is_detailed):
-            yield _streams_row(f"  {one_line(each.name)}", [each], f"{each.last_seq:,}")
-        if is_detailed and (mirrors := sum(not each.files for each in streams)):
-            yield f"  and the configuration of {plural(mirrors, 'mirror')} in memory"
+    yield from _contents_table(manifest, is_detailed=is_detailed)
     yield ""
     yield f"Backup:    {backup.folder}"
     yield f"Started:   {manifest.started_at:%Y-%m-%d %H:%M:%S %Z}"
-    nodes = first_few((f"{each.name} {each.version}".strip() for each in manifest.nodes), 5)
+    nodes = first_few((f"{node.name} {node.version}".strip() for node in manifest.nodes), 5)
     yield "Cluster:   " + one_line(f"{manifest.cluster or 'standalone'} ({nodes})")
     yield f"Contents:  {_totals(backup)}"
-    identity = manifest.identity
-    keys = identity and (plural(len(identity.recipients), "recipient") if identity.recipients else "a passphrase")
-    yield f"Identity:  {f'encrypted to {keys}' if keys else 'not included'}"
-    if more := [each.name for each in others]:
-        yield f"Others:    {first_few(more, 3)}"
+    yield f"Identity:  {_describe_identity(manifest.identity)}"
+    if other_names := [folder.name for folder in others]:
+        yield f"Others:    {first_few(other_names, 3)}"
     yield "Streams are consistent one by one, not with each other."
-    yield from _gaps(manifest)
+    yield from _warning_and_missing_lines(manifest)
     yield f"The backup is {'complete' if manifest.is_whole else 'INCOMPLETE'}."
 
 
-def _streams_row(name: str, streams: list[SavedStream], last: str) -> str:
-    saved = [each for each in streams if each.files]
-    size = size_words(sum(file.size for each in saved for file in each.files), is_short=True)
-    consumers = sum(len(each.consumers) for each in streams)
-    return _row(name, f"{sum(each.messages for each in saved):,}", last, f"{consumers:,}", size)
+def _describe_identity(identity: SavedIdentity | None) -> str:
+    """Describe whether a backup includes the nodes' secrets, and how they are encrypted."""
+    if identity is None:
+        return "not included"
+    if identity.recipients:
+        return f"encrypted to {plural(len(identity.recipients), 'recipient')}"
+    return "encrypted to a passphrase"
 
 
-def _row(name: str, messages: str, last: str, consumers: str, size: str) -> str:
-    return f"{name:<34} {messages:>11} {last:>11} {consumers:>9} {size:>10}"
+def _contents_table(manifest: Manifest, *, is_detailed: bool) -> Iterator[str]:
+    """Yield a table with a row for each account, and with ``is_detailed`` for each of its streams."""
+    names = names_of(manifest)
+    by_account = defaultdict(list)
+    for stream in manifest.streams:
+        name = names[stream.account] or stream.account
+        by_account[name, stream.account].append(stream)
+    yield _row("ACCOUNT / STREAM", "MESSAGES", "LAST SEQ", "CONSUMERS", "SIZE")
+    for (name, _), streams in sorted(by_account.items()):
+        label = f"{cut_middle(one_line(name), 20)} ({plural(len(streams), 'stream')})"
+        yield _streams_row(label, streams, last_seq="")
+        if not is_detailed:
+            continue
+        for stream in streams:
+            if stream.files:
+                yield _streams_row(f"  {one_line(stream.name)}", [stream], last_seq=f"{stream.last_seq:,}")
+        if mirrors := [stream for stream in streams if not stream.files]:
+            yield f"  and the configuration of {plural(len(mirrors), 'mirror')} in memory"
+
+
+def _streams_row(name: str, streams: list[SavedStream], last_seq: str) -> str:
+    """Return a table row with the totals of some streams. Only messages that were saved count."""
+    messages = sum(stream.messages for stream in streams if stream.files)
+    consumers = sum(len(stream.consumers) for stream in streams)
+    size = sum(file.size for file in _files_of(streams))
+    return _row(name, f"{messages:,}", last_seq, f"{consumers:,}", size_words(size, is_short=True))
+
+
+def _files_of(streams: Iterable[SavedStream]) -> Iterator[SavedFile]:
+    for stream in streams:
+        yield from stream.files
+
+
+def _row(name: str, messages: str, last_seq: str, consumers: str, size: str) -> str:
+    """Align the cells of a row in the table of ``backup inspect``."""
+    return f"{name:<34} {messages:>11} {last_seq:>11} {consumers:>9} {size:>10}"
 
 
 def reasons_document(reasons: Mapping[tuple[str, str], str]) -> list[dict[str, str]]:
     """Return streams with a reason each, for ``--json``."""
-    return [{"account": account, "name": name, "reason": why} for (account, name), why in sorted(reasons.items())]
+    return [{"account": account, "name": name, "reason": reason} for (account, name), reason in sorted(reasons.items())]
 
 
 def verified_lines(backup: Backup, damaged: Mapping[str, str], gaps: Gaps) -> Iterator[str]:
-    """Yield the result of the verification of the digests."""
+    """Yield the result of ``backup verify``, with the verdict last. ``damaged`` has a reason for each path."""
     manifest = backup.manifest
     yield f"{backup.folder}: {_totals(backup)}"
-    yield from _gaps(manifest)
+    yield from _warning_and_missing_lines(manifest)
     names = names_of(manifest)
-    listed = {(part.account, part.stream) for part in manifest.missing}
-    for account, stream in sorted(gaps.keys() - listed):
-        yield from _wrapped(one_line(gap_warning(f"{names[account] or account}/{stream}", gaps[account, stream])))
-    yield from (f"  {path}: {why}" for path, why in damaged.items())
-    count = plural(sum(1 for _ in manifest.files()), "file")
+    already_shown = {(part.account, part.stream) for part in manifest.missing}
+    for account, stream in sorted(gaps.keys() - already_shown):
+        label = f"{names[account] or account}/{stream}"
+        yield from _wrapped(one_line(gap_warning(label, gaps[account, stream])))
+    yield from (f"  {path}: {reason}" for path, reason in damaged.items())
+    file_count = plural(sum(1 for _ in manifest.files()), "file")
     if damaged:
-        yield f"The backup is DAMAGED: {len(damaged)} of {count} differ from the manifest."
-    elif gaps and manifest.is_whole:
-        yield f"The digests of {count} match, but the backup lacks data. Save a new one."
+        yield f"The backup is DAMAGED: {len(damaged)} of {file_count} differ from the manifest."
+    elif not manifest.is_whole:
+        yield f"The digests of {file_count} match, but the backup is INCOMPLETE."
+    elif gaps:
+        yield f"The digests of {file_count} match, but the backup lacks data. Save a new one."
     else:
-        yield f"The digests of {count} match{'' if manifest.is_whole else ', but the backup is INCOMPLETE'}."
+        yield f"The digests of {file_count} match."
 
 
 def row_of(listed: Listed, accounts: Collection[str], streams: Collection[str]) -> dict[str, Any]:
-    """Describe a folder, and count the selected streams. Of their files, only the sizes are compared."""
-    row: dict[str, Any] = {"path": str(listed.folder), "started_at": f"{listed.started_at:%Y-%m-%dT%H:%M:%SZ}"}
-    row |= {"state": listed.state, "reason": listed.reason}
+    """Return a folder's row for ``backup list``, which counts only the selected accounts and streams, if any.
+
+    The backup counts as damaged if one of their files is unreadable or has another size. No digest is computed.
+    """
+    row: dict[str, Any] = {
+        "path": str(listed.folder),
+        "started_at": f"{listed.started_at:%Y-%m-%dT%H:%M:%SZ}",
+        "state": listed.state,
+        "reason": listed.reason,
+    }
     if listed.backup is None:
-        return row | dict.fromkeys(("streams", "messages", "bytes", "has_identity"))
+        return row | {"streams": None, "messages": None, "bytes": None, "has_identity": None}
     manifest = listed.backup.manifest
-    names = names_of(listed.backup.manifest)
-    owned = (each for each in manifest.streams if not accounts or {each.account, names[each.account]} & {*accounts})
-    chosen = [each for each in owned if not streams or each.name in streams]
-    files = [file for each in chosen for file in each.files] if accounts or streams else [*manifest.files()]
-    if flawed := next((each for each in files if not listed.backup.has(each)), None):
-        row |= {"state": "damaged", "reason": f"{listed.folder / flawed.path} is unreadable or has another size"}
-    row |= {"streams": len(chosen), "messages": sum(each.messages for each in chosen if each.files)}
-    return row | {"bytes": sum(each.size for each in files), "has_identity": manifest.identity is not None}
+    selected = _select_streams(manifest, accounts, streams)
+    is_filtered = bool(accounts or streams)
+    files = list(_files_of(selected) if is_filtered else manifest.files())
+    for file in files:
+        if not listed.backup.has(file):
+            row["state"] = "damaged"
+            row["reason"] = f"{listed.folder / file.path} is unreadable or has another size"
+            break
+    return row | {
+        "streams": len(selected),
+        "messages": sum(stream.messages for stream in selected if stream.files),
+        "bytes": sum(file.size for file in files),
+        "has_identity": manifest.identity is not None,
+    }
+
+
+def _select_streams(manifest: Manifest, accounts: Collection[str], stream_names: Collection[str]) -> list[SavedStream]:
+    """Filter the streams by the key or name of their account, and by their own name. An empty filter selects all."""
+    names = names_of(manifest)
+    streams = list(manifest.streams)
+    if accounts:
+        streams = [stream for stream in streams if stream.account in accounts or names[stream.account] in accounts]
+    if stream_names:
+        streams = [stream for stream in streams if stream.name in stream_names]
+    return streams
 
 
 def list_lines(rows: Collection[dict[str, Any]]) -> Iterator[str]:
-    """Yield the table, and why backups are damaged."""
-    line = "{:<30} {:<10} {:>7} {:>15} {:>10}".format
-    yield line("BACKUP (UTC)", "STATE", "STREAMS", "MESSAGES", "SIZE")
+    """Yield the table of ``backup list``, and a warning for each damaged backup."""
+    format_row = "{:<30} {:<10} {:>7} {:>15} {:>10}".format
+    yield format_row("BACKUP (UTC)", "STATE", "STREAMS", "MESSAGES", "SIZE")
     for row in rows:
-        counts = row["streams"] and (row["streams"], f"{row['messages']:,}", size_words(row["bytes"], is_short=True))
-        yield line(Path(row["path"]).name, row["state"], *(counts or "---"))
+        name = Path(row["path"]).name
+        if row["streams"]:
+            size = size_words(row["bytes"], is_short=True)
+            yield format_row(name, row["state"], row["streams"], f"{row['messages']:,}", size)
+        else:
+            yield format_row(name, row["state"], "-", "-", "-")
     yield from (f"Warning: {one_line(row['reason'])}" for row in rows if row["state"] == "damaged")
     if not any(row["streams"] for row in rows):
         yield "No backup has such a stream. The stream of a bucket is KV_NAME or OBJ_NAME."

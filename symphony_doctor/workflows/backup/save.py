@@ -1,11 +1,11 @@
-"""``backup save``: look at the cluster, plan, ask, and write the backup."""
+"""``backup save``: inspect the cluster, plan, ask, and write the backup."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from secrets import token_hex
@@ -53,11 +53,11 @@ from symphony_doctor.workflows.access_step import get_system_account, keys_lines
 
 ACTION: Final = "backup.save"
 
-_LASTS: Final = 24 * 3600.0
+_LOGIN_SECONDS: Final = 24 * 3600.0
 """Seconds for which the backup's users are valid: a server closes the connection of a user that expires."""
 
-_REDRAW: Final = 0.5
-_LOG_EVERY: Final = 10.0
+_REDRAW_SECONDS: Final = 0.5
+_LOG_INTERVAL_SECONDS: Final = 10.0
 
 
 class SaveRequest(Struct, frozen=True):
@@ -70,6 +70,8 @@ class SaveRequest(Struct, frozen=True):
 
 
 class _Prepared(Struct, frozen=True):
+    """The plans of a backup and of the removal of old ones, with the inputs that the writing needs."""
+
     cluster: Cluster
     access: RepairAccess
     plan: SavePlan
@@ -79,40 +81,38 @@ class _Prepared(Struct, frozen=True):
     removal: Removal
 
 
-async def save(wanted: SaveRequest, session: ChangeSession) -> dict[str, Any]:
+async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
     """Back up a cluster, and return the JSON document of the result. Raises ``DoctorError``."""
     session.request = replace(session.request, read_logs=False)
-    directory = wanted.directory
-    is_dry = session.options.dry_run
-    given = session.options
+    directory = request.directory
+    original_options = session.options
+    is_dry_run = original_options.dry_run
     try:
-        if (directory / MANIFEST).exists():
-            raise UsageError(f"{directory} is a backup. Specify the directory that contains it")
-        if directory.exists() and not directory.is_dir():
-            raise UsageError(f"{directory} is not a directory")
+        _require_backup_directory(directory)
         started_at = datetime.now(UTC)
-        await _get_access(wanted, session)
+        await _get_access(request, session)
         _require_cluster(session.cluster)
-        if not is_dry:
+        if not is_dry_run:
             make_directory(directory)
-        # the plan reads the earlier backups
-        async with nullcontext() if is_dry else session.locks.held([directory]):
-            prepared = await _prepare(wanted, session)
-            free = _show_plan(wanted, prepared, session)
-            if is_dry:
-                document = plan_document(prepared.plan, directory, free, lasts=given.lasting_keys)
+        # the lock covers the planning too, which reads the earlier backups
+        lock = nullcontext() if is_dry_run else session.locks.held([directory])
+        async with lock:
+            prepared = await _prepare(request, session)
+            free_bytes = _show_plan(request, prepared, session)
+            if is_dry_run:
+                document = plan_document(
+                    prepared.plan, directory, free_bytes, has_lasting_keys=original_options.lasting_keys
+                )
                 return document | removal_document(prepared.removal)
-            session.options = session.options if prepared.plan.temporary_keys else given  # only confirmed keys
-            # the confirmation of the access did not name these backups
-            session.is_confirmed = session.is_confirmed and not prepared.removal.folders
-            # a backup must not keep the doctors of other hosts from a repair
-            async with session.change(APPLY if prepared.plan.temporary_keys or wanted.keep else "", is_exclusive=False):
-                if given.lasting_keys:
-                    session.dialogue.tell(
-                        f"To remove the keys: {doctor_line('fix undo', lasting_keys.record(session))}"
-                    )
-                backup = await _recorded(wanted, prepared, session, started_at)
-            removal = settle_removal(prepared.removal, wanted.keep, backup) if wanted.keep else Removal()
+            if not prepared.plan.temporary_keys:
+                # withdraw the proposal of temporary keys, because the user will not confirm any
+                session.options = original_options
+            async with _confirmed_change(request, prepared, session):
+                if original_options.lasting_keys:
+                    undo_command = doctor_line("fix undo", lasting_keys.record(session))
+                    session.dialogue.tell(f"To remove the keys: {undo_command}")
+                backup = await _write_and_journal(request, prepared, session, started_at)
+            removal = settle_removal(prepared.removal, request.keep, backup) if request.keep else Removal()
             remove_backups(directory, removal.folders)
     except Declined:
         raise click.Abort from None
@@ -120,120 +120,213 @@ async def save(wanted: SaveRequest, session: ChangeSession) -> dict[str, Any]:
         raise NotDoneError(f"cannot write the backup to {directory}: {reason_of(error)}") from None
     except RepairRefused as error:
         raise NoEvidenceError(f"cannot back up the cluster: {error}") from None
-    if not session.options.temporary_keys and needing_keys(session, (each.account for each in prepared.plan.missing)):
+    missing_accounts = [omission.account for omission in prepared.plan.missing]
+    if not session.options.temporary_keys and needing_keys(session, missing_accounts):
         session.dialogue.tell(offer(session, ["--temporary-keys"], purpose="include these accounts"))
     session.dialogue.tell("\n".join(saved_lines(backup, removal_result_lines(removal))))
     return summary(backup) | removal_document(removal)
 
 
-async def _get_access(wanted: SaveRequest, session: ChangeSession) -> None:
+def _require_backup_directory(directory: Path) -> None:
+    """Raise ``UsageError`` if a path cannot hold backups, because it is a backup itself or a file."""
+    if (directory / MANIFEST).exists():
+        raise UsageError(f"{directory} is a backup. Specify the directory that contains it")
+    if directory.exists() and not directory.is_dir():
+        raise UsageError(f"{directory} is not a directory")
+
+
+def _confirmed_change(
+    request: SaveRequest, prepared: _Prepared, session: ChangeSession
+) -> AbstractAsyncContextManager[object]:
+    """Return the change in which the backup is written. It asks first if it adds keys or has a keep option."""
+    if prepared.removal.folders:
+        # an earlier confirmation of the access did not name these backups
+        session.is_confirmed = False
+    needs_confirmation = bool(prepared.plan.temporary_keys or request.keep)
+    # a backup must not keep the doctors of other hosts from a repair
+    return session.change(APPLY if needs_confirmation else "", is_exclusive=False)
+
+
+async def _get_access(request: SaveRequest, session: ChangeSession) -> None:
+    """Observe the cluster, and get access to the system account if that is missing.
+
+    Raises ``RepairRefused`` if no node runs, and ``UsageError`` for a directory among a server's data.
+    """
     propose_keys(session)
     cluster = await session.observe()
     access = session.access
-    if not any(each.is_up for each in cluster.nodes):
+    if not any(node.is_up for node in cluster.nodes):
         raise RepairRefused("no node is running. A backup needs a running cluster")
-    _require_outside(wanted.directory, cluster, access)
+    _require_outside_server_data(request.directory, cluster, access)
     if lacks_system_account(cluster, access):
-        locked = [each.account for each in plan_save(cluster, access, {}, wanted.exclude).missing]
-        removal = f", and remove {wanted.keep}" if wanted.keep else ""
-        await get_system_account(session, f"Then back up all streams to {wanted.directory}{removal}.", locked)
+        plan = plan_save(cluster, access, earlier={}, exclude=request.exclude)
+        locked_accounts = [omission.account for omission in plan.missing]
+        removal = f", and remove {request.keep}" if request.keep else ""
+        await get_system_account(session, f"Then back up all streams to {request.directory}{removal}.", locked_accounts)
 
 
 def _require_cluster(cluster: Cluster) -> None:
     """Raise ``RepairRefused`` unless the servers can list all accounts and their streams."""
-    views = [each.jetstream.value for each in cluster.nodes if isinstance(each.jetstream, Seen)]
-    if not any(each.enabled for each in views):
+    reports = [node.jetstream.value for node in cluster.nodes if isinstance(node.jetstream, Seen)]
+    with_jetstream = [report for report in reports if report.enabled]
+    if not with_jetstream:
         raise RepairRefused(f"no server reports its streams. Run {doctor_command('run')} for the reason")
-    if all(each.meta is not None and not each.meta.leader for each in views if each.enabled):
+    if all(report.meta is not None and not report.meta.leader for report in with_jetstream):
         raise RepairRefused(f"the meta group has no leader. Run {doctor_command('run')} for the reason")
 
 
-def _require_outside(directory: Path, cluster: Cluster, access: RepairAccess) -> None:
+def _require_outside_server_data(directory: Path, cluster: Cluster, access: RepairAccess) -> None:
     """Raise ``UsageError`` for a directory among a server's data, which the server reads and repairs replace."""
-    for node in (each for each in cluster.nodes if each.name in access.directories):
-        places = [node.store.value.path] if isinstance(node.store, Seen) else []
-        places += [node.account_files.where] if isinstance(node.account_files, Seen) else []
-        for place in places:
-            if directory.resolve().is_relative_to(Path(place).resolve()):
-                raise UsageError(f"{directory} is inside {place}, which belongs to {node.name}. Use another directory")
+    for node in cluster.nodes:
+        if node.name not in access.directories:
+            continue
+        data_paths = []
+        if isinstance(node.store, Seen):
+            data_paths.append(node.store.value.path)
+        if isinstance(node.account_files, Seen):
+            data_paths.append(node.account_files.where)
+        for path in data_paths:
+            if directory.resolve().is_relative_to(Path(path).resolve()):
+                raise UsageError(f"{directory} is inside {path}, which belongs to {node.name}. Use another directory")
 
 
 def _operators(cluster: Cluster) -> tuple[str, ...]:
-    return tuple(sorted({each.subject for each in operators_of(cluster)}))
+    """Return the sorted public keys of the cluster's operators."""
+    return tuple(sorted({operator.subject for operator in operators_of(cluster)}))
 
 
-async def _prepare(wanted: SaveRequest, session: ChangeSession) -> _Prepared:
+async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
+    """Read the earlier backups and the nodes' files, and plan the backup and the removal of old ones."""
     cluster = session.cluster
     access = session.access
     shells = session.shells
-    backups = folders.latest_backups(wanted.directory)
-    interrupted = folders.interrupted_in(wanted.directory)
-    for each in backups[:1]:
-        if each.manifest.operators and not {*each.manifest.operators} & {*_operators(cluster)}:
-            raise UsageError(f"{each.folder} is a backup of a cluster with another operator. Use another directory")
+    backups = folders.latest_backups(request.directory)
+    interrupted = folders.interrupted_in(request.directory)
+    latest = backups[0] if backups else None
+    if latest:
+        _require_same_operator(latest, cluster)
     earlier = folders.earlier_copies(interrupted, backups)
-    nodes = await asyncio.gather(*(read_node_files(each, shells.get(each.name)) for each in cluster.nodes))
-    plan = plan_save(cluster, access, earlier, wanted.exclude)
-    plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(nodes, wanted.encryption)))
-    doubtful = {each.account for backup in backups[:1] for each in backup.manifest.missing if each.stream}
-    doubtful.update(plan.temporary_keys if session.options.lasting_keys else ())
+    nodes = await asyncio.gather(*(read_node_files(node, shells.get(node.name)) for node in cluster.nodes))
+    plan = plan_save(cluster, access, earlier, request.exclude)
+    plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(nodes, request.encryption)))
     if earlier and plan.sees_all:
-        with suppress(*FAILURES):
-            async with session.keys.clients(cluster) as clients:
-                system = await clients.system(("$SYS.REQ.SERVER.*.JSZ",))
-                reported = await read_all_streams(system, (each.peer_name for each in cluster.nodes))
-            plan = replace(plan, unchanged=dict(unchanged_accounts(plan, reported, earlier, doubtful)))
+        plan = await _with_unchanged_accounts(plan, session, cluster, earlier, latest)
+    return _Prepared(
+        cluster=cluster,
+        access=access,
+        plan=plan,
+        nodes=nodes,
+        interrupted=interrupted,
+        earlier=earlier,
+        removal=_plan_retention(request, cluster, plan, nodes),
+    )
+
+
+def _require_same_operator(backup: Backup, cluster: Cluster) -> None:
+    """Raise ``UsageError`` if a backup names operators, and the cluster has none of them."""
+    saved_operators = set(backup.manifest.operators)
+    if saved_operators and saved_operators.isdisjoint(_operators(cluster)):
+        raise UsageError(f"{backup.folder} is a backup of a cluster with another operator. Use another directory")
+
+
+async def _with_unchanged_accounts(
+    plan: SavePlan, session: ChangeSession, cluster: Cluster, earlier: folders.EarlierCopies, latest: Backup | None
+) -> SavePlan:
+    """Add to a plan the accounts that equal their earlier copies, and so need no login; none if the query fails.
+
+    An account always needs a login if one of its streams failed in the ``latest`` backup, or if it gets a lasting key.
+    """
+    needing_login: set[str] = set()
+    if latest:
+        needing_login.update(omission.account for omission in latest.manifest.missing if omission.stream)
+    if session.options.lasting_keys:
+        needing_login.update(plan.temporary_keys)
+    with suppress(*FAILURES):
+        async with session.keys.clients(cluster) as clients:
+            system = await clients.system(("$SYS.REQ.SERVER.*.JSZ",))
+            reported = await read_all_streams(system, (node.peer_name for node in cluster.nodes))
+        return replace(plan, unchanged=dict(unchanged_accounts(plan, reported, earlier, needing_login)))
+    return plan
+
+
+def _plan_retention(request: SaveRequest, cluster: Cluster, plan: SavePlan, nodes: Sequence[NodeFiles]) -> Removal:
+    """Plan the removal of old backups, with a stand-in for the manifest that the new one will have."""
+    if not request.keep:
+        return Removal()
     now = datetime.now(UTC)
-    has_identity = wanted.encryption and any(each.found for each in nodes)
-    new = Manifest(started_at=now, finished_at=now, cluster=cluster.name, operators=_operators(cluster))
-    new = replace(new, missing=plan.missing, identity=SavedIdentity(SavedFile("", 0, "")) if has_identity else None)
-    removal = plan_removal(wanted.directory, wanted.keep, new, plan.expected_streams) if wanted.keep else Removal()
-    return _Prepared(cluster, access, plan, nodes, interrupted, earlier, removal)
+    has_identity = request.encryption is not None and any(files.by_path for files in nodes)
+    placeholder_identity = SavedIdentity(SavedFile(path="", size=0, sha256=""))
+    manifest = Manifest(
+        started_at=now,
+        finished_at=now,
+        cluster=cluster.name,
+        operators=_operators(cluster),
+        missing=plan.missing,
+        identity=placeholder_identity if has_identity else None,
+    )
+    return plan_removal(request.directory, request.keep, manifest, plan.expected_streams)
 
 
 def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None) -> Iterator[str]:
-    if not any(each.found for each in nodes):
+    """Yield a warning for each reason why the backup will lack original configuration files of the nodes."""
+    if not any(files.by_path for files in nodes):
         yield "The identity is not included, because no node's files were read. Use --node DIR"
         return
     if encryption is None:
         yield "The identity is not included. Use --recipient or --passphrase-file, or keep symphony.config elsewhere"
-    if absent := [each.node.name for each in nodes if not each.found]:
-        yield f"The configuration of {first_few(absent, 5)} is not included. Use --ssh or --node"
-    for each in (each for each in nodes if each.found and each.unread):
-        yield f"Cannot read {first_few(each.unread, 3)} on {each.node.name}"
+    if unread_nodes := [files.node.name for files in nodes if not files.by_path]:
+        yield f"The configuration of {first_few(unread_nodes, 5)} is not included. Use --ssh or --node"
+    for files in nodes:
+        if files.by_path and files.unread:
+            yield f"Cannot read {first_few(files.unread, 3)} on {files.node.name}"
 
 
-def _show_plan(wanted: SaveRequest, prepared: _Prepared, session: ChangeSession) -> int:
+def _show_plan(request: SaveRequest, prepared: _Prepared, session: ChangeSession) -> int:
     """Show the plan, and return the available bytes. Raises ``NoSpaceError``."""
     plan = prepared.plan
-    free = usable_space(wanted.directory)
-    lines = [*plan_lines(plan, wanted.directory, free, {each.key: each.name for each in prepared.cluster.accounts})]
-    keys = keys_lines(session, {*plan.temporary_keys} - {*plan.unchanged})
-    if keys and not session.options.lasting_keys:
-        keys += offer(session, ["--lasting-keys"], "--temporary-keys", "add the keys only once").splitlines()
-    if idle := len({*plan.temporary_keys} & {*plan.unchanged}):
-        keys += [f"Unchanged, so no key unless a saved copy is damaged: {plural(idle, 'account')}"]
-    lines += [f"  {each}" for each in keys]
-    lines += [f"  Continue the interrupted backup {prepared.interrupted.name}"] if prepared.interrupted else []
-    if wanted.keep:
-        lines += removal_plan_lines(wanted.keep, prepared.removal)
-    lines += [*warning_lines(plan.warnings), "Dry run: nothing was changed."] if session.options.dry_run else []
+    free_bytes = usable_space(request.directory)
+    account_names = {account.key: account.name for account in prepared.cluster.accounts}
+    lines = list(plan_lines(plan, request.directory, free_bytes, account_names))
+    lines += [f"  {line}" for line in _signing_key_lines(plan, session)]
+    if prepared.interrupted:
+        lines.append(f"  Continue the interrupted backup {prepared.interrupted.name}")
+    if request.keep:
+        lines += removal_plan_lines(request.keep, prepared.removal)
+    if session.options.dry_run:
+        lines += warning_lines(plan.warnings)
+        lines.append("Dry run: nothing was changed.")
     session.dialogue.tell("\n".join(lines))
-    if plan.space > free:
+    if plan.space > free_bytes:
         raise NoSpaceError(
-            f"{wanted.directory} has {size_words(free)} available; the backup needs about {size_words(plan.space)}. "
-            "Free some space, or use another directory"
+            f"{request.directory} has {size_words(free_bytes)} available; "
+            f"the backup needs about {size_words(plan.space)}. Free some space, or use another directory"
         )
-    return free
+    return free_bytes
 
 
-async def _recorded(wanted: SaveRequest, prepared: _Prepared, session: ChangeSession, started_at: datetime) -> Backup:
+def _signing_key_lines(plan: SavePlan, session: ChangeSession) -> list[str]:
+    """Return the lines of a plan on the accounts that get a signing key, and on the unchanged ones that need none."""
+    keyless_accounts = set(plan.temporary_keys)
+    unchanged = keyless_accounts.intersection(plan.unchanged)
+    lines = keys_lines(session, keyless_accounts - unchanged)
+    if lines and not session.options.lasting_keys:
+        advice = offer(session, ["--lasting-keys"], without="--temporary-keys", purpose="add the keys only once")
+        lines += advice.splitlines()
+    if unchanged:
+        lines.append(f"Unchanged, so no key unless a saved copy is damaged: {plural(len(unchanged), 'account')}")
+    return lines
+
+
+async def _write_and_journal(
+    request: SaveRequest, prepared: _Prepared, session: ChangeSession, started_at: datetime
+) -> Backup:
+    """Write the backup as a step in the journal. An incomplete backup is recorded as failed."""
     step = f"backup-{token_hex(3)}"
-    place = str(wanted.directory)
-    record = session.journal.step(step, ACTION, f"Back up the cluster to {place}", place, directory=place)
+    directory = str(request.directory)
+    record = session.journal.step(step, ACTION, f"Back up the cluster to {directory}", directory, directory=directory)
     record.write(journals.PLANNED)
     try:
-        backup = await _write(wanted, prepared, session.keys, started_at, session.dialogue.secrets)
+        backup = await _write_backup(request, prepared, session.keys, started_at, session.dialogue.secrets)
     except asyncio.CancelledError:
         session.dialogue.tell("Run the same command again to continue the backup.")
         raise
@@ -245,30 +338,24 @@ async def _recorded(wanted: SaveRequest, prepared: _Prepared, session: ChangeSes
     return backup
 
 
-async def _write(
-    wanted: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, secrets: Secrets
+async def _write_backup(
+    request: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, secrets: Secrets
 ) -> Backup:
+    """Save the streams, the account JWTs and the nodes' files into a folder, and finish it with its manifest."""
     cluster = prepared.cluster
     plan = prepared.plan
-    folder = folders.OpenFolder(wanted.directory, prepared.interrupted, started_at)
-    progress = Progress(len(plan.streams), sum(each.size for each in plan.streams))
-    async with keys.clients(cluster, _LASTS) as clients, _shown(progress):
-        await (jwts := AccountSaver(clients, prepared.access)).read()
-        saver = StreamSaver(plan, clients, folder, prepared.earlier, progress)
-        await saver.run()
+    folder = folders.OpenFolder(request.directory, prepared.interrupted, started_at)
+    progress = Progress(len(plan.streams), sum(stream.size for stream in plan.streams))
+    async with keys.clients(cluster, _LOGIN_SECONDS) as clients, _showing_progress(progress):
+        account_saver = AccountSaver(clients, prepared.access)
+        await account_saver.read()
+        stream_saver = StreamSaver(plan, clients, folder, prepared.earlier, progress)
+        await stream_saver.run()
+        # the JWTs can have gained keys and revocations meanwhile
         with suppress(RepairRefused):
-            await jwts.read()
-    warnings = [*plan.warnings, *(f"Not saved: {each}, the trial stream of a restore" for each in saver.trials)]
-    if saver.offline_mirrors:
-        warnings.append(
-            f"Offline: {plural(len(saver.offline_mirrors), 'mirror')} in memory. Their configuration is from an "
-            "earlier backup, or left out"
-        )
-    originals = {name: each.found[path][1] for each in prepared.nodes for path, name in each.members.items()}
-    identity = None
-    if wanted.encryption is not None and originals:
-        file = write_file(folder.path, "identity.age", encrypt_identity(originals, wanted.encryption))
-        identity = SavedIdentity(file, wanted.encryption.recipients, is_normalized=True)
+            await account_saver.read()
+    identity = _write_identity(folder.path, prepared.nodes, request.encryption)
+    missing_streams = [stream_saver.missing[key] for key in sorted(stream_saver.missing)]
     manifest = Manifest(
         doctor_version=__version__,
         started_at=started_at,
@@ -277,30 +364,55 @@ async def _write(
         operators=_operators(cluster),
         system_account=system_account(cluster) or "",
         identity=identity,
-        missing=(*plan.missing, *jwts.missing.values(), *(saver.missing[key] for key in sorted(saver.missing))),
-        warnings=tuple(warnings),
-        nodes=tuple(save_node(folder.path, each, secrets.redact) for each in prepared.nodes),
-        accounts=tuple(jwts.write(folder.path)),
-        streams=tuple(saver.saved[key] for key in sorted(saver.saved)),
+        missing=(*plan.missing, *account_saver.missing.values(), *missing_streams),
+        warnings=(*plan.warnings, *_skipped_stream_warnings(stream_saver)),
+        nodes=tuple(save_node(folder.path, files, secrets.redact) for files in prepared.nodes),
+        accounts=tuple(account_saver.write(folder.path)),
+        streams=tuple(stream_saver.saved[key] for key in sorted(stream_saver.saved)),
         limits=server_limits(cluster.nodes),
     )
-    earlier = folders.latest_backups(wanted.directory)[:1]
-    return folder.finish(examined(Backup(folder.path, manifest), earlier, Room.of_cluster(cluster)))
+    latest_if_any = folders.latest_backups(request.directory)[:1]
+    with_restore_warnings = examined(Backup(folder.path, manifest), latest_if_any, Room.of_cluster(cluster))
+    return folder.finish(with_restore_warnings)
+
+
+def _write_identity(folder: Path, nodes: Sequence[NodeFiles], encryption: Encryption | None) -> SavedIdentity | None:
+    """Write the nodes' original files, encrypted, and return the entry; ``None`` without files or ``encryption``."""
+    originals = {}
+    for files in nodes:
+        for path, member in files.members.items():
+            originals[member] = files.by_path[path].content
+    if encryption is None or not originals:
+        return None
+    file = write_file(folder, "identity.age", encrypt_identity(originals, encryption))
+    return SavedIdentity(file, encryption.recipients, is_normalized=True)
+
+
+def _skipped_stream_warnings(saver: StreamSaver) -> Iterator[str]:
+    """Yield the warnings about trial streams and offline mirrors, which do not make a backup incomplete."""
+    for name in saver.trials:
+        yield f"Not saved: {name}, the trial stream of a restore"
+    if saver.offline_mirrors:
+        yield (
+            f"Offline: {plural(len(saver.offline_mirrors), 'mirror')} in memory. Their configuration is from an "
+            "earlier backup, or left out"
+        )
 
 
 @asynccontextmanager
-async def _shown(progress: Progress) -> AsyncIterator[None]:
+async def _showing_progress(progress: Progress) -> AsyncIterator[None]:
     """Show the progress on standard error: in one line on a terminal, else in a new line now and then."""
-    erase = "\r\x1b[K" if is_screen(sys.stderr) else ""
+    is_terminal = is_screen(sys.stderr)
+    erase_line = "\r\x1b[K" if is_terminal else ""
 
-    async def draw() -> None:
+    async def draw_periodically() -> None:
         while True:
-            await asyncio.sleep(_REDRAW if erase else _LOG_EVERY)
-            click.echo(f"{erase}{progress.line()}", nl=not erase, err=True)
+            await asyncio.sleep(_REDRAW_SECONDS if is_terminal else _LOG_INTERVAL_SECONDS)
+            click.echo(f"{erase_line}{progress.line()}", nl=not is_terminal, err=True)
 
-    drawing = asyncio.create_task(draw())
+    drawing = asyncio.create_task(draw_periodically())
     try:
         yield
     finally:
         drawing.cancel()
-        click.echo(erase, nl=False, err=True)
+        click.echo(erase_line, nl=False, err=True)
