@@ -23,12 +23,12 @@ from symphony_doctor.api import (
     plural,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import by_key, keeping_settings, node_of
+from symphony_doctor.internal_api import keeping_settings, node_of
 
 from ..common.wording import listing, verb
 from .commands import PREPARED_START, STOP, WAIT, nats
 from .paths import storage_of, stream_directories
-from .procedures import MAX_STREAMS, owner, step, stored_replicas
+from .procedures import MAX_STREAMS, account_label, step, stored_replicas
 from .scaling import config_of, scale_later
 
 _COUNT_CONSUMERS = (
@@ -42,40 +42,40 @@ _WITH_REPLICAS_OF_STREAM = ("sed", 's/"num_replicas":[2-9]/"num_replicas":0/')
 
 
 def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
-    """Save streams that the meta group does not know, create them again, and put their data back.
+    """Return the remedy that saves streams unknown to the meta group, creates them again, and restores their files.
 
-    To create them over their own data is a race: servers delete what the meta group does not know 30 s after a start,
-    and those from 2.15 on at once where they get its state from the leader.
+    ``names`` are the nodes that have the streams. Creating a stream over its existing files would be a race: a server
+    deletes unknown streams 30 s after its start. From 2.15 on, it does so at once if it gets the state of the meta
+    group from the leader.
     """
-    everyone = tuple(node.name for node in cluster.nodes)
+    all_nodes = tuple(node.name for node in cluster.nodes)
     holders = [node_of(cluster, name) for name in names]
-    chosen = streams[:MAX_STREAMS]
-    stored = stored_replicas(holders)
-    held = {node.name: held_streams(node) for node in holders}
-    sources = {key: next(node for node in holders if key in held[node.name]) for key in chosen}
-    consumers = {key: _consumer_sources((source, *holders), key) for key, source in sources.items()}
+    covered_streams = streams[:MAX_STREAMS]
+    replicated_configs = stored_replicas(holders)
+    sources = _stream_sources(holders, covered_streams)
+    consumer_sources = {key: _consumer_sources((source, *holders), key) for key, source in sources.items()}
 
-    stop = "1. Stop all nodes, and copy each store"
-    commands = [*step(stop, *on_each(everyone, STOP))]
+    stop_heading = "1. Stop all nodes, and copy each store"
+    commands = [*step(stop_heading, *on_each(all_nodes, STOP))]
     for node in holders:
-        copy = CopyFiles(storage_of(node), node.name, _saved(node))
-        commands += step(stop, copy, _require_consumers(node, chosen), node=node.name)
-    commands += step("2. Start all nodes", *on_each(everyone, PREPARED_START))
+        copy = CopyFiles(storage_of(node), to=node.name, target=_saved_path(node))
+        commands += step(stop_heading, copy, _require_consumers(node, covered_streams), node=node.name)
+    commands += step("2. Start all nodes", *on_each(all_nodes, PREPARED_START))
     commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
     for key, source in sources.items():
         commands += step(
             # Symphony creates its own buckets when it starts
             "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
-            f"Use credentials of account {owner(cluster, key.account)}",
-            _create_stream(source, key, stored.get(key) or config_of(cluster, key)),
-            *(_create_consumer(node, key, consumer) for consumer, node in consumers[key].items()),
+            f"Use credentials of account {account_label(cluster, key.account)}",
+            _create_stream(source, key, replicated_configs.get(key) or config_of(cluster, key)),
+            *(_create_consumer(node, key, consumer) for consumer, node in consumer_sources[key].items()),
         )
-    commands += step("5. Stop all nodes", *on_each(everyone, STOP))
-    commands += step("6. Put the data back on all nodes", *_put_back(cluster, sources, consumers))
-    commands += step("7. Start all nodes", *on_each(everyone, PREPARED_START))
+    commands += step("5. Stop all nodes", *on_each(all_nodes, STOP))
+    commands += step("6. Put the data back on all nodes", *_copy_back(cluster, sources, consumer_sources))
+    commands += step("7. Start all nodes", *on_each(all_nodes, PREPARED_START))
     commands += step("8. Wait until the cluster is healthy", WAIT)
-    replicated = [(key, 1) for key in chosen if key in stored]
-    commands += scale_later("9. Add the replicas", replicated, replicas_wanted(cluster.size))
+    replica_counts = [(key, 1) for key in covered_streams if key in replicated_configs]
+    commands += scale_later("9. Add the replicas", replica_counts, replicas_wanted(cluster.size))
     if len(streams) > MAX_STREAMS:
         commands += step(f"Do the same with the other {len(streams) - MAX_STREAMS} streams")
     return Remedy(
@@ -86,16 +86,27 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     )
 
 
-def _saved(node: Node, below: str = "") -> Aside:
+def _stream_sources(holders: Sequence[Node], streams: Sequence[StreamKey]) -> dict[StreamKey, Node]:
+    """Return the first of the ``holders`` that has each stream on its disk. One of them must have it."""
+    streams_by_node = {node.name: held_streams(node) for node in holders}
+    sources = {}
+    for key in streams:
+        sources[key] = next(node for node in holders if key in streams_by_node[node.name])
+    return sources
+
+
+def _saved_path(node: Node, below: str = "") -> Aside:
     """Return a path in the copy of a node's store."""
     return Aside(storage_of(node), f"/{below}" if below else "")
 
 
 def _consumers_directory(key: StreamKey) -> str:
+    """Return the directory with the consumers of a stream, relative to store_dir."""
     return f"{stream_directories(key)[0]}/obs"
 
 
 def _consumers_on(node: Node, key: StreamKey) -> list[str]:
+    """Return the names of a stream's consumers in the store of a node."""
     stored = node.store.get().consumers
     return [consumer.name for consumer in stored if (consumer.account, consumer.stream) == (key.account, key.name)]
 
@@ -113,12 +124,12 @@ def _require_consumers(node: Node, streams: Sequence[StreamKey]) -> Run:
     """Return a command that fails if a stopped node has more or fewer consumers than the report has seen."""
     count = sum(len(_consumers_on(node, key)) for key in streams)
     directories = map(_consumers_directory, streams)
-    return Run(("sh", "-c", _COUNT_CONSUMERS, "sh", _saved(node), str(count), *directories), as_root=True)
+    return Run(("sh", "-c", _COUNT_CONSUMERS, "sh", _saved_path(node), str(count), *directories), as_root=True)
 
 
 def _create_stream(source: Node, key: StreamKey, settings: StreamConfig | None) -> Nats:
     """Return the command that creates a stream with one replica: several would have to agree with their Raft logs."""
-    config = _saved(source, f"{stream_directories(key)[0]}/meta.inf")
+    config = _saved_path(source, f"{stream_directories(key)[0]}/meta.inf")
     command = nats("stream", "add", name=key.name, options=("--config", config, "--replicas", "1"))
     return replace(keeping_settings(command, settings), node=source.name)
 
@@ -128,22 +139,25 @@ def _create_consumer(source: Node, key: StreamKey, consumer: str) -> Nats:
     return replace(
         nats("consumer", "add", name=key.name, options=("--config", "/dev/stdin")),
         feed=_WITH_REPLICAS_OF_STREAM,
-        input=_saved(source, f"{_consumers_directory(key)}/{consumer}/meta.inf"),
+        input=_saved_path(source, f"{_consumers_directory(key)}/{consumer}/meta.inf"),
         node=source.name,
     )
 
 
-def _put_back(
-    cluster: Cluster, sources: Mapping[StreamKey, Node], consumers: Mapping[StreamKey, Mapping[str, Node]]
+def _copy_back(
+    cluster: Cluster, sources: Mapping[StreamKey, Node], consumer_sources: Mapping[StreamKey, Mapping[str, Node]]
 ) -> Iterator[AnyStep]:
-    """Yield the steps that copy the saved data to all nodes: whichever has the replica then has the messages."""
-    directories: list[tuple[str, str]] = []
+    """Yield the steps that copy the saved streams and consumers to all nodes, since any node may have the replica."""
+    directories_by_source: dict[str, list[str]] = {}
     for key, source in sources.items():
-        directories.append((source.name, stream_directories(key)[0]))
-        for consumer, node in consumers[key].items():
+        directories_by_source.setdefault(source.name, []).append(stream_directories(key)[0])
+        for consumer, node in consumer_sources[key].items():
+            # the directory of the stream already contains the consumers that its source has
             if node is not source:
-                directories.append((node.name, f"{_consumers_directory(key)}/{consumer}"))
-    for name, members in by_key(directories).items():
-        saved = _saved(node_of(cluster, name))
+                directories_by_source.setdefault(node.name, []).append(f"{_consumers_directory(key)}/{consumer}")
+    for name, directories in directories_by_source.items():
+        saved_store = _saved_path(node_of(cluster, name))
         for target in cluster.nodes:
-            yield CopyFiles(saved, target.name, storage_of(target), tuple(members), node=name)
+            yield CopyFiles(
+                saved_store, to=target.name, target=storage_of(target), members=tuple(directories), node=name
+            )

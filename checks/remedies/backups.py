@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -34,61 +36,79 @@ from .commands import (
     open_file,
 )
 from .paths import accounts_of, move_store_aside
-from .procedures import MAX_STREAMS, discard, owner, step, whole_store
+from .procedures import MAX_STREAMS, account_label, discard, discard_store, step
 from .scaling import can_replicate, config_of, scale_later
 
 
-def back_up_and_restore(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]], *, is_new: bool) -> Remedy:
-    """Save the streams that the meta group does not know, by node, and restore them when the nodes are members.
+def back_up_and_restore(
+    cluster: Cluster, streams_by_node: Mapping[str, tuple[StreamKey, ...]], *, is_new: bool
+) -> Remedy:
+    """Return the remedy that backs up streams unknown to the meta group, and restores them into the cluster.
 
     All nodes are backed up before any of them starts as a member. With ``is_new``, no other stream exists, and all
     nodes start with empty stores. Otherwise the stores stay, and the servers delete their copies before the restore.
     """
     commands: list[AnyStep] = []
-    for name, streams in held.items():
+    for name, streams in streams_by_node.items():
         commands += _back_up_alone(cluster, name, streams, is_new=is_new)
+
     if is_new:
-        commands += _with_empty_stores(cluster, held)
+        commands += _start_with_empty_stores(cluster, streams_by_node)
+        commands += step("6. Wait until the cluster is healthy", WAIT, Pause(10))
     else:
         # the servers delete the streams once they are members
-        for node in sorted(cluster.nodes, key=lambda node: node.name not in held):
-            commands += step(
-                "5. Start all nodes", *require_backups(held.get(node.name, ())), PREPARED_START, node=node.name
-            )
-    commands += step(
-        "6. Wait until the cluster is healthy" + ("" if is_new else " and the old copies are deleted"),
-        WAIT,
-        Pause(10 if is_new else 40),
-    )
-    sources = _longest_copies(cluster, held)
-    for name, streams in held.items():
-        commands += _restored(cluster, name, tuple(key for key in streams if sources[key] == name))
-        for source in held:
-            if again := [key for key in streams if sources[key] == source != name]:
-                commands += step(
-                    f"The backup on {name} has another copy of {listing(key.name for key in again)}. Compare both",
-                    ByHand(discards=discard(node_of(cluster, name), again, node_of(cluster, source))),
-                )
+        for node in _holders_first(cluster, streams_by_node):
+            backup_checks = require_backups(streams_by_node.get(node.name, ()))
+            commands += step("5. Start all nodes", *backup_checks, PREPARED_START, node=node.name)
+        commands += step("6. Wait until the cluster is healthy and the old copies are deleted", WAIT, Pause(40))
+
+    sources = _longest_copies(cluster, streams_by_node)
+    for name, streams in streams_by_node.items():
+        commands += _restore_on(cluster, name, tuple(key for key in streams if sources[key] == name))
+        commands += _compare_duplicates(cluster, name, streams_by_node, sources)
     commands += replicate_restored("8. Add the replicas", cluster, sources)
     count = len(sources)
     return Remedy(
-        f"Back up {plural(count, 'stream')} of {listing(held)}, and restore {verb(count, 'it', 'them')} into the "
-        "cluster",
+        f"Back up {plural(count, 'stream')} of {listing(streams_by_node)}, and restore "
+        f"{verb(count, 'it', 'them')} into the cluster",
         tuple(commands),
         Risk.DISRUPTIVE,
     )
 
 
-def _longest_copies(cluster: Cluster, held: Mapping[str, tuple[StreamKey, ...]]) -> dict[StreamKey, str]:
+def _holders_first(cluster: Cluster, holders: Collection[str]) -> list[Node]:
+    """Return all nodes, beginning with the ``holders``."""
+    return sorted(cluster.nodes, key=lambda node: node.name not in holders)
+
+
+def _compare_duplicates(
+    cluster: Cluster, name: str, streams_by_node: Mapping[str, tuple[StreamKey, ...]], sources: Mapping[StreamKey, str]
+) -> Iterator[AnyStep]:
+    """Yield a task for the operator about the streams of node ``name`` that are restored from another node's backup."""
+    for source in streams_by_node:
+        if source == name:
+            continue
+        duplicates = [key for key in streams_by_node[name] if sources[key] == source]
+        if duplicates:
+            yield from step(
+                f"The backup on {name} has another copy of {listing(key.name for key in duplicates)}. Compare both",
+                ByHand(discards=discard(node_of(cluster, name), duplicates, node_of(cluster, source))),
+            )
+
+
+def _longest_copies(cluster: Cluster, streams_by_node: Mapping[str, tuple[StreamKey, ...]]) -> dict[StreamKey, str]:
     """Return the node to restore each stream from: the one with the highest sequence, else the first one."""
-    best: dict[StreamKey, tuple[int, str]] = {}
-    for name, streams in held.items():
+    sources: dict[StreamKey, str] = {}
+    highest_sequences: dict[StreamKey, int] = {}
+    for name, streams in streams_by_node.items():
         states = reported_streams(node_of(cluster, name))
-        last = {StreamKey(each.account, each.config.name): each.last_sequence for each in states}
+        last_sequences = {StreamKey(state.account, state.config.name): state.last_sequence for state in states}
         for key in streams:
-            if key not in best or last.get(key, 0) > best[key][0]:
-                best[key] = last.get(key, 0), name
-    return {key: name for key, (_, name) in best.items()}
+            sequence = last_sequences.get(key, 0)
+            if key not in sources or sequence > highest_sequences[key]:
+                sources[key] = name
+                highest_sequences[key] = sequence
+    return sources
 
 
 def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, is_new: bool) -> Iterator[AnyStep]:
@@ -101,39 +121,47 @@ def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], 
 
 
 def back_up_streams(
-    number: str, cluster: Cluster, node: Node, streams: Iterable[StreamKey], *, whole_accounts: bool
+    heading_prefix: str, cluster: Cluster, node: Node, streams: Iterable[StreamKey], *, whole_accounts: bool
 ) -> Iterator[AnyStep]:
-    """Yield the commands that save streams which only one node serves. ``number`` begins their headings."""
-    for account, keys in by_key((each.account, each) for each in streams).items():
+    """Yield the commands that save streams which only one node serves. ``heading_prefix`` begins their headings."""
+    for account, keys in by_key((key.account, key) for key in streams).items():
         if whole_accounts:
-            command = _saving(("account", "backup"), ("backup", "account"), cluster, keys)
+            command = _backup_command(("account", "backup"), ("backup", "account"), cluster, keys)
             commands = [replace(command, options=(f"backup-{account[:8]}", "-f"), server=node.client_url)]
         else:
             commands = [back_up_stream(cluster, key, node.client_url) for key in keys]
-        heading = f"{number}Back up, with credentials of account {owner(cluster, account)}"
+        heading = f"{heading_prefix}Back up, with credentials of account {account_label(cluster, account)}"
         yield from step(heading, *commands, node=node.name, account=account)
 
 
-def _backup_of(key: StreamKey) -> str:
+def _backup_directory(key: StreamKey) -> str:
+    """Return the directory into which the printed commands back up a stream."""
     return f"backup-{key.account[:8]}/{key.name}"
 
 
-def _saving(words: tuple[str, str], newer: tuple[str, ...], cluster: Cluster, keys: Iterable[StreamKey]) -> Nats:
-    """Return a command in the words that all versions know, or in newer ones if old versions would drop a setting."""
+def _backup_command(
+    old_syntax: tuple[str, str], new_syntax: tuple[str, ...], cluster: Cluster, keys: Iterable[StreamKey]
+) -> Nats:
+    """Return a backup or restore command of the nats CLI for some streams.
+
+    All versions accept ``old_syntax``. If an old version would drop a setting of a stream, the command has
+    ``new_syntax``, which such a version rejects.
+    """
     if any(has_newer_settings(config_of(cluster, key)) for key in keys):
-        return Nats(newer, version="0.5.1")
-    return Nats(words)
+        return Nats(new_syntax, version="0.5.1")
+    return Nats(old_syntax)
 
 
 def back_up_stream(cluster: Cluster, key: StreamKey, server: str | None = None) -> Nats:
     """Return the command that saves a stream. ``server`` is the only one that has it."""
-    command = _saving(("stream", "backup"), ("backup", "stream"), cluster, (key,))
-    return replace(command, name=key.name, options=(_backup_of(key),), server=server)
+    command = _backup_command(("stream", "backup"), ("backup", "stream"), cluster, (key,))
+    return replace(command, name=key.name, options=(_backup_directory(key),), server=server)
 
 
 def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
-    """Yield a command that fails unless a backup of each stream is there. It stands before their data is given up."""
-    if files := [f"{_backup_of(key)}/backup.json" for key in sorted(streams)[:MAX_STREAMS]]:
+    """Yield a command that fails unless each stream has a backup. Put it before the step that discards their data."""
+    files = [f"{_backup_directory(key)}/backup.json" for key in sorted(streams)[:MAX_STREAMS]]
+    if files:
         yield Run(("ls", *files))
 
 
@@ -143,10 +171,10 @@ def restore_stream(cluster: Cluster, key: StreamKey, replicas: int = 0) -> Nats:
     A stream with one replica keeps it, and ``replicate_restored`` adds the others. During a replicated upload, an empty
     replica can become the leader before NATS 2.15.
     """
-    command = _saving(("stream", "restore"), ("backup", "restore", "stream"), cluster, (key,))
+    command = _backup_command(("stream", "restore"), ("backup", "restore", "stream"), cluster, (key,))
     if not replicas:
         replicas = 1 if _has_one_replica(cluster, key) else replicas_wanted(cluster.size)
-    return replace(command, options=(_backup_of(key), "--replicas", str(replicas)))
+    return replace(command, options=(_backup_directory(key), "--replicas", str(replicas)))
 
 
 def _has_one_replica(cluster: Cluster, key: StreamKey) -> bool:
@@ -156,15 +184,17 @@ def _has_one_replica(cluster: Cluster, key: StreamKey) -> bool:
 
 def replicate_restored(heading: str, cluster: Cluster, streams: Iterable[StreamKey]) -> tuple[AnyStep, ...]:
     """Return the steps that add replicas to the streams that ``restore_stream`` leaves with one."""
-    single = [(key, 1) for key in streams if _has_one_replica(cluster, key) and can_replicate(config_of(cluster, key))]
-    return scale_later(heading, single, replicas_wanted(cluster.size))
+    replica_counts = [
+        (key, 1) for key in streams if _has_one_replica(cluster, key) and can_replicate(config_of(cluster, key))
+    ]
+    return scale_later(heading, replica_counts, replicas_wanted(cluster.size))
 
 
-def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
+def _restore_on(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
     """Yield the commands that restore streams on the host that has the backup."""
     for key in streams[:MAX_STREAMS]:
         yield from step(
-            f"7. Restore, with credentials of account {owner(cluster, key.account)}",
+            f"7. Restore, with credentials of account {account_label(cluster, key.account)}",
             restore_stream(cluster, key),
             node=name,
             account=key.account,
@@ -173,30 +203,36 @@ def _restored(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> It
         yield from step(f"Restore the other {len(streams) - MAX_STREAMS} streams of {name} in the same way")
 
 
-def _with_empty_stores(cluster: Cluster, stopped: Mapping[str, tuple[StreamKey, ...]]) -> Iterator[AnyStep]:
-    """Yield the commands that move every store aside and start all nodes; those of ``stopped`` are backed up."""
-    name = next(iter(stopped))
-    for node in sorted(cluster.nodes, key=lambda node: node.name not in stopped):
+def _start_with_empty_stores(cluster: Cluster, backed_up: Mapping[str, tuple[StreamKey, ...]]) -> Iterator[AnyStep]:
+    """Yield the commands that move every store aside and start all nodes.
+
+    ``backed_up`` has the saved streams by node. These nodes are already stopped, and all nodes get the identity of the
+    first one.
+    """
+    heading = "5. Start all nodes with empty stores"
+    primary = next(iter(backed_up))
+    for node in _holders_first(cluster, backed_up):
         if isinstance(node.store, Seen):
-            yield from step(
-                "5. Start all nodes with empty stores",
-                *(require_backups(stopped[node.name]) if node.name in stopped else (STOP,)),
-                move_store_aside(node, None if node.name in stopped else whole_store(cluster, node.name)),
-                node=node.name,
-            )
-        if _has_other_identity(node, node_of(cluster, name)):
+            if node.name in backed_up:
+                move = move_store_aside(node, discards=None)
+                yield from step(heading, *require_backups(backed_up[node.name]), move, node=node.name)
+            else:
+                move = move_store_aside(node, discards=discard_store(cluster, node.name))
+                yield from step(heading, STOP, move, node=node.name)
+        if _identities_differ(node, node_of(cluster, primary)):
             accounts = accounts_of(node)
             yield from step(
-                f"5. Give {node.name} the identity of {name}. Keep its server_name, ports and cluster block",
+                f"5. Give {node.name} the identity of {primary}. Keep its server_name, ports and cluster block",
                 MoveAside(accounts, Aside(accounts)),
-                CopyConfiguration(name),
+                CopyConfiguration(primary),
                 node=node.name,
             )
     for node in cluster.nodes:
-        yield from step("5. Start all nodes with empty stores", PREPARED_START, node=node.name)
+        yield from step(heading, PREPARED_START, node=node.name)
 
 
-def _has_other_identity(*nodes: Node) -> bool:
+def _identities_differ(*nodes: Node) -> bool:
+    """Tell whether some nodes are known to have different system accounts or operators."""
     accounts = {node.system_account.value for node in nodes if isinstance(node.system_account, Seen)}
     operators = {node.operator.value.keys for node in nodes if isinstance(node.operator, Seen)}
     return len(accounts) > 1 or len(operators) > 1

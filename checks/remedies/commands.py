@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -69,30 +70,31 @@ def report(*words: str) -> Nats:
 
 
 def peer_removal(label: str, peer: str) -> Nats:
-    """Return the command that removes a node or a peer from the meta group; ``label`` is what the leader accepts."""
+    """Return the command that removes ``peer`` from the meta group. ``label`` is the name or id sent to the leader."""
     return Nats(("server", "cluster", "peer-remove"), label, ("-f",), is_system=True, removes=peer)
 
 
 def option(name: str, value: str) -> tuple[str, ...]:
-    """Return an option with its value, in one word where the value could be taken for something else."""
+    """Return an option with its value. They are joined by ``=`` if the value looks like an option or an ``@file``."""
     return (f"{name}={value}",) if value.startswith(("-", "@")) else (name, value)
 
 
 def probe_address(address: str) -> AnyStep:
-    """Return the command that tries an address, ``HOST:PORT`` or ``[HOST]:PORT``."""
+    """Return the command that tries to connect to an address, ``HOST:PORT`` or ``[HOST]:PORT``."""
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     # a host may begin with - in a configuration that is wrong
-    return Inspect(("nc", "-vz", *(("--",) if host.startswith("-") else ()), host, port), is_inside=True)
+    host_arguments = ("--", host) if host.startswith("-") else (host,)
+    return Inspect(("nc", "-vz", *host_arguments, port), is_inside=True)
 
 
 def open_file(path: str, change: SettingChange | None = None) -> AnyStep:
-    """Return the instruction to edit a file; ``change`` is what to change where the title does not describe it."""
+    """Return the instruction to edit a file. Pass ``change`` unless the title of the remedy describes the edit."""
     return Edit((path,), change)
 
 
 def is_host(name: str) -> bool:
-    """Return whether ssh and scp can take a name for that of a host."""
+    """Tell whether a name can be passed to ssh and scp as a host name."""
     return _HOST.fullmatch(name) is not None
 
 
@@ -107,34 +109,33 @@ CHECK_SERVERS = Remedy(
 
 
 def one_by_one(nodes: Iterable[str], *commands: AnyStep, wait: AnyStep = WAIT) -> tuple[AnyStep, ...]:
-    """Return the commands for each of some nodes; between two nodes the cluster becomes healthy again."""
-    every = tuple(nodes)
-    return tuple(
-        command for node in every for command in (*on_each((node,), *commands), *((wait,) if node != every[-1] else ()))
-    )
+    """Return the commands for one node after the other, with ``wait`` between two nodes."""
+    names = tuple(nodes)
+    steps: list[AnyStep] = []
+    for name in names:
+        steps += on_each((name,), *commands)
+        if name != names[-1]:
+            steps.append(wait)
+    return tuple(steps)
 
 
 def together(*remedies: Remedy) -> tuple[Remedy, ...]:
-    """Return remedies for different nodes as one, because all of them are needed; nothing if there is none."""
+    """Merge remedies that are all needed into one. Return a tuple with that remedy, or an empty one for no remedies."""
     if not remedies:
         return ()
-    return (
-        replace(
-            remedies[0],
-            title=". ".join(each.title for each in remedies),
-            commands=tuple(step for each in remedies for step in each.commands),
-            risk=max((each.risk for each in remedies), key=list(Risk).index),
-        ),
-    )
+    title = ". ".join(remedy.title for remedy in remedies)
+    commands = tuple(chain.from_iterable(remedy.commands for remedy in remedies))
+    highest_risk = max((remedy.risk for remedy in remedies), key=list(Risk).index)
+    return (replace(remedies[0], title=title, commands=commands, risk=highest_risk),)
 
 
-def restart(nodes: Iterable[str], why: str) -> Remedy:
-    """Restart Symphony on some nodes, one at a time, so that the others keep the quorum."""
-    every = tuple(nodes)
-    order = ", one node at a time" if len(every) > 1 else ""
+def restart(nodes: Iterable[str], reason: str) -> Remedy:
+    """Return the remedy that restarts Symphony on some nodes, one at a time, so that the others keep the quorum."""
+    names = tuple(nodes)
+    order = ", one node at a time" if len(names) > 1 else ""
     return Remedy(
-        f"Restart Symphony on {listing(every, len(every))}{order}: {why}",
-        restart_commands(every),
+        f"Restart Symphony on {listing(names, len(names))}{order}: {reason}",
+        restart_commands(names),
         Risk.DISRUPTIVE,
     )
 
@@ -145,7 +146,7 @@ def restart_commands(nodes: Iterable[str], *, wait: AnyStep = WAIT) -> tuple[Any
 
 
 def describe_container(pod: Pod) -> AnyStep:
-    """Show the state and the settings of a container."""
+    """Return the command that shows the state and settings of a pod, or of a Docker container (no namespace)."""
     if not pod.namespace:
         return Inspect(("docker", "container", "inspect", *container_name(pod.name)))
     return Inspect(("kubectl", "-n", pod.namespace, "describe", "pod", *container_name(pod.name)))
@@ -159,122 +160,141 @@ def container_name(name: str) -> tuple[str, ...]:
 def edit(
     file: str, nodes: Iterable[str], change: str, *, setting: _Changes | None = None, is_choice: bool = True
 ) -> Remedy:
-    """Edit a configuration file on some nodes and restart there.
+    """Return the remedy that edits a configuration file on some nodes, and restarts them one at a time.
 
-    ``change`` is a clause with an imperative. ``setting`` is the same as values: one for all nodes, or those of each.
+    ``change`` describes the edit in the imperative. ``setting`` is the same edit as data: one change for all nodes, or
+    the changes by node. With ``is_choice``, `fix` applies it only if the operator selects it.
     """
-    every = tuple(nodes)
-    order = ", one node at a time" if len(every) > 1 else ""
-    words = f"Edit {file} on {listing(every, len(every))}: {change}"
+    names = tuple(nodes)
     steps: list[AnyStep] = []
-    for node in every:
-        changes = setting[node] if isinstance(setting, Mapping) else (setting,)
-        steps += (*(Edit((file,), each, node=node) for each in changes), Restart(node=node), WAIT)
-    del steps[-1:]
-    title = f"{words}. Then restart Symphony there{order}"
-    return with_action(Remedy(title, tuple(steps), Risk.DISRUPTIVE, without_restart=words), is_choice=is_choice)
+    for node in names:
+        if steps:
+            steps.append(WAIT)  # for the restart of the previous node
+        node_changes = setting[node] if isinstance(setting, Mapping) else (setting,)
+        steps += [Edit((file,), node_change, node=node) for node_change in node_changes]
+        steps.append(Restart(node=node))
+    order = ", one node at a time" if len(names) > 1 else ""
+    edit_title = f"Edit {file} on {listing(names, len(names))}: {change}"
+    title = f"{edit_title}. Then restart Symphony there{order}"
+    remedy = Remedy(title, tuple(steps), Risk.DISRUPTIVE, without_restart=edit_title)
+    return with_action(remedy, is_choice=is_choice)
 
 
 def set_key(nodes: Iterable[str], key: str, value: str, change: str = "") -> Remedy:
-    """Set one key of nats.config, where the operator has nothing to decide. ``change`` describes it in other words."""
-    setting = SettingChange(key, "set", f'"{value}"' if DURATION.fullmatch(value) else value)
+    """Return the remedy that sets one key of nats.config, and needs no decision of the operator.
+
+    ``change`` replaces the default description of the edit.
+    """
+    value_in_file = f'"{value}"' if DURATION.fullmatch(value) else value
+    setting = SettingChange(key, "set", value_in_file)
     return edit("nats.config", nodes, change or f"set {key} to {value}", setting=setting, is_choice=False)
 
 
 def with_action(remedy: Remedy, *, is_choice: bool = False) -> Remedy:
-    """Return a remedy with the action that makes its edits, if all of them are exact."""
-    found = action_of_edits([each for each in remedy.commands if isinstance(each, Edit)])
-    return replace(remedy, action=found[0], parameters=found[1], is_choice=is_choice) if found else remedy
+    """Add the action with which `fix` makes the edits of a remedy, provided that each edit has an exact change."""
+    edits = [command for command in remedy.commands if isinstance(command, Edit)]
+    action_with_parameters = action_of_edits(edits)
+    if action_with_parameters is None:
+        return remedy
+    action, parameters = action_with_parameters
+    return replace(remedy, action=action, parameters=parameters, is_choice=is_choice)
 
 
 def copy_key(nodes: Iterable[str], change: str, *, key: str, model: str | None) -> Remedy:
-    """Give some nodes a key of nats.config, with all that is in it, as another node has it."""
+    """Return the remedy that copies a key or a block of nats.config from the node ``model`` to some nodes.
+
+    Without a model, the operator must choose the value. ``change`` describes the edit.
+    """
     if model is None:
         return edit("nats.config", nodes, change, setting=SettingChange(key))
     return edit("nats.config", nodes, change, setting=SettingChange(key, "copy", model), is_choice=False)
 
 
 READ_ALL = Doctor("run", ("--ssh",))
-"""Where the right repair depends on nodes whose files were not read."""
+"""Reads the files of all nodes. Offer it if the right repair depends on nodes that were not read."""
 
 CHECK_CONFIGURATION = Run(("symphony-doctor", "run", "--offline", "--select", "CF001"))
 """Parses the configuration files as the server does. Symphony has no such command."""
 
 
 def push_commands(file: str) -> tuple[AnyStep, ...]:
-    """Return the commands that push the JWT in a file to every resolver: with a line end first, then without."""
+    """Return the two commands that push the JWT in a file to every resolver.
+
+    A resolver ignores a JWT that it already knows, even if its file was deleted or damaged. So the first command
+    appends a newline, which forces a rewrite, and the second one pushes the exact JWT.
+    """
     words = ("req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin")
-    # without the option, older versions send an empty request unless their output is a terminal
+    # without --force-stdin, older versions send an empty request unless their output is a terminal
     push = Nats(words, is_system=True, input=file, version="0.3.1")
-    return replace(push, feed=("awk", "1")), replace(push, feed=("tr", "-d", "[:space:]"))
+    with_newline = replace(push, feed=("awk", "1"))
+    without_newline = replace(push, feed=("tr", "-d", "[:space:]"))
+    return with_newline, without_newline
 
 
-def reissue(key: str, what: str) -> Remedy:
-    """Issue the JWT of an account again, with a change that the operator makes."""
-    title = f"Reissue the account's JWT with {what}, save it as {key}.jwt, and push it to all servers"
+def reissue(key: str, change: str) -> Remedy:
+    """Return the remedy in which the operator reissues the JWT of account ``key`` with a ``change``, and pushes it."""
+    title = f"Reissue the account's JWT with {change}, save it as {key}.jwt, and push it to all servers"
     return Remedy(title, push_commands(f"{key}.jwt"))
 
 
 def push_account(file: str, key: str, node: str | None) -> Remedy:
-    """Push an account JWT to every resolver of the cluster, with system-account credentials.
-
-    ``node`` is the host that has the file.
-    A resolver whose file was deleted or damaged under it takes the JWT for known; with a line end it does not.
-    """
+    """Return the remedy that pushes the JWT of account ``key`` to every resolver. ``node`` has the file."""
     return Remedy(
         "Push the account JWT to all servers. By hand, use system-account credentials; the first command forces a "
         "rewrite",
-        tuple(replace(each, node=node) for each in push_commands(file)),
+        tuple(replace(command, node=node) for command in push_commands(file)),
         Risk.SAFE,
-        "account.push",
-        (("account", key),),
+        action="account.push",
+        parameters=(("account", key),),
     )
 
 
 def remove_peer(name: str, peer_id: str, label: str) -> Remedy:
-    """Remove a peer from the meta group that is no server any more, with system-account credentials.
+    """Return the remedy that removes a stale peer from the meta group.
 
-    ``name`` is what people know it by; ``label`` is what the leader accepts: its name, or its id after a restart.
+    ``name`` is the name that the operator knows. ``label`` is sent to the leader, which accepts the name of the peer,
+    or only its id after a restart.
     """
     return Remedy(
         f"Remove peer {label} from the meta group, but only if it will never return. Use system-account credentials",
         (peer_removal(label, peer_id),),
         Risk.DESTRUCTIVE,
-        "meta.remove-peer",
-        (("peer", name), ("peer_id", peer_id)),
+        action="meta.remove-peer",
+        parameters=(("peer", name), ("peer_id", peer_id)),
     )
 
 
 def rescue(quorum: int, lost: Iterable[MetaPeer]) -> Remedy:
-    """Force a quorum among the servers that are left, and remove the peers that are lost for good."""
+    """Return the remedy that forces a quorum among the remaining servers, and removes the permanently lost peers."""
     peers = tuple(lost)
     names = listing((peer.name for peer in peers), len(peers)) or "the other nodes"
     disks = "its disk" if len(peers) == 1 else "their disks"
+    # a server without contact to the peer since its start lists only its id
+    removals = [
+        replace(peer_removal(peer.peer_id, peer.name), heading=f"Remove {peer.name}", is_prepared=True)
+        for peer in peers
+    ]
     return Remedy(
         f"Last resort, if {names} and {disks} are permanently lost: Force a quorum among the remaining nodes and "
         "remove the lost peers, with system-account credentials. This needs NATS 2.15 or later. Add new nodes "
         "before you restart any node",
         (
-            # until then it refuses the rescue: it takes the former leader for the present one
+            # a server refuses the rescue while it still believes that it has a leader
             Pause(30, heading="Wait until the server notices that the leader is lost"),
             Nats(("req", "--replies", "0", "$JS.API.META.RESCUE", f'{{"quorum_needed":{quorum}}}'), is_system=True),
-            *(
-                # a server without contact to the peer since its start lists only its id
-                replace(peer_removal(peer.peer_id, peer.name), heading=f"Remove {peer.name}", is_prepared=True)
-                for peer in peers
-            ),
+            *removals,
         ),
         Risk.DESTRUCTIVE,
-        "meta.rescue",
+        action="meta.rescue",
     )
 
 
 def lost_peers(cluster: Cluster) -> tuple[MetaPeer, ...]:
     """Return the peers that cannot vote: the nodes that are down, and those that were removed."""
-    names = (node.peer_name for node in cluster.nodes if node.is_down)
-    return (*(MetaPeer(peer_id(name), name) for name in names), *quorum_of(cluster).removed)
+    down = [MetaPeer(peer_id(node.peer_name), node.peer_name) for node in cluster.nodes if node.is_down]
+    return (*down, *quorum_of(cluster).removed)
 
 
 def check_log(nodes: Sequence[str], lines: int, part: str = "from the time when the problem began") -> Remedy:
-    """Read the end of Symphony's log on some nodes."""
+    """Return the remedy that shows the last ``lines`` of Symphony's log on some nodes. ``part`` ends the title."""
     return Remedy(f"Check the log of {listing(nodes)} {part}", read_log(nodes, lines))

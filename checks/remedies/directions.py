@@ -1,50 +1,71 @@
-"""The two directions for a setting that was changed on purpose on a few nodes: back, or on to the other nodes."""
+"""The two remedies for a setting that was changed on purpose on a few nodes: revert it, or copy it to the others."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
-from symphony_doctor.api import Cluster, Finding, Node, Remedy, Seen, SettingChange
+from symphony_doctor.api import AnyStep, Cluster, Finding, Node, Remedy, Seen, SettingChange
 from symphony_doctor.internal_api import node_of
 
 from ..common.file_times import is_written_since_start, written_by_own_clock
 from ..common.wording import listing, verb
 from .commands import RESTART, WAIT, edit
 
-_SERVER_ERROR = 500
+_HTTP_SERVER_ERROR = 500
 
 
-def changed_on_purpose(cluster: Cluster, file: str, odd: Iterable[str], usual: Iterable[str]) -> tuple[str, ...]:
-    """Return the ``odd`` nodes that work, and whose file was written when one of the ``usual`` nodes had its value."""
-    times = (written_by_own_clock(node_of(cluster, name), file) for name in usual)
-    oldest = min((written for written in times if written is not None), default=None)
-    if oldest is None:
+def changed_on_purpose(cluster: Cluster, file: str, deviating: Iterable[str], usual: Iterable[str]) -> tuple[str, ...]:
+    """Return the ``deviating`` nodes whose differing setting may be deliberate.
+
+    Such a node works, and its ``file`` is newer than that of at least one node with the ``usual`` value.
+    """
+    usual_times = (written_by_own_clock(node_of(cluster, name), file) for name in usual)
+    oldest_usual = min((written_at for written_at in usual_times if written_at is not None), default=None)
+    if oldest_usual is None:
         return ()
     changed = []
-    for name in odd:
+    for name in deviating:
         node = node_of(cluster, name)
-        written = written_by_own_clock(node, file)
-        if written is not None and written > oldest and _works(cluster, node):
+        written_at = written_by_own_clock(node, file)
+        if written_at is not None and written_at > oldest_usual and _works(cluster, node):
             changed.append(name)
     return tuple(changed)
 
 
 def _works(cluster: Cluster, node: Node) -> bool:
     """Tell whether a node runs, and nothing shows that it is outside the cluster or not ready."""
-    if node.is_down or not (node.is_up or node.has_process):
+    is_running = node.is_up or node.has_process
+    if node.is_down or not is_running:
         return False
-    if isinstance(node.ui, Seen):
-        is_degraded = any(answer.status is None or answer.status >= _SERVER_ERROR for answer in node.ui.value.answers)
-        if is_degraded or (node.ui.value.refused and _serves_ui(cluster)):
-            return False
+    return not _has_failing_ui(cluster, node) and _seems_clustered(cluster, node)
+
+
+def _has_failing_ui(cluster: Cluster, node: Node) -> bool:
+    """Tell whether requests to the UI of a node fail, or its port is refused while that of another node is open."""
+    if not isinstance(node.ui, Seen):
+        return False
+    ui = node.ui.value
+    if any(answer.status is None or answer.status >= _HTTP_SERVER_ERROR for answer in ui.answers):
+        return True
+    return bool(ui.refused) and _serves_ui(cluster)
+
+
+def _seems_clustered(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node seems to be in the cluster: by its routes, else by the cluster name in its greeting."""
     if isinstance(node.routes, Seen):
-        return bool(node.routes.value) or not any(other.is_up for other in cluster.nodes if other is not node)
+        if node.routes.value:
+            return True
+        has_running_peer = any(other.is_up for other in cluster.nodes if other is not node)
+        return not has_running_peer
     if not isinstance(node.greeting, Seen):
         return True
-    names = [other.greeting.value.cluster for other in cluster.nodes if isinstance(other.greeting, Seen)]
-    own = node.greeting.value.cluster
-    return bool(own) and names.count(own) == max(map(names.count, names))
+    cluster_name = node.greeting.value.cluster
+    if not cluster_name:
+        return False
+    name_counts = Counter(other.greeting.value.cluster for other in cluster.nodes if isinstance(other.greeting, Seen))
+    return name_counts[cluster_name] == max(name_counts.values())
 
 
 def _serves_ui(cluster: Cluster) -> bool:
@@ -53,7 +74,10 @@ def _serves_ui(cluster: Cluster) -> bool:
 
 
 def spread(cluster: Cluster, file: str, key: str, sources: Collection[str], targets: Iterable[str]) -> Remedy:
-    """Give the ``targets`` the value of the ``sources``. Restart the sources too, unless they have loaded it."""
+    """Return the remedy that copies a setting from the ``sources`` to the ``targets``.
+
+    It also restarts each source, unless that is known to have loaded its file.
+    """
     source = min(sources)
     remedy = edit(
         file, sorted(targets), f"set {key} to the value of {source}", setting=SettingChange(key, "copy", source)
@@ -63,7 +87,9 @@ def spread(cluster: Cluster, file: str, key: str, sources: Collection[str], targ
     unloaded = [name for name in sources if not has_loaded(cluster, node_of(cluster, name), file)]
     if not unloaded:
         return remedy
-    restarts = (step for name in unloaded for step in (WAIT, replace(RESTART, node=name)))
+    restarts: list[AnyStep] = []
+    for name in unloaded:
+        restarts += (WAIT, replace(RESTART, node=name))
     return replace(
         remedy,
         title=f"{title}. Restart {listing(unloaded)} too",
@@ -81,14 +107,18 @@ def has_loaded(cluster: Cluster, node: Node, file: str) -> bool:
     return is_written_since_start(cluster, node, file) is False
 
 
-def as_choice(finding: Finding, changed: Collection[str], usual: Iterable[str], *onward: Remedy) -> Finding:
-    """Return a finding whose repair the operator chooses: its remedy back to the ``usual`` value, or one ``onward``."""
-    back = finding.remedies[0]
-    if back.action is None:
+def as_choice(finding: Finding, changed: Collection[str], usual: Iterable[str], *alternatives: Remedy) -> Finding:
+    """Return a finding that lets the operator choose between reverting a change and keeping it.
+
+    The first remedy of ``finding`` gives the ``changed`` nodes the value of the ``usual`` nodes. The ``alternatives``
+    keep the change. If `fix` cannot revert it, the finding stays as it is.
+    """
+    revert = finding.remedies[0]
+    if revert.action is None:
         return finding
     newer = f"The {verb(len(changed), 'file', 'files')} of {listing(changed)} {verb(len(changed), 'is', 'are')} newer"
     return replace(
         finding,
         detail=f"{finding.detail} {newer}, so the change may be on purpose. Decide which value is right.",
-        remedies=(replace(back, is_choice=True, values_of=tuple(usual)), *onward),
+        remedies=(replace(revert, is_choice=True, values_of=tuple(usual)), *alternatives),
     )

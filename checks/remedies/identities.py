@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -29,7 +30,6 @@ from symphony_doctor.api import (
     groups,
     held_streams,
     known,
-    path_argument,
     plural,
     pod_of,
 )
@@ -38,40 +38,56 @@ from symphony_doctor.internal_api import gaps_in, held_by, is_absent, meta_leade
 from ..common.wording import listing, verb
 from .backups import back_up_streams, replicate_restored, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, open_file
-from .paths import accounts_of, copy_accounts, copy_store, move_store_aside, storage_of
-from .procedures import MAX_STREAMS, discard, owner, step
+from .paths import accounts_of, copy_accounts, copy_store, directory_argument, move_store_aside, storage_of
+from .procedures import MAX_STREAMS, account_label, discard, step
+
+_START_WITH_NEW_IDENTITY = replace(PREPARED_START, is_replaced=True)
+
+
+class DataWeight(NamedTuple):
+    """The amount of data on some nodes. Comparisons use the fields in this order."""
+
+    user_streams: int
+    all_streams: int
+    user_messages: int
 
 
 def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str, ...]:
-    """Return the group of nodes whose identity the others get: that of the data, however many nodes have another one.
+    """Return the group of nodes whose identity all nodes should get.
 
-    Where the groups hold copies of the same streams they were one cluster, and the identity of most nodes is kept.
+    ``grouped`` has two or more groups of nodes with the same identity, the largest first. The group with the most data
+    wins, even against a majority. But groups that share streams were one cluster, and then the largest group wins.
     """
-    former = {account for node in cluster.nodes if (account := former_system_account(node)) is not None}
-    for group in grouped:
-        if len(former) == 1 and former == {_system_account(cluster, name) for name in group}:
-            return group  # its meta group is the one that knows the streams
+    former_accounts = {former_system_account(node) for node in cluster.nodes} - {None}
+    if len(former_accounts) == 1:
+        for group in grouped:
+            if {_system_account(cluster, name) for name in group} == former_accounts:
+                return group  # the meta group of the former system account knows the streams
     largest = grouped[0]
     richest = max(grouped, key=lambda group: weight(cluster, group))
-    was_one = held_by(cluster, *largest) & held_by(cluster, *richest) or not held_by(cluster, *richest)
-    return largest if was_one and len(largest) > len(grouped[1]) else richest
+    richest_streams = held_by(cluster, *richest)
+    if richest_streams and richest_streams.isdisjoint(held_by(cluster, *largest)):
+        return richest
+    is_tie = len(largest) <= len(grouped[1])
+    return richest if is_tie else largest
 
 
-def weight(cluster: Cluster, names: Iterable[str]) -> tuple[int, int, int]:
-    """Return how much data some nodes hold: streams of users, then all streams, then the messages that users wrote."""
-    every = tuple(names)
-    data = data_of(cluster, every)
-    streams = (cluster.stream(key.account, key.name) for key in data)
+def weight(cluster: Cluster, names: Iterable[str]) -> DataWeight:
+    """Return how much data some nodes hold. The highest sequence of a stream on them counts as its messages."""
+    nodes = tuple(names)
+    user_streams = user_streams_on(cluster, nodes)
     copies = Copies(cluster)
-    messages = sum(
-        max((copy.last for copy in copies.of(each).values() if copy.node in every), default=0)
-        for each in filter(None, streams)
-    )
-    return len(data), len(held_by(cluster, *every)), messages
+    messages = 0
+    for key in user_streams:
+        stream = cluster.stream(key.account, key.name)
+        if stream is not None:
+            last_sequences = [copy.last for copy in copies.of(stream).values() if copy.node in nodes]
+            messages += max(last_sequences, default=0)
+    return DataWeight(user_streams=len(user_streams), all_streams=len(held_by(cluster, *nodes)), user_messages=messages)
 
 
 def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the nodes whose operator is kept, and those with another one; nothing where all have the same."""
+    """Return the nodes whose operator is kept, and those with another one. Both are empty if all nodes agree."""
     operators, _ = known(cluster, lambda node: node.operator)
     grouped = groups(operators, lambda operator: frozenset(operator.keys))
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
@@ -81,63 +97,70 @@ def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]
 
 
 def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
-    """Return the directories for `symphony-doctor join` with the data of one node; ``None`` where it cannot be used.
+    """Return the node directories for `symphony-doctor join`, that of ``primary`` first; ``None`` if it cannot be used.
 
     It needs the directories of all nodes, and does not take over the meta group of a cluster that lost its quorum.
     """
-    places = {
-        node.name: node.directory if node.directory.startswith("ssh://") else path_argument(node.directory)
-        for node in cluster.nodes
-        if node.directory and pod_of(node) is None
+    directories = {
+        node.name: directory_argument(node) for node in cluster.nodes if node.directory and pod_of(node) is None
     }
-    unknown = has_unknown_data(cluster, places)
-    if len(places) < cluster.size or cluster.foreign_servers or Prediction(cluster).assignments or unknown:
+    unread_nodes = has_unknown_data(cluster, directories)
+    if len(directories) < cluster.size or cluster.foreign_servers:
         return None
-    return (places.pop(primary), *places.values())
+    if Prediction(cluster).assignments or unread_nodes:
+        return None
+    primary_directory = directories.pop(primary)
+    return (primary_directory, *directories.values())
 
 
-def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], places: tuple[str, ...]) -> Remedy:
-    """Keep the data of one identity in the cluster. That of the others stays on their disks: accounts cannot merge."""
-    nodes = [node_of(cluster, name) for name in foreign]
+def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], directories: tuple[str, ...]) -> Remedy:
+    """Return the remedy that joins all nodes to ``primary``, whose data stays in the cluster.
+
+    The ``foreign`` nodes have another identity. Accounts cannot be merged, so their data only stays on their disks.
+    """
+    primary_node = node_of(cluster, primary)
+    foreign_nodes = [node_of(cluster, name) for name in foreign]
+    commands: list[AnyStep] = []
     # a temporary key needs a response from every connected server, and those of another identity give none
-    running = (node.name for node in cluster.nodes if node.name != primary and node.is_up)
-    stop = [command for name in running for command in step("Stop the other nodes", STOP, node=name)]
-    # join reads the streams from the running server
-    start = step(
-        f"Start only {primary}. No other node has its identity, so it deletes nothing",
-        PREPARED_START,
-        Pause(10),
-        node=primary,
-    )
+    for node in cluster.nodes:
+        if node.name != primary and node.is_up:
+            commands += step("Stop the other nodes", STOP, node=node.name)
+    if not primary_node.is_up:
+        # join reads the streams from the running server
+        commands += step(
+            f"Start only {primary}. No other node has its identity, so it deletes nothing",
+            PREPARED_START,
+            Pause(10),
+            node=primary,
+        )
+
     # credentials that the doctor was given can be those of another identity
-    is_rejected = node_of(cluster, primary).is_up and isinstance(node_of(cluster, primary).server, Missing)
-    account = _system_account(cluster, primary) if is_rejected else None
+    rejects_credentials = primary_node.is_up and isinstance(primary_node.server, Missing)
+    account = _system_account(cluster, primary) if rejects_credentials else None
     heading = "The data of the first node stays. Give system credentials of that node with --creds"
-    commands = [
-        *stop,
-        *(() if node_of(cluster, primary).is_up else start),
-        *(ByHand(heading=heading, discards=discard(node, held_streams(node))) for node in nodes),
-        Doctor("join", places, account, heading=heading),
-    ]
+    commands += [ByHand(heading=heading, discards=discard(node, held_streams(node))) for node in foreign_nodes]
+    commands.append(Doctor("join", directories, account, heading=heading))
     return Remedy(
         f"Keep the data of {primary}, and join the other nodes to it. "
-        f"The data of {listing(node.name for node in nodes)} is moved aside and stays on the disk",
+        f"The data of {listing(node.name for node in foreign_nodes)} is moved aside and stays on the disk",
         tuple(commands),
         Risk.DISRUPTIVE,
-        "cluster.join",
-        (("primary", primary),),
+        action="cluster.join",
+        parameters=(("primary", primary),),
     )
 
 
 def choice_of_data(cluster: Cluster, names: Iterable[str]) -> str:
-    """Return the decision between nodes of several identities, with what each of them holds."""
+    """Return the sentence that asks the operator whose data to keep. The node with the most data comes first."""
     weights = {name: weight(cluster, (name,)) for name in names}
-    holdings = (
-        f"{name} has {plural(streams, 'stream')}"
-        + (f", and users wrote at least {plural(messages, 'message')}" if messages else "")
-        for name, (_, streams, messages) in sorted(weights.items(), key=lambda item: item[1], reverse=True)
-    )
-    return f"Decide whose data stays in the cluster: {'; '.join(holdings)}"
+    descriptions = []
+    for name in sorted(weights, key=lambda name: weights[name], reverse=True):
+        data = weights[name]
+        description = f"{name} has {plural(data.all_streams, 'stream')}"
+        if data.user_messages:
+            description += f", and users wrote at least {plural(data.user_messages, 'message')}"
+        descriptions.append(description)
+    return f"Decide whose data stays in the cluster: {'; '.join(descriptions)}"
 
 
 def source_of(cluster: Cluster, group: Iterable[str]) -> str:
@@ -145,65 +168,84 @@ def source_of(cluster: Cluster, group: Iterable[str]) -> str:
     return max(group, key=lambda name: len(held_by(cluster, name)))
 
 
-def data_of(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamKey]:
-    """Return the streams on the disks of some nodes, without the buckets that Symphony makes by itself."""
+def user_streams_on(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamKey]:
+    """Return the streams on the disks of some nodes, without Symphony's system buckets."""
     return frozenset(key for key in held_by(cluster, *names) if key.name not in SYSTEM_BUCKETS)
 
 
 def has_unknown_data(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
-    """Return the nodes of which it is not known what they hold."""
-    nodes = (
-        node
-        for node in map(cluster.node, names)
-        if node is not None and (not isinstance(node.streams, Seen) or node.streams.lacking)
-    )
-    return tuple(node.name for node in nodes if gaps_in(node.name, node.stream_directories))
+    """Return the nodes that have neither a complete list of streams nor readable stream directories."""
+    unknown = []
+    for name in names:
+        node = cluster.node(name)
+        if node is None:
+            continue
+        has_complete_list = isinstance(node.streams, Seen) and not node.streams.lacking
+        if not has_complete_list and gaps_in(node.name, node.stream_directories):
+            unknown.append(node.name)
+    return tuple(unknown)
 
 
 def _system_account(cluster: Cluster, name: str) -> str | None:
+    """Return the public key of a node's system account; ``None`` if it is unknown."""
     node = cluster.node(name)
     return node.system_account.value if node is not None and isinstance(node.system_account, Seen) else None
 
 
 def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str]) -> Remedy:
-    """Give some nodes the identity of ``kept``, one node after the other; nothing that they hold is deleted.
+    """Return the remedy that gives the ``others`` the identity of the ``kept`` nodes, without deleting their data.
 
     ``accounts/`` is replaced, or the discarded accounts would spread to all nodes. ``storage/`` is moved aside unless
     it belongs to the meta group that is kept. Streams that only the others have are backed up before and restored.
     """
     source = source_of(cluster, kept)
     targets = tuple(others)
-    unknown = has_unknown_data(cluster, (*kept, *targets))
-    if unknown:
-        return _read_stores(cluster, unknown)
-    own = data_of(cluster, targets) - data_of(cluster, kept)
-    keeping = (name for name in targets if keeps_store(cluster, kept[0], node_of(cluster, name)))
-    lost = tuple(sorted(own - held_by(cluster, *keeping)))
-    foreign = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
-    # empty stores would outvote the only copy of the data
-    at_once = len(foreign) >= cluster.majority and bool(held_by(cluster, *kept))
-    commands = [*_back_up(cluster, targets, lost)]
-    left = set(lost)
-    for node in (node_of(cluster, name) for name in targets):
-        commands += _replace(cluster, source, node, lost, left & held_streams(node), starts=not at_once)
-        left -= held_streams(node)
-    if at_once:
-        commands += _start_with_copies(cluster, source, foreign)
-    commands += _restore(cluster, source, targets, lost)
-    commands += replicate_restored("Add the replicas", cluster, lost)
-    backup = f"Back up {plural(len(lost), 'stream')} of {listing(targets)} first. Then copy" if lost else "Copy"
-    return Remedy(
-        f"{backup} symphony.config and nats.config from {source} to {listing(targets)}"
-        + (", one node at a time" if len(targets) > 1 and not at_once else "")
-        + ". In the copy, set the node's own network.uiport, server_name, ports and cluster block"
-        + (f". Then copy the storage of {source}" if at_once else ""),
-        tuple(commands),
-        Risk.DISRUPTIVE,
-    )
+    unread_nodes = has_unknown_data(cluster, (*kept, *targets))
+    if unread_nodes:
+        return _read_stores(cluster, unread_nodes)
+    to_save = _streams_to_save(cluster, kept, targets)
+    emptied = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
+    # a majority of empty stores would outvote the only copy of the data
+    copies_storage = len(emptied) >= cluster.majority and bool(held_by(cluster, *kept))
+
+    commands = list(_back_up(cluster, targets, to_save))
+    unchecked_backups = set(to_save)
+    for name in targets:
+        node = node_of(cluster, name)
+        saved_here = unchecked_backups & held_streams(node)
+        unchecked_backups -= saved_here
+        commands += _replace_identity(cluster, source, node, to_save, saved_here, starts=not copies_storage)
+    if copies_storage:
+        commands += _start_with_copies(cluster, source, emptied)
+    commands += _restore(cluster, source, targets, to_save)
+    commands += replicate_restored("Add the replicas", cluster, to_save)
+    title = _sharing_title(source, targets, len(to_save), copies_storage=copies_storage)
+    return Remedy(title, tuple(commands), Risk.DISRUPTIVE)
+
+
+def _streams_to_save(cluster: Cluster, kept: tuple[str, ...], targets: tuple[str, ...]) -> tuple[StreamKey, ...]:
+    """Return the user streams that no store would have once the ``targets`` get the identity of the ``kept`` nodes."""
+    only_on_targets = user_streams_on(cluster, targets) - user_streams_on(cluster, kept)
+    targets_keeping_store = [name for name in targets if keeps_store(cluster, kept[0], node_of(cluster, name))]
+    return tuple(sorted(only_on_targets - held_by(cluster, *targets_keeping_store)))
+
+
+def _sharing_title(source: str, targets: tuple[str, ...], backup_count: int, *, copies_storage: bool) -> str:
+    """Return the title of the remedy that gives the ``targets`` the identity of ``source``."""
+    opening = "Copy"
+    if backup_count:
+        opening = f"Back up {plural(backup_count, 'stream')} of {listing(targets)} first. Then copy"
+    title = f"{opening} symphony.config and nats.config from {source} to {listing(targets)}"
+    if len(targets) > 1 and not copies_storage:
+        title += ", one node at a time"
+    title += ". In the copy, set the node's own network.uiport, server_name, ports and cluster block"
+    if copies_storage:
+        title += f". Then copy the storage of {source}"
+    return title
 
 
 def _read_stores(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
-    """Ask for the evidence without which the only copy of the data could be moved aside."""
+    """Return the remedy that asks for access to some stores. Any of them could have the only copy of the data."""
     return Remedy(
         f"Run symphony-doctor again once it can read the {verb(len(names), 'store', 'stores')} of {listing(names)}. "
         "The identity to keep depends on the data there",
@@ -215,58 +257,68 @@ def _read_stores(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
 
 
 def keeps_store(cluster: Cluster, source: str, node: Node) -> bool:
-    """Return whether a store has the state of the meta group that is kept."""
+    """Tell whether a node can keep its store when it gets the identity of ``source``.
+
+    It can if the store has a directory for the system account of ``source``, which holds the state of that meta group.
+    """
     account = _system_account(cluster, source)
-    return account is not None and account in _accounts(node)
+    return account is not None and account in _stored_accounts(node)
 
 
-def _accounts(node: Node) -> tuple[str, ...]:
+def _stored_accounts(node: Node) -> tuple[str, ...]:
     """Return the accounts that have a directory in the store."""
     return node.store.value.accounts if isinstance(node.store, Seen) else ()
 
 
-def _replace(
+def _replace_identity(
     cluster: Cluster,
     source: str,
     node: Node,
     saved: Iterable[StreamKey],
-    backed_up: Iterable[StreamKey],
+    saved_here: Iterable[StreamKey],
     *,
     starts: bool,
 ) -> Iterator[AnyStep]:
-    moved: dict[str, Aside] = {}
-    store: Iterable[AnyStep] = ()
-    storage = storage_of(node)
-    if not keeps_store(cluster, source, node):
-        if not is_absent(node.store):
-            unsaved = discard(node, data_of(cluster, (node.name,)).difference(saved))
-            store = (move_store_aside(node, unsaved),)
-    elif (own := _system_account(cluster, node.name)) != _system_account(cluster, source) and own in _accounts(node):
-        # the meta group that the node began with its own system account, if it has started since
-        moved[f"{storage}/jetstream/{own}"] = Aside(f"{storage}.{own}")
-    if not is_absent(node.account_files):
-        accounts = accounts_of(node)
-        moved[accounts] = Aside(accounts)
+    """Yield the steps that stop a node, move its data aside, and give it the accounts and configuration of ``source``.
+
+    ``saved`` are all streams that the procedure backs up; ``saved_here`` are those with their backup on this node.
+    With ``starts``, the steps end by starting the node and waiting for it.
+    """
     yield from step(
         f"Stop {node.name} and move its data aside",
-        *require_backups(backed_up),
+        *require_backups(saved_here),
         STOP,
-        *store,
-        *(MoveAside(old, new) for old, new in moved.items()),
+        *_move_data_aside(cluster, source, node, saved),
         node=node.name,
     )
     yield from copy_accounts(f"Copy the account JWTs of {source} to {node.name}", node_of(cluster, source), node)
-    yield from step(
-        f"Copy the configuration of {source}. Set the uiport, server_name, ports and cluster block of {node.name}",
-        CopyConfiguration(source),
-        *((_START,) if starts else ()),
-        node=node.name,
-    )
+    heading = f"Copy the configuration of {source}. Set the uiport, server_name, ports and cluster block of {node.name}"
+    yield from step(heading, CopyConfiguration(source), node=node.name)
     if starts:
+        yield from step(heading, _START_WITH_NEW_IDENTITY, node=node.name)
         yield from step(f"Wait until {node.name} is healthy", WAIT)
 
 
-_START = replace(PREPARED_START, is_replaced=True)
+def _move_data_aside(cluster: Cluster, source: str, node: Node, saved: Iterable[StreamKey]) -> Iterator[AnyStep]:
+    """Yield the steps that move aside the directories of a node that do not fit the identity of ``source``.
+
+    The ``saved`` streams have a backup, so they do not count as discarded.
+    """
+    destinations: dict[str, Aside] = {}
+    if keeps_store(cluster, source, node):
+        account = _system_account(cluster, node.name)
+        if account != _system_account(cluster, source) and account in _stored_accounts(node):
+            # the node has started with this system account, and has begun a second meta group
+            storage = storage_of(node)
+            destinations[f"{storage}/jetstream/{account}"] = Aside(f"{storage}.{account}")
+    elif not is_absent(node.store):
+        unsaved = user_streams_on(cluster, (node.name,)).difference(saved)
+        yield move_store_aside(node, discard(node, unsaved))
+    if not is_absent(node.account_files):
+        jwt_directory = accounts_of(node)
+        destinations[jwt_directory] = Aside(jwt_directory)
+    for path, destination in destinations.items():
+        yield MoveAside(path, destination)
 
 
 def _start_with_copies(cluster: Cluster, source: str, targets: list[str]) -> Iterator[AnyStep]:
@@ -276,22 +328,23 @@ def _start_with_copies(cluster: Cluster, source: str, targets: list[str]) -> Ite
     for name in targets:
         yield from step(heading, *copy_store(node_of(cluster, source), node_of(cluster, name)))
     for node in cluster.nodes:
-        start = _START if node.name in targets else PREPARED_START
+        start = _START_WITH_NEW_IDENTITY if node.name in targets else PREPARED_START
         yield from step("Only if all copies succeeded: start all nodes", start, node=node.name)
     yield from step("Wait until the cluster is healthy", WAIT)
 
 
 def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[StreamKey]) -> Iterator[AnyStep]:
-    """Yield the commands that save streams of nodes whose identity is given up, while they still have it."""
-    left = set(streams)
+    """Yield the commands that back up each stream on the first target that has it, before its identity changes."""
+    unsaved = set(streams)
     for name in targets:
         node = node_of(cluster, name)
-        own = sorted(left & held_streams(node))
-        if not own:
+        streams_here = sorted(unsaved & held_streams(node))
+        if not streams_here:
             continue
-        left.difference_update(own)
-        is_served = isinstance(node.jetstream, Seen) and (meta_view(node) is None or meta_leader(node))
-        if not is_served:
+        unsaved.difference_update(streams_here)
+        # a server can be backed up if it runs alone, or if its cluster has a meta leader
+        serves_streams = isinstance(node.jetstream, Seen) and (meta_view(node) is None or meta_leader(node))
+        if not serves_streams:
             yield from step(
                 f"Remove the cluster block of {name} and start it alone",
                 STOP,
@@ -300,7 +353,7 @@ def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[Strea
                 Pause(10),
                 node=name,
             )
-        yield from back_up_streams("", cluster, node, own, whole_accounts=True)
+        yield from back_up_streams("", cluster, node, streams_here, whole_accounts=True)
 
 
 def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Iterable[StreamKey]) -> Iterator[AnyStep]:
@@ -308,23 +361,23 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
 
     Accounts of two identities are matched by their names. A stream whose name is then in use stays in its backup.
     """
-    taken = {(owner(cluster, key.account), key.name) for key in held_by(cluster, source)}
-    held = {name: held_streams(node_of(cluster, name)) for name in targets}
-    every = tuple(streams)
-    for key in every[:MAX_STREAMS]:
-        holder = next(name for name, there in held.items() if key in there)
-        account = owner(cluster, key.account)
-        if (account, key.name) in taken:
+    names_in_use = {(account_label(cluster, key.account), key.name) for key in held_by(cluster, source)}
+    streams_by_node = {name: held_streams(node_of(cluster, name)) for name in targets}
+    keys = tuple(streams)
+    for key in keys[:MAX_STREAMS]:
+        holder = next(name for name, node_streams in streams_by_node.items() if key in node_streams)
+        account = account_label(cluster, key.account)
+        if (account, key.name) in names_in_use:
             yield from step(
                 f"Account {account} has another {key.name}. That of {holder} stays in its backup", node=holder
             )
             continue
-        taken.add((account, key.name))
+        names_in_use.add((account, key.name))
         yield from step(
             f"Restore, with credentials that {source} accepts for account {account}",
             restore_stream(cluster, key),
             node=holder,
             account=key.account,
         )
-    if len(every) > MAX_STREAMS:
-        yield from step(f"Restore the other {len(every) - MAX_STREAMS} streams in the same way")
+    if len(keys) > MAX_STREAMS:
+        yield from step(f"Restore the other {len(keys) - MAX_STREAMS} streams in the same way")

@@ -3,111 +3,162 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
-from symphony_doctor.api import Cluster, Doctor, Node, Prediction, Remedy, Risk, Seen, path_argument, peer_id, pod_of
+from symphony_doctor.api import Cluster, Doctor, Node, Prediction, Remedy, Risk, Seen, peer_id, pod_of
 from symphony_doctor.internal_api import has_moved, is_host_unreachable, is_unusable, name_of, stored_peers, voters
 
 from ..common.wording import listing, verb
 from .commands import option
+from .paths import directory_argument
 
 _NEW_HOST = "NEW-HOST"
-_LOGIN = re.compile(r"ssh://(?P<user>[^/@]+@)?[^/]*?(?P<port>:\d+)?/")
+_SSH_LOGIN = re.compile(r"ssh://(?P<user>[^/@]+@)?[^/]*?(?P<port>:\d+)?/")
 
 
 def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str = "") -> tuple[Remedy, ...]:
-    """Replace the peers whose hosts are unreachable or that have a successor, and the ``emptied`` nodes.
+    """Return the remedy that replaces lost peers with `join --replace`; nothing if none is lost or `join` would refuse.
 
-    Return nothing if no peer is lost, or if `join` would refuse. ``loss`` describes the data that would be lost.
+    A peer is lost if its host is unreachable, if it has a successor, or if it is one of the ``emptied`` nodes.
+    ``loss`` is a sentence about the data that would be lost.
     """
     peers = stored_peers(cluster)
     members = voters(cluster)
     missing = peers - {peer_id(node.peer_name) for node in members}
-    if not missing or not all(map(_is_on_host, members)) or 1 < len(members) <= len(missing):
+    if not missing or not _can_join_replace(members, len(missing)):
         return ()
-    if any(is_unusable(node.nats_config) or is_unusable(node.symphony_config) for node in members):
-        return ()  # join reads these files, so their rebuild comes first
-    others = [node for node in cluster.nodes if node not in members]
-    unreachable = [node for node in others if node.directory is not None and is_host_unreachable(cluster, node)]
-    new_nodes = [node for node in others if node not in unreachable]
-    if not all(_can_be_new(node, peers, emptied, has_gone=bool(unreachable)) for node in new_nodes) or len(
-        new_nodes
-    ) > len(missing):
+
+    non_members = [node for node in cluster.nodes if node not in members]
+    unreachable = [node for node in non_members if node.directory is not None and is_host_unreachable(cluster, node)]
+    successors = [node for node in non_members if node not in unreachable]
+    if not all(_can_be_successor(node, peers, emptied, is_any_unreachable=bool(unreachable)) for node in successors):
         return ()
-    new_nodes += _added_later(cluster, members, missing)[: len(missing) - len(new_nodes)]
-    if not new_nodes and not unreachable:
+    vacancies = len(missing) - len(successors)
+    if vacancies < 0:
+        return ()
+    successors += _added_later(cluster, members, missing)[:vacancies]
+    if not successors and not unreachable:
         return ()  # the peer was removed from the routes on purpose
-    staying = sorted((node for node in members if node not in new_nodes), key=lambda node: "://" in _place(node))
-    count = len(missing) - len(new_nodes)
-    placeholders = [_NEW_HOST] if count == 1 else [f"{_NEW_HOST}-{number + 1}" for number in range(count)]
-    names = sorted(name_of(cluster, peer) or "NAME" for peer in missing)
-    arguments = [_place(node) for node in (*staying, *new_nodes)]
-    arguments += (_on_host(host, [*unreachable, *reversed(staying)][0]) for host in placeholders)
-    title = _title(names, [node.name for node in new_nodes], placeholders, is_silent=bool(unreachable))
-    return (Remedy(". ".join(filter(None, (title, loss))), (_join(cluster, arguments, names),), Risk.DISRUPTIVE),)
+
+    staying = _local_first(node for node in members if node not in successors)
+    directories = [directory_argument(node) for node in (*staying, *successors)]
+    placeholders = _host_placeholders(len(missing) - len(successors))
+    for host in placeholders:
+        model = unreachable[0] if unreachable else staying[-1]
+        directories.append(_directory_on_host(host, model))
+    lost_names = sorted(name_of(cluster, peer) or "NAME" for peer in missing)
+    title = _title(lost_names, [node.name for node in successors], placeholders, is_any_unreachable=bool(unreachable))
+    if loss:
+        title += f". {loss}"
+    return (Remedy(title, (_join_command(cluster, directories, lost_names),), Risk.DISRUPTIVE),)
+
+
+def _can_join_replace(members: Collection[Node], missing_count: int) -> bool:
+    """Tell whether `join --replace` can work with the remaining ``members`` of the meta group."""
+    if not all(_is_on_host(node) for node in members):
+        return False
+    are_majority = len(members) > missing_count
+    if len(members) > 1 and not are_majority:
+        return False
+    # join reads these files, so their rebuild comes first
+    return not any(is_unusable(node.nats_config) or is_unusable(node.symphony_config) for node in members)
+
+
+def _local_first(nodes: Iterable[Node]) -> list[Node]:
+    """Sort nodes so that those with a local directory come before those with a URL."""
+    return sorted(nodes, key=lambda node: "://" in directory_argument(node))
+
+
+def _host_placeholders(count: int) -> list[str]:
+    """Return placeholders for the host names of ``count`` machines that the operator has yet to set up."""
+    if count == 1:
+        return [_NEW_HOST]
+    return [f"{_NEW_HOST}-{number}" for number in range(1, count + 1)]
 
 
 def follow_moved_node(cluster: Cluster) -> tuple[Remedy, ...]:
-    """Correct the routes to a node that was set up by hand on a new machine, under its old name."""
+    """Return the remedy that corrects the routes to a node that was set up on a new machine under its old name.
+
+    Return nothing unless exactly one node has moved, and all nodes are up and have a known directory on a host.
+    """
     moved = [node for node in cluster.nodes if has_moved(cluster, node)]
     if len(moved) != 1 or not all(node.is_up and _is_on_host(node) for node in cluster.nodes):
         return ()
     node = moved[0]
-    is_read = isinstance(moved[0].nats_config, Seen)
-    places = sorted((_place(other) for other in cluster.nodes if other is not node), key=lambda place: "://" in place)
-    places.append(_place(node) if is_read else _on_host(_NEW_HOST, node))
-    title = f"If {node.name} has moved to {'a new machine' if is_read else _NEW_HOST}, let the routes follow"
-    return (Remedy(title, (_join(cluster, places, [node.peer_name]),), Risk.DISRUPTIVE),)
+    others = _local_first(other for other in cluster.nodes if other is not node)
+    directories = [directory_argument(other) for other in others]
+    if isinstance(node.nats_config, Seen):
+        destination = "a new machine"
+        directories.append(directory_argument(node))
+    else:
+        destination = _NEW_HOST
+        directories.append(_directory_on_host(_NEW_HOST, node))
+    title = f"If {node.name} has moved to {destination}, let the routes follow"
+    return (Remedy(title, (_join_command(cluster, directories, [node.peer_name]),), Risk.DISRUPTIVE),)
 
 
-def _join(cluster: Cluster, places: list[str], replaced: list[str]) -> Doctor:
-    options = [word for name in replaced for word in option("--replace", name)]
-    options += () if any(isinstance(node.server, Seen) for node in cluster.nodes) else ("--system-key",)
-    return Doctor("join", (*places, *options, "--temporary-keys"))
+def _join_command(cluster: Cluster, directories: list[str], replaced: list[str]) -> Doctor:
+    """Return the `join` command for the directories of all nodes, with ``--replace`` for each replaced peer."""
+    options: list[str] = []
+    for name in replaced:
+        options += option("--replace", name)
+    has_server_reports = any(isinstance(node.server, Seen) for node in cluster.nodes)
+    if not has_server_reports:
+        options.append("--system-key")
+    return Doctor("join", (*directories, *options, "--temporary-keys"))
 
 
 def _is_on_host(node: Node) -> bool:
-    """Tell whether the directory of a node is known, here or behind SSH."""
+    """Tell whether a node has a known directory, local or behind SSH, and does not run in a container."""
     return node.directory is not None and pod_of(node) is None
 
 
-def _on_host(host: str, model: Node) -> str:
-    """Return the directory of a node on another host, with the same SSH user and port."""
-    login = _LOGIN.match(model.directory or "")
+def _directory_on_host(host: str, model: Node) -> str:
+    """Return the ssh:// URL of a directory on ``host``, with the SSH user, port and path of the node ``model``."""
+    login = _SSH_LOGIN.match(model.directory or "")
     user, port = login.groups("") if login else ("", "")
     return f"ssh://{user}{host}{port}{model.host_directory}"
 
 
-def _can_be_new(node: Node, peers: Collection[str], emptied: Collection[str], *, has_gone: bool) -> bool:
-    """Tell whether a node is known to have no data, and is not a peer that only needs a start."""
+def _can_be_successor(
+    node: Node, peers: Collection[str], emptied: Collection[str], *, is_any_unreachable: bool
+) -> bool:
+    """Tell whether a node can replace a lost peer: it has no data, and is not a peer that only needs a start."""
     directories = node.stream_directories
     is_blank = not directories.value if isinstance(directories, Seen) else directories.is_absence
-    is_stranger = isinstance(node.server_name, Seen) and peer_id(node.peer_name) not in peers
-    return _is_on_host(node) and is_blank and (node.name in emptied or is_stranger or has_gone)
+    has_new_name = isinstance(node.server_name, Seen) and peer_id(node.peer_name) not in peers
+    if not _is_on_host(node) or not is_blank:
+        return False
+    return node.name in emptied or has_new_name or is_any_unreachable
 
 
 def _added_later(cluster: Cluster, members: Collection[Node], missing: frozenset[str]) -> list[Node]:
-    """Return the members that share no stream with the ``missing`` peers: they were added by hand since."""
-    assignments = (Prediction(cluster).assignments or {}).values()
-    earlier = {peer for stream in assignments if not missing.isdisjoint(stream.peers) for peer in stream.peers}
-    added = [node for node in members if peer_id(node.peer_name) not in earlier]
-    return added if len(members) - len(added) > len(missing) else []
+    """Return the members that share no stream with the ``missing`` peers, and so were added by hand after the loss.
+
+    Return none unless the original members outnumber the missing peers.
+    """
+    assignments = Prediction(cluster).assignments or {}
+    original_peers: set[str] = set()
+    for assignment in assignments.values():
+        if not missing.isdisjoint(assignment.peers):
+            original_peers.update(assignment.peers)
+    added = [node for node in members if peer_id(node.peer_name) not in original_peers]
+    original_count = len(members) - len(added)
+    return added if original_count > len(missing) else []
 
 
-def _place(node: Node) -> str:
-    directory = node.directory or ""
-    return directory if directory.startswith("ssh://") else path_argument(directory)
-
-
-def _title(lost: list[str], new: list[str], placeholders: list[str], *, is_silent: bool) -> str:
+def _title(lost: list[str], successors: list[str], placeholders: list[str], *, is_any_unreachable: bool) -> str:
+    """Return the title for replacing the ``lost`` peers. ``placeholders`` stand for machines that do not exist yet."""
     if not placeholders:
-        if new == lost:
-            return (
-                f"If the old {verb(len(lost), 'disk is', 'disks are')} lost, fill {listing(new)} from the other nodes"
-            )
-        return f"If {listing(lost)} {verb(len(lost), 'is', 'are')} lost for good, let {listing(new)} take over"
+        if successors == lost:
+            disks_are = verb(len(lost), "disk is", "disks are")
+            return f"If the old {disks_are} lost, fill {listing(successors)} from the other nodes"
+        return f"If {listing(lost)} {verb(len(lost), 'is', 'are')} lost for good, let {listing(successors)} take over"
     # a blank machine at its old address needs no start and no installation
-    lost = [name for name in lost if name not in new]
-    machines = verb(len(lost), f"the machine of {lost[0]}", f"the machines of {listing(lost)}")
-    start = f"Start {machines}. If {verb(len(lost), 'it is', 'they are')}" if is_silent else f"If {listing(lost)} is"
-    return f"{start} lost, install Symphony on {listing(placeholders)} and run"
+    absent = [name for name in lost if name not in successors]
+    machines = verb(len(absent), f"the machine of {absent[0]}", f"the machines of {listing(absent)}")
+    if is_any_unreachable:
+        opening = f"Start {machines}. If {verb(len(absent), 'it is', 'they are')}"
+    else:
+        opening = f"If {listing(absent)} is"
+    return f"{opening} lost, install Symphony on {listing(placeholders)} and run"

@@ -13,75 +13,91 @@ from .commands import nats
 from .recreating import recreate_mirror
 from .requests import with_request
 
-_LARGEST = 64 * 2**20
-"""Bytes: no server accepts a higher max_payload."""
+_MAX_PAYLOAD_BYTES = 64 * 2**20
+"""No server accepts a higher max_payload."""
 
 _ONLY_NEW_VERSIONS = ("--metadata", "_nats.req.level=0")
 """The server sets this key itself. Versions of `nats kv edit` that would drop the mirror do not know the option."""
 
 
 def copy_again(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
-    """Delete a mirror and create it again."""
-    first = "Back up the mirror, delete it" if mirror.config.is_file else "Delete the mirror"
+    """Return the remedy that deletes a mirror and creates it again, so that it copies its origin from the start."""
+    opening = "Back up the mirror, delete it" if mirror.config.is_file else "Delete the mirror"
     consumers = " and its consumers" if mirror.state is not None and mirror.state.consumers else ""
-    by_hand = Remedy(
-        f"{first} and create it again. It loses the messages that {origin.name} does not have{consumers}. "
+    remedy = Remedy(
+        f"{opening} and create it again. It loses the messages that {origin.name} does not have{consumers}. "
         f"{login(cluster, mirror.account)}",
         recreate_mirror(cluster, mirror),
         Risk.DESTRUCTIVE,
     )
-    return with_request(by_hand, "recreate-mirror", mirror)
+    return with_request(remedy, "recreate-mirror", mirror)
 
 
 def purge_removed(cluster: Cluster, mirror: Stream, origin: Stream, first_sequence: int) -> Remedy:
-    """Remove the messages before the origin's first one. `nats stream purge` would ask a question for a bucket."""
-    by_hand = Remedy(
+    """Return the remedy that purges the messages before ``first_sequence``, which the origin lacks, from a mirror.
+
+    It sends a raw request, because `nats stream purge` would ask a question for a bucket.
+    """
+    remedy = Remedy(
         f"If the messages were removed from {origin.name} on purpose, purge them from the mirror too. It may have "
         f"their only copy. {login(cluster, mirror.account)}",
         (Nats(("req", f"$JS.API.STREAM.PURGE.{mirror.name}", f'{{"seq":{first_sequence}}}')),),
         Risk.DESTRUCTIVE,
     )
-    return with_request(by_hand, "purge", mirror, seq=first_sequence)
+    return with_request(remedy, "purge", mirror, seq=first_sequence)
 
 
 def expire_alike(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
-    """Give the mirror of a bucket the TTL of that bucket."""
-    ttl = int(retention.limit(origin.config, "max_age"))
-    window = {"duplicate_window": ttl} if ttl < retention.number(mirror.config, "duplicate_window") else {}
-    by_hand = Remedy(
+    """Return the remedy that gives the mirror of a bucket the TTL of that bucket."""
+    ttl_nanoseconds = int(retention.limit(origin.config, "max_age"))
+    settings = {"max_age": ttl_nanoseconds}
+    # the server refuses a duplicate window that is longer than max_age
+    if ttl_nanoseconds < retention.number(mirror.config, "duplicate_window"):
+        settings["duplicate_window"] = ttl_nanoseconds
+    remedy = Remedy(
         f"Give the mirror the TTL (max_age) of {origin.name}. It then removes the expired keys, of which it has the "
         f"only copy. {login(cluster, mirror.account)}",
-        (set_ttl(mirror.config, ttl),),
+        (set_ttl(mirror.config, ttl_nanoseconds),),
         Risk.DESTRUCTIVE,
     )
-    return with_request(by_hand, "update", mirror, max_age=ttl, **window)
+    return with_request(remedy, "update", mirror, **settings)
 
 
 def set_ttl(mirror: StreamConfig, nanoseconds: int) -> Nats:
-    """Return the command that sets max_age of a mirror. For a bucket, `nats stream edit` asks a question."""
-    ttl = f"{nanoseconds / timing.NANOSECONDS:f}".rstrip("0").rstrip(".") + "s"
-    if is_plain_bucket(mirror) and not any(path.startswith("metadata.") for path, _ in mirror.settings):
-        return Nats(("kv", "edit"), mirror.name[3:], ("--ttl", ttl, *_ONLY_NEW_VERSIONS), version="0.3.2")
+    """Return the command that sets max_age of a mirror.
+
+    It prefers `nats kv edit` for a bucket, because `nats stream edit` would ask a question.
+    """
+    seconds = nanoseconds / timing.NANOSECONDS
+    ttl = f"{seconds:f}".rstrip("0").rstrip(".") + "s"
+    has_metadata = any(path.startswith("metadata.") for path, _ in mirror.settings)
+    if is_plain_bucket(mirror) and not has_metadata:
+        bucket = mirror.name[len("KV_") :]
+        return Nats(("kv", "edit"), bucket, ("--ttl", ttl, *_ONLY_NEW_VERSIONS), version="0.3.2")
     command = edit_stream(mirror.name, mirror, "--max-age", ttl)
-    # the server refuses a longer window
-    window = ("--dupe-window", ttl) if nanoseconds < retention.limit(mirror, "duplicate_window") < inf else ()
-    return replace(command, options=(*command.options, *window))
+    # the server refuses a duplicate window that is longer than max_age
+    if nanoseconds < retention.limit(mirror, "duplicate_window") < inf:
+        return replace(command, options=(*command.options, "--dupe-window", ttl))
+    return command
 
 
 def accept_alike(cluster: Cluster, stream: Stream, origin: Stream) -> Remedy:
-    """Let a stream accept messages as large as those of its origin."""
-    size = int(min(_LARGEST, retention.limit(origin.config, "max_msg_size")))
-    by_hand = Remedy(
+    """Return the remedy that raises max_msg_size of a stream, so that every message of its origin fits."""
+    size = int(min(_MAX_PAYLOAD_BYTES, retention.limit(origin.config, "max_msg_size")))
+    remedy = Remedy(
         f"Raise max_msg_size, so that each message of {origin.name} fits. {login(cluster, stream.account)}",
         (edit_stream(stream.name, stream.config, "--max-msg-size", size),),
     )
-    return with_request(by_hand, "update", stream, max_msg_size=size)
+    return with_request(remedy, "update", stream, max_msg_size=size)
 
 
-def reconnect(cluster: Cluster, stream: Stream, what: str = "connects to the origin") -> Remedy:
-    """Make a replicated stream subscribe and connect to its origins again, which each new leader does."""
-    by_hand = Remedy(
-        f"Make the stream elect a new leader, which {what} again. {login(cluster, stream.account)}",
+def reconnect(cluster: Cluster, stream: Stream, effect: str = "connects to the origin") -> Remedy:
+    """Return the remedy that makes a replicated stream elect a new leader.
+
+    Each new leader subscribes and connects to the origins again. ``effect`` describes that in the title.
+    """
+    remedy = Remedy(
+        f"Make the stream elect a new leader, which {effect} again. {login(cluster, stream.account)}",
         (nats("stream", "cluster", "step-down", name=stream.name, options=("-f",)),),
     )
-    return with_request(by_hand, "step-down", stream)
+    return with_request(remedy, "step-down", stream)

@@ -18,27 +18,34 @@ _ADVICE = {
 
 
 def dial_failure(node: str, peer: str, cause: str = "no such host") -> tuple[str, Remedy]:
-    """Return why a server cannot connect to a route, and the remedy. A failed lookup names a host without a port."""
-    step = probe_address(peer)
-    if not peer.rpartition(":")[2].isdigit():
+    """Return the reason why ``node`` cannot connect to the route address ``peer``, and the remedy.
+
+    ``cause`` is the error of the connection. After a failed DNS lookup, ``peer`` is a host without a port.
+    """
+    has_port = peer.rpartition(":")[2].isdigit()
+    if has_port:
+        probe = probe_address(peer)
+    else:
         cause = "a name does not resolve" if cause == "no such host" else "the DNS server fails"
-        step = Inspect(("getent", "hosts", *(() if is_host(peer) else ("--",)), peer), is_inside=True)
+        host_arguments = (peer,) if is_host(peer) else ("--", peer)
+        probe = Inspect(("getent", "hosts", *host_arguments), is_inside=True)
     advice = _ADVICE.get(cause, "Check the routing and the firewalls from {node} to {peer}")
-    return cause, Remedy(advice.format(node=node, peer=peer), (replace(step, node=node),))
+    return cause, Remedy(advice.format(node=node, peer=peer), (replace(probe, node=node),))
 
 
 def port_probes(cluster: Cluster, target: Node, source: Node) -> Iterator[AnyStep]:
-    """Yield the command that tries the route port of a node from another one, where its address is known."""
+    """Yield the command that tries the route port of ``target`` from ``source``, if the address is known."""
     address = address_of(cluster, target.name)
     if address is not None:
         yield replace(probe_address(address), node=source.name)
 
 
 def pings(cluster: Cluster, pair: tuple[str, ...]) -> Iterator[AnyStep]:
-    """Yield the command that shows packet loss from one node to another, where its address is known."""
+    """Yield one command that shows the packet loss between two nodes, if either has a route to the other."""
     for name in pair:
         for route in items_of(node_of(cluster, name).configured_routes):
             host = host_of(route.address)
-            if set(route.targets) & set(pair) - {name} and is_host(host):
+            leads_to_partner = any(target in pair and target != name for target in route.targets)
+            if leads_to_partner and is_host(host):
                 yield Inspect(("ping", "-c", "100", "-i", "0.2", host), is_inside=True, node=name)
                 return

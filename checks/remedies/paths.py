@@ -14,6 +14,7 @@ from symphony_doctor.api import (
     Seen,
     StreamKey,
     held_streams,
+    path_argument,
     pod_of,
 )
 
@@ -25,23 +26,29 @@ def parent(path: str) -> str:
     return path.rstrip("/").rpartition("/")[0] or "."
 
 
+def directory_argument(node: Node) -> str:
+    """Return the directory of a node, a local path or an ssh:// URL, as an argument of a command of the doctor."""
+    directory = node.directory or ""
+    return directory if directory.startswith("ssh://") else path_argument(directory)
+
+
 def storage_of(node: Node) -> str:
-    """Return the store_dir of a node: the directory that holds jetstream/; where that is unknown, the usual name."""
+    """Return the store_dir of a node, which contains jetstream/. If it is unknown, return the default name."""
     if isinstance(node.store, Seen):
         return parent(node.store.value.path)
-    # other missing evidence names the node's directory or a file
-    is_known = node.store.is_absence and node.store.where.endswith("/jetstream")
-    return parent(node.store.where) if is_known else "storage"
+    # the location of missing evidence can also be the node's directory or a file
+    names_absent_store = node.store.is_absence and node.store.where.endswith("/jetstream")
+    return parent(node.store.where) if names_absent_store else "storage"
 
 
 def accounts_of(node: Node) -> str:
-    """Return the directory of the account JWTs of a node; where that is unknown, the usual name."""
+    """Return the directory of the account JWTs of a node. If it is unknown, return the default name."""
     return node.account_files.where if isinstance(node.account_files, Seen) else "accounts"
 
 
 def account_keys(node: Node) -> set[str]:
     """Return the accounts of which a node has a JWT file."""
-    return {each.account for each in node.account_files.value} if isinstance(node.account_files, Seen) else set()
+    return {file.account for file in node.account_files.value} if isinstance(node.account_files, Seen) else set()
 
 
 def copy_accounts(heading: str, source: Node, target: Node, *, kept: Aside | None = None) -> tuple[AnyStep, ...]:
@@ -56,30 +63,33 @@ def copy_accounts(heading: str, source: Node, target: Node, *, kept: Aside | Non
 
 
 def _is_volume(node: Node) -> bool:
-    """Return whether the store_dir is where a container mounts a volume: nothing beside it outlasts the container."""
+    """Tell whether the store_dir is the mount point of a volume. Files outside it are lost with the container."""
     pod = pod_of(node)
-    return pod is not None and any(each.path.rstrip("/") == storage_of(node) for each in pod.mounts)
+    return pod is not None and any(mount.path.rstrip("/") == storage_of(node) for mount in pod.mounts)
 
 
 def beside_store(node: Node, store: str) -> str:
-    """Return the directory for what is taken out of ``store``, the jetstream directory of a node."""
+    """Return the directory that receives files moved out of ``store``, the jetstream directory of a node.
+
+    That is the parent of store_dir, or store_dir itself if it is the volume of a container.
+    """
     return parent(store) if _is_volume(node) else parent(parent(store))
 
 
 def store_aside(node: Node) -> Aside:
-    """Return the directory that keeps the former content of a store_dir."""
+    """Return the directory to which a store is moved aside: beside store_dir, or inside it if that is a volume."""
     return Aside(f"{storage_of(node)}/storage" if _is_volume(node) else storage_of(node))
 
 
 def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
-    """Return the step that moves the store of a node to ``store_aside``. A mount point cannot be renamed.
+    """Return the step that moves the store of a node aside.
 
     ``discards`` are its streams that the procedure does not bring back.
     """
+    # a mount point cannot be renamed, so only its content moves
     below = "/jetstream" if _is_volume(node) else ""
-    return MoveAside(
-        storage_of(node) + below, replace(store_aside(node), below=below), node=node.name, discards=discards
-    )
+    destination = replace(store_aside(node), below=below)
+    return MoveAside(storage_of(node) + below, destination, node=node.name, discards=discards)
 
 
 def stream_directories(*keys: StreamKey) -> tuple[str, ...]:
@@ -92,16 +102,18 @@ def copy_store(source: Node, target: Node, *, has_store: bool = False) -> Iterat
     if has_store:
         yield move_store_aside(target, replaced_by(source, target))
     below = "/jetstream" if _is_volume(target) else ""
-    yield CopyFiles(storage_of(source) + below, target.name, storage_of(target) + below, node=source.name)
+    yield CopyFiles(storage_of(source) + below, to=target.name, target=storage_of(target) + below, node=source.name)
 
 
 def replaced_by(source: Node, target: Node) -> Discard:
-    """Return the copies that a node gives up if it gets the store of another one."""
+    """Return the copies that ``target`` discards if it gets the store of ``source``: the streams that both have."""
     return discard(target, held_streams(target) & held_streams(source), source)
 
 
-def copy_directory(source: Node, target: Node, here: str, there: str, *, kept: Aside | None) -> Iterator[AnyStep]:
+def copy_directory(
+    source: Node, target: Node, source_path: str, target_path: str, *, kept: Aside | None
+) -> Iterator[AnyStep]:
     """Yield the steps that copy a directory of one node to another; a former one is moved to ``kept``."""
     if kept is not None:
-        yield MoveAside(there, kept, node=target.name)
-    yield CopyFiles(here, target.name, there, node=source.name)
+        yield MoveAside(target_path, kept, node=target.name)
+    yield CopyFiles(source_path, to=target.name, target=target_path, node=source.name)

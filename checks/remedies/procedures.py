@@ -29,32 +29,43 @@ from .commands import (
 )
 
 MAX_STREAMS = 50
-"""Streams that one procedure has commands for."""
+"""The highest number of streams for which one procedure prints commands."""
 
 
-def owner(cluster: Cluster, key: str) -> str:
-    """Name an account in a heading: by its name, else by its key."""
+def account_label(cluster: Cluster, key: str) -> str:
+    """Return the name of the account with a public key, or the shortened key if the name is unknown."""
     account = cluster.account(key)
     return account.name if account is not None and account.name else short_key(key)
 
 
-def step(text: str, *steps: AnyStep, node: str | None = None, account: str | None = None) -> tuple[AnyStep, ...]:
-    """Return steps under a heading; without any, the heading is a task for a person.
+def step(heading: str, *steps: AnyStep, node: str | None = None, account: str | None = None) -> tuple[AnyStep, ...]:
+    """Return steps under a heading. Without any steps, the heading is a task for the operator.
 
-    ``account`` is the public key of the account whose credentials they need.
+    ``node`` overrides the node of each step. ``account`` is the public key of the account whose credentials the `nats`
+    commands need.
     """
-    placed = (replace(each, heading=text, node=node or each.node) for each in steps or (ByHand(),))
-    return tuple(replace(each, account=account) if isinstance(each, Nats) else each for each in placed)
+    if not steps:
+        steps = (ByHand(),)
+    labelled_steps = []
+    for original in steps:
+        labelled = replace(original, heading=heading, node=node or original.node)
+        if isinstance(labelled, Nats):
+            labelled = replace(labelled, account=account)
+        labelled_steps.append(labelled)
+    return tuple(labelled_steps)
 
 
 def discard(node: Node, streams: Iterable[StreamKey], source: Node | None = None) -> Discard:
-    """Return the copies that a node gives up, for the command that does it: every remedy is checked by them."""
+    """Return the declaration that a step discards a node's copies of some streams, in favour of those on ``source``.
+
+    The doctor checks these declarations of every remedy for data loss.
+    """
     keys = tuple(sorted((key.account, key.name) for key in streams))
     return Discard(keys, node.name, source.name if source is not None else None)
 
 
-def whole_store(cluster: Cluster, name: str) -> Discard:
-    """Return all copies of a node, for a step that gives up its store."""
+def discard_store(cluster: Cluster, name: str) -> Discard:
+    """Return the declaration that a step discards all streams in the store of a node."""
     node = node_of(cluster, name)
     return discard(node, held_streams(node))
 
@@ -62,29 +73,30 @@ def whole_store(cluster: Cluster, name: str) -> Discard:
 def while_stopped(
     names: Iterable[str], *changes: AnyStep, stop: str = "", start: str = "", wait: str = ""
 ) -> tuple[AnyStep, ...]:
-    """Make step 2 while some nodes are all stopped: servers with former stores must not meet one with a new store.
+    """Return a procedure that stops some nodes, makes the ``changes`` as its step 2, starts the nodes, and waits.
 
-    ``stop``, ``start`` and ``wait`` end the headings of the other steps.
+    All nodes stop first, because a server with a former store must not meet one with a new store. ``stop``, ``start``
+    and ``wait`` are the endings of the headings.
     """
     nodes = tuple(names)
     return (
-        *on_each(nodes, *step(f"1. Stop {stop or them(nodes)}", STOP)),
+        *on_each(nodes, *step(f"1. Stop {stop or name_or_count(nodes)}", STOP)),
         *changes,
-        *on_each(nodes, *step(f"3. Start {start or them(nodes)}", PREPARED_START)),
+        *on_each(nodes, *step(f"3. Start {start or name_or_count(nodes)}", PREPARED_START)),
         *step(f"4. Wait until the cluster is healthy{wait}", WAIT),
     )
 
 
 def stored_replicas(nodes: Iterable[Node]) -> dict[StreamKey, StreamConfig]:
     """Return the streams with several replicas on the disks of some nodes, each with its configuration."""
-    return {
-        StreamKey(each.account, each.name): each.config
-        for node in nodes
-        for each in items_of(node.stream_directories)
-        if each.config is not None and each.config.num_replicas > 1
-    }
+    configs = {}
+    for node in nodes:
+        for directory in items_of(node.stream_directories):
+            if directory.config is not None and directory.config.num_replicas > 1:
+                configs[StreamKey(directory.account, directory.name)] = directory.config
+    return configs
 
 
-def them(names: tuple[str, ...]) -> str:
+def name_or_count(names: tuple[str, ...]) -> str:
     """Return the name of one node, or the number of several."""
     return f"these {len(names)} nodes" if len(names) > 1 else names[0]

@@ -14,9 +14,9 @@ from .commands import nats
 
 def recreate_consumer(cluster: Cluster, consumer: Consumer) -> tuple[AnyStep, ...]:
     """Return the steps that recreate a consumer. Its deliver policy sets the new start position."""
-    file = _file(cluster, "consumer", consumer.account, consumer.stream, consumer.name)
+    file = _config_file_name(cluster, "consumer", consumer.account, consumer.stream, consumer.name)
     return (
-        *_save(Nats(("consumer", "info", consumer.stream), consumer.name), file),
+        *_save_config(Nats(("consumer", "info", consumer.stream), consumer.name), file),
         nats("consumer", "rm", consumer.stream, name=consumer.name, options=("-f",)),
         nats("consumer", "add", consumer.stream, name=consumer.name, options=("--config", file)),
     )
@@ -24,27 +24,34 @@ def recreate_consumer(cluster: Cluster, consumer: Consumer) -> tuple[AnyStep, ..
 
 def recreate_mirror(cluster: Cluster, mirror: Stream) -> tuple[AnyStep, ...]:
     """Return the steps after which a mirror copies its origin again. A mirror on disk is backed up first."""
-    file = _file(cluster, "mirror", mirror.account, mirror.name)
-    key = StreamKey(mirror.account, mirror.name)
-    info = Nats(("stream", "info"), mirror.name)
+    file = _config_file_name(cluster, "mirror", mirror.account, mirror.name)
     add = keeping_settings(nats("stream", "add", name=mirror.name, options=("--config", file)), mirror.config)
-    # a version that would drop a setting must fail before the mirror is deleted
-    guard: tuple[AnyStep, ...] = (replace(add, options=(add.options[-1], "--help")),) if add.version else ()
-    backup: tuple[AnyStep, ...] = (
-        (back_up_stream(cluster, key), *require_backups([key])) if mirror.config.is_file else ()
-    )
-    return (*guard, *backup, *_save(info, file), nats("stream", "rm", name=mirror.name, options=("-f",)), add)
+    steps: list[AnyStep] = []
+    if add.version:
+        # a nats CLI that would drop a setting rejects the last option, and must do so before the mirror is deleted
+        steps.append(replace(add, options=(add.options[-1], "--help")))
+    if mirror.config.is_file:
+        key = StreamKey(mirror.account, mirror.name)
+        steps.append(back_up_stream(cluster, key))
+        steps += require_backups([key])
+    steps += _save_config(Nats(("stream", "info"), mirror.name), file)
+    steps.append(nats("stream", "rm", name=mirror.name, options=("-f",)))
+    steps.append(add)
+    return tuple(steps)
 
 
-def _file(cluster: Cluster, kind: str, *names: str) -> str:
-    """Return a file name that no other object and no other report has."""
+def _config_file_name(cluster: Cluster, kind: str, *names: str) -> str:
+    """Return a file name for the configuration of a consumer or mirror, unique to that object and this report."""
     digest = crc32(repr((names, cluster.observed_at)).encode("ascii", "backslashreplace"))
     return f"{kind}-{digest:08x}.json"
 
 
-def _save(info: Nats, file: str) -> tuple[AnyStep, ...]:
-    """Save a configuration. If the block is pasted again after the deletion, it must not overwrite the only copy."""
-    # no step counts as read-only: the deletion must be in their chain of &&
+def _save_config(info: Nats, file: str) -> tuple[AnyStep, ...]:
+    """Return the steps that write the output of an ``info`` command to a file, and check that it has a configuration.
+
+    They fail if the file already has content: pasted again after the deletion, they must not overwrite the only copy.
+    """
+    # none is marked read-only, so they are joined to the deletion by && and a failure prevents it
     return (
         Run(("test", "!", "-s", file)),
         replace(info, options=("--json",), pipe=("tee", file)),

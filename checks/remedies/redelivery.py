@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from msgspec.structs import replace
-from symphony_doctor.api import Cluster, Iterator, Remedy, Risk, Seen
+from symphony_doctor.api import Cluster, Iterator, Nats, Remedy, Risk, Seen
 from symphony_doctor.internal_api import retention
 
 from ..common.consumers import Reader, consumer_info
@@ -12,53 +12,70 @@ from .commands import nats, option
 from .recreating import recreate_consumer
 from .requests import with_request
 
-_RESETS = 4
-"""The API level from which on a server can reset a consumer (2.14)."""
+_RESET_API_LEVEL = 4
+"""The lowest API level at which a server can reset a consumer (2.14)."""
 
 
-def deliver_again(cluster: Cluster, reader: Reader, first: str = "") -> Iterator[Remedy]:
-    """Yield alternative ways to deliver a stream from its first message. ``first`` is a sentence to put before each."""
+def deliver_again(cluster: Cluster, reader: Reader, prefix: str = "") -> Iterator[Remedy]:
+    """Yield alternative remedies that deliver a stream from its first message. Each title begins with ``prefix``."""
     consumer = reader.consumer
-    policy = retention.setting(reader.stream.config, "retention")
-    user = login(cluster, consumer.account)
+    retention_policy = retention.setting(reader.stream.config, "retention")
+    login_hint = login(cluster, consumer.account)
     # a work queue does not keep acknowledged messages
-    repeats = f" The client also gets the {'unfinished' if policy == 'workqueue' else 'acknowledged'} messages again."
+    repeated = "unfinished" if retention_policy == "workqueue" else "acknowledged"
+    warning = f" The client also gets the {repeated} messages again."
     if consumer.stream.startswith(("-", "@")):
+        # the nats CLI would take this name for an option or a file
         yield Remedy(
-            f"{first}Create consumer {consumer.name} again by hand.{repeats} {user}", (consumer_info(consumer),)
+            f"{prefix}Create consumer {consumer.name} again by hand.{warning} {login_hint}", (consumer_info(consumer),)
         )
         return
-    if reader.delivery.policy == "all" and _can_reset(cluster):
-        options = ("--sequence", str(max(1, reader.state.first_sequence)), "-f")
-        by_hand = Remedy(
-            f"{first}Reset consumer {consumer.name} to the first message of the stream.{repeats} {user}",
-            (
-                replace(
-                    nats("consumer", "reset", consumer.stream, name=consumer.name, options=options), version="0.4.0"
-                ),
-            ),
+
+    delivers_all = reader.delivery.policy == "all"
+    if delivers_all and _can_reset(cluster):
+        reset = Remedy(
+            f"{prefix}Reset consumer {consumer.name} to the first message of the stream.{warning} {login_hint}",
+            (_reset_command(reader),),
             Risk.DESTRUCTIVE,
         )
-        yield with_request(by_hand, "reset-consumer", consumer)
+        yield with_request(reset, "reset-consumer", consumer)
     # a stream with interest retention removes its messages together with their consumer
-    if reader.delivery.policy == "all" and policy != "interest":
-        by_hand = Remedy(
-            f"{first}Delete consumer {consumer.name} and create it again with the same configuration. Restart its "
-            f"client if that does not reconnect.{repeats} {user}",
+    if delivers_all and retention_policy != "interest":
+        recreate = Remedy(
+            f"{prefix}Delete consumer {consumer.name} and create it again with the same configuration. Restart its "
+            f"client if that does not reconnect.{warning} {login_hint}",
             recreate_consumer(cluster, consumer),
             Risk.DESTRUCTIVE,
         )
-        yield with_request(by_hand, "recreate-consumer", consumer)
-    if policy != "workqueue":
-        filters = (word for each in reader.delivery.filters for word in option("--filter", each))
-        second = ("--pull", "--deliver", "all", "--ack", "explicit", "--defaults", *filters)
+        yield with_request(recreate, "recreate-consumer", consumer)
+    if retention_policy != "workqueue":
         yield Remedy(
-            f"{first}Create a second consumer that starts at the first message, and process the missed messages "
-            f"from it. Delete it afterwards. {user}",
-            (nats("consumer", "add", consumer.stream, name=f"{consumer.name}-again", options=second),),
+            f"{prefix}Create a second consumer that starts at the first message, and process the missed messages "
+            f"from it. Delete it afterwards. {login_hint}",
+            (_second_consumer_command(reader),),
         )
 
 
+def _reset_command(reader: Reader) -> Nats:
+    """Return the command that resets a consumer to the first message of its stream."""
+    consumer = reader.consumer
+    options = ("--sequence", str(max(1, reader.state.first_sequence)), "-f")
+    command = nats("consumer", "reset", consumer.stream, name=consumer.name, options=options)
+    return replace(command, version="0.4.0")
+
+
+def _second_consumer_command(reader: Reader) -> Nats:
+    """Return the command that adds a pull consumer with the same filters, which starts at the first message."""
+    consumer = reader.consumer
+    options = ["--pull", "--deliver", "all", "--ack", "explicit", "--defaults"]
+    for subject in reader.delivery.filters:
+        options += option("--filter", subject)
+    return nats("consumer", "add", consumer.stream, name=f"{consumer.name}-again", options=tuple(options))
+
+
 def _can_reset(cluster: Cluster) -> bool:
-    """Tell whether all servers can: a replica of an older one does not know the operation."""
-    return all(isinstance(each.jetstream, Seen) and each.jetstream.value.api_level >= _RESETS for each in cluster.nodes)
+    """Tell whether all servers can reset a consumer. A replica on an older server does not know the operation."""
+    return all(
+        isinstance(node.jetstream, Seen) and node.jetstream.value.api_level >= _RESET_API_LEVEL
+        for node in cluster.nodes
+    )

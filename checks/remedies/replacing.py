@@ -44,13 +44,13 @@ from .paths import (
 from .procedures import MAX_STREAMS, step, stored_replicas, while_stopped
 
 
-def has_every_replicated(cluster: Cluster, name: str) -> bool:
+def has_all_replicated_streams(cluster: Cluster, name: str) -> bool:
     """Return whether a node holds every stream with several replicas: then its store can replace all others."""
     return held_by(cluster, name).issuperset(stored_replicas(cluster.nodes))
 
 
 def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
-    """Start the nodes from the newest store to the oldest or empty ones.
+    """Return the remedy that stops the nodes and starts them in the order of ``names``, the newest store first.
 
     A replica is elected only by others with no newer messages. Started in this order, the newest replica of a stream
     always belongs to its first majority.
@@ -78,25 +78,26 @@ def _give_identity(node: Node, source: str) -> Iterator[AnyStep]:
 
 
 def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remedy:
-    """Copy the store of one node to others, and start all of them with it."""
-    holder = cluster.node(source)
-    others = [node for name in targets if (node := cluster.node(name)) is not None]
-    names = tuple(node.name for node in others)
+    """Return the remedy that copies the store of ``source`` to the ``targets``, and then starts all of these nodes."""
+    source_node = cluster.node(source)
+    target_nodes = [node for node in map(cluster.node, targets) if node is not None]
+    names = tuple(node.name for node in target_nodes)
     commands = [*step("1. Stop these nodes", *on_each((*names, source), STOP))]
-    for node in others:
-        if holder is not None:
+    for node in target_nodes:
+        if source_node is not None:
             commands += step(
                 f"2. Copy the storage to {node.name}",
-                *copy_store(holder, node, has_store=isinstance(node.store, Seen)),
+                *copy_store(source_node, node, has_store=isinstance(node.store, Seen)),
             )
             # a stream is on as many nodes as it has replicas: the source need not be one of them
             commands += _keep_streams(cluster, node, source)
-            if not held_streams(node) and account_keys(node) < account_keys(holder):
+            has_only_some_jwts = account_keys(node) < account_keys(source_node)
+            if not held_streams(node) and has_only_some_jwts:
                 kept = Aside(accounts_of(node)) if isinstance(node.account_files, Seen) else None
-                commands += copy_accounts(f"2. Copy the account JWTs to {node.name}", holder, node, kept=kept)
+                commands += copy_accounts(f"2. Copy the account JWTs to {node.name}", source_node, node, kept=kept)
         commands += _give_identity(node, source)
     commands += step(
-        # with an empty store they would outvote the data
+        # nodes with empty stores would outvote the data
         "4. Only if all copies succeeded: start all nodes",
         *on_each((source, *names), PREPARED_START),
     )
@@ -109,14 +110,16 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remed
 
 
 def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep]:
-    """Yield the commands that put the streams back which the source lacks, after the store was replaced."""
+    """Yield the commands that copy the streams which ``source`` lacks from a node's former store into its new one."""
     storage = storage_of(node)
-    holder = cluster.node(source)
-    streams = tuple(sorted(held_streams(node) - held_streams(holder))) if holder is not None else ()
+    source_node = cluster.node(source)
+    if source_node is None:
+        return
+    streams = sorted(held_streams(node) - held_streams(source_node))
     for key in streams[:MAX_STREAMS]:
         yield from step(
             f"3. Restore the streams of {node.name} that {source} does not have",
-            CopyFiles(store_aside(node), node.name, storage, stream_directories(key)),
+            CopyFiles(store_aside(node), to=node.name, target=storage, members=stream_directories(key)),
             node=node.name,
         )
     if len(streams) > MAX_STREAMS:
@@ -128,24 +131,21 @@ def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep
 def can_replace_others(cluster: Cluster, name: str) -> bool:
     """Return whether the store of a node is known to have all messages of the replicated streams of all others."""
     source = node_of(cluster, name)
-    others = (replaced_by(source, node) for node in cluster.nodes if node is not source)
-    return has_every_replicated(cluster, name) and Copies(cluster).cost(others).is_free
+    discards = (replaced_by(source, node) for node in cluster.nodes if node is not source)
+    return has_all_replicated_streams(cluster, name) and Copies(cluster).cost(discards).is_free
 
 
 def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
-    """Replace damaged states of the meta group by that of a node whose state is whole."""
-    every = tuple(targets)
-    names = tuple(node.name for node in every)
+    """Return the remedy that replaces the damaged meta group state of the ``targets`` with that of ``source``."""
+    target_nodes = tuple(targets)
+    names = tuple(node.name for node in target_nodes)
     commands = [*step(f"1. Stop {source.name}, because the other nodes are down", STOP, node=source.name)]
-    for node in every:
-        here, there = (
-            f"{storage_of(each)}/jetstream/{each.system_account.get()}/_js_/_meta_" for each in (source, node)
-        )
-        # not beside it: a server takes each directory there for a group
+    for node in target_nodes:
+        # outside _js_, because a server takes each directory there for a Raft group
         kept = Aside(f"{storage_of(node)}/damaged-meta-group")
         commands += step(
             f"2. Copy the state of the meta group to {node.name}",
-            *copy_directory(source, node, here, there, kept=kept),
+            *copy_directory(source, node, _meta_directory(source), _meta_directory(node), kept=kept),
         )
     commands += step("3. Start these nodes", *on_each((source.name, *names), PREPARED_START))
     commands += step("4. Wait until the cluster is healthy", WAIT)
@@ -156,6 +156,11 @@ def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
     )
 
 
+def _meta_directory(node: Node) -> str:
+    """Return the directory with a node's state of the meta group."""
+    return f"{storage_of(node)}/jetstream/{node.system_account.get()}/_js_/_meta_"
+
+
 def has_no_stream(cluster: Cluster, nodes: Iterable[Node]) -> bool:
     """Return whether neither a server nor the disk of a node has any stream: the meta group has nothing to lose."""
     return not cluster.streams and all(
@@ -164,21 +169,23 @@ def has_no_stream(cluster: Cluster, nodes: Iterable[Node]) -> bool:
 
 
 def form_again(nodes: Iterable[Node]) -> Remedy:
-    """Let a meta group begin anew that has never had a leader and knows no stream.
+    """Return the remedy that resets a meta group which has never had a leader and knows no stream.
 
-    It keeps the size of its first start. Without the state that is moved aside, the servers count their routes again.
+    A meta group keeps the size of its first start. Once its state is moved aside, the servers count their routes again.
     """
-    every = tuple(node for node in nodes if isinstance(node.store, Seen) and isinstance(node.system_account, Seen))
+    readable_nodes = tuple(
+        node for node in nodes if isinstance(node.store, Seen) and isinstance(node.system_account, Seen)
+    )
     commands: list[AnyStep] = []
-    for node in every:
-        path = node.store.get().path
-        state = f"{path}/{node.system_account.get()}/_js_"
-        kept = f"{beside_store(node, path)}/former-meta-group"
+    for node in readable_nodes:
+        store = node.store.get().path
+        raft_directory = f"{store}/{node.system_account.get()}/_js_"
+        kept = f"{beside_store(node, store)}/former-meta-group"
         commands += step(
             "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
             open_file("nats.config"),
-            MoveAside(state, Aside(kept)),
+            MoveAside(raft_directory, Aside(kept)),
             node=node.name,
         )
-    steps = while_stopped((node.name for node in every), *commands, stop="all nodes", start="all nodes")
+    steps = while_stopped((node.name for node in readable_nodes), *commands, stop="all nodes", start="all nodes")
     return Remedy("Correct the routes, and let the meta group form again", tuple(steps), Risk.DISRUPTIVE)

@@ -37,20 +37,21 @@ from .commands import (
     peer_removal,
 )
 from .paths import beside_store
-from .procedures import MAX_STREAMS, discard, owner, step, while_stopped
+from .procedures import MAX_STREAMS, account_label, discard, step, while_stopped
 from .scaling import can_replicate, config_of, missing_tier, scale_down_and_back, scale_later
 
-_ALL_REPLICATED = Wait(f"{Goal.CURRENT.value},JS001", 5)
+_ALL_REPLICATED = Wait(f"{Goal.CURRENT.value},JS001", minutes=5)
 
 _MAX_REMEDIES = 5
-"""Streams that a finding has a remedy of their own for: the next report has the next ones."""
+"""The number of streams that get a separate remedy in one finding. The next report covers the next ones."""
 
 
 def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
-    """Start the node that has the last copies, and give their streams replicas on other nodes."""
-    up = sum(not node.is_down for node in cluster.nodes if node.name not in names)
-    wanted = replicas_wanted(up + len(names))
-    if any(cluster.node(name) is None for name in names):
+    """Return the remedy that starts the nodes with the last copies of some streams, and adds replicas on others."""
+    available = [node for node in cluster.nodes if node.name not in names and not node.is_down]
+    wanted = replicas_wanted(len(available) + len(names))
+    includes_removed_node = any(cluster.node(name) is None for name in names)
+    if includes_removed_node:
         wanted = min(wanted, 3)  # a removed node leaves again: not every other node has to be a replica
     commands = [*step(f"1. Start {listing(names)}", *on_each(names, START))]
     commands += step("2. Wait until the cluster is healthy", WAIT)
@@ -67,27 +68,31 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
 def _replicate(
     cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...], wanted: int
 ) -> Iterator[AnyStep]:
-    """Yield the steps that copy the streams of some nodes to others, and then take removed nodes out again."""
-    replicable: list[tuple[StreamKey, int]] = []
-    single: list[str] = []
+    """Yield the steps that scale the streams of the nodes ``names`` to ``wanted`` replicas.
+
+    Nodes that no longer belong to the cluster are then removed again, unless a stream cannot be replicated.
+    """
+    replica_counts: list[tuple[StreamKey, int]] = []
+    unreplicable: list[str] = []
     for key in streams:
         config = config_of(cluster, key)
         if can_replicate(config):
-            replicable.append((key, config.num_replicas if config is not None else 1))
+            replica_counts.append((key, config.num_replicas if config is not None else 1))
         else:
-            single.append(key.name)
-    yield from scale_later("3. Add replicas", replicable, wanted)
-    if single:
+            unreplicable.append(key.name)
+    yield from scale_later("3. Add replicas", replica_counts, wanted)
+    if unreplicable:
         yield from step(
-            f"Keep {listing(names)} until you have a backup of {listing(single)}: persist_mode async allows no replicas"
+            f"Keep {listing(names)} until you have a backup of {listing(unreplicable)}: "
+            "persist_mode async allows no replicas"
         )
         return
     for name in names:
         if cluster.node(name) is None:
-            yield from _remove(name)
+            yield from _remove_again(name)
 
 
-def _remove(name: str) -> Iterator[AnyStep]:
+def _remove_again(name: str) -> Iterator[AnyStep]:
     """Yield the commands that remove a node again that was started for its data."""
     # the state of consumers follows that of their stream
     yield from step("4. Wait until all replicas are current", Pause(15), _ALL_REPLICATED)
@@ -98,33 +103,40 @@ def _remove(name: str) -> Iterator[AnyStep]:
     )
 
 
-def replicas_of(cluster: Cluster, node: Node) -> Discard:
-    """Return what a node gives up with its Raft logs: the leader of each replicated stream then overrules its copy."""
-    held = (each for each in cluster.streams if node.name in each.listed_by and each.config.num_replicas > 1)
-    return discard(node, (StreamKey(each.account, each.name) for each in held))
+def _discard_replicas(cluster: Cluster, node: Node) -> Discard:
+    """Return the copies that a node discards with its Raft logs: each replicated stream's leader overrules its copy."""
+    replicated = [
+        stream for stream in cluster.streams if node.name in stream.listed_by and stream.config.num_replicas > 1
+    ]
+    return discard(node, (StreamKey(stream.account, stream.name) for stream in replicated))
 
 
 def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Remedy:
-    """Let a node get streams anew from their leaders: its own copies and its Raft logs are moved aside.
+    """Return the remedy that moves a node's Raft logs and its copies of some streams aside.
 
-    Its other streams stay, also those with a single copy.
+    The node then fetches these streams from their leaders. Its other streams stay, also those with a single copy.
     """
-    every = tuple(streams)[:MAX_STREAMS]
+    covered_streams = tuple(streams)[:MAX_STREAMS]
     store = node.store.value.path if isinstance(node.store, Seen) else node.jetstream.get().store_dir
-    kept = f"{beside_store(node, store)}/diverged"
-    logs = MoveAside(
-        f"{store}/{node.system_account.get()}/_js_", Aside(kept, "/_js_"), discards=replicas_of(cluster, node)
+    destination = f"{beside_store(node, store)}/diverged"
+    move_logs = MoveAside(
+        f"{store}/{node.system_account.get()}/_js_",
+        Aside(destination, "/_js_"),
+        discards=_discard_replicas(cluster, node),
     )
-    copies = (
-        MoveAside(f"{store}/{each.account}/streams/{each.name}", Aside(kept, f"/{each.name}-{each.account[:8]}"))
-        for each in every
+    move_copies = (
+        MoveAside(
+            f"{store}/{stream.account}/streams/{stream.name}",
+            Aside(destination, f"/{stream.name}-{stream.account[:8]}"),
+        )
+        for stream in covered_streams
     )
     return Remedy(
-        f"Move {verb(len(every), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
-        f"{listing(dict.fromkeys(each.name for each in every))} from the other nodes",
+        f"Move {verb(len(covered_streams), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
+        f"{listing(dict.fromkeys(stream.name for stream in covered_streams))} from the other nodes",
         while_stopped(
             (node.name,),
-            *step("2. Move its copies and its Raft logs aside", logs, *copies, node=node.name),
+            *step("2. Move its copies and its Raft logs aside", move_logs, *move_copies, node=node.name),
             stop=f"only {node.name}",
             start="it. It copies the streams from the other nodes",
         ),
@@ -133,66 +145,93 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
 
 
 def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Remedy:
-    """Make the replicas of a stream anew from the copy of its leader, which ``source`` becomes first."""
+    """Return the remedy that rebuilds the replicas of a stream from its leader, by scaling to 1 replica and back.
+
+    If ``source`` is given, that node is made the leader first.
+    """
     goal = f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back"
     if need := missing_tier(cluster, stream, 1):
         return Remedy(f"Add a tier first. {need.sentence}. Then run symphony-doctor again", ())
-    down, back = scale_down_and_back(stream, stream.config.num_replicas, 1, goal)
-    # a server that is given the stream again before it has deleted its copy keeps the old messages
-    commands: list[AnyStep] = [down, Pause(10), back]
+    scale_down, scale_back = scale_down_and_back(stream, stream.config.num_replicas, 1, goal)
+    commands: list[AnyStep] = []
     leader = source.peer_name if source is not None else ""
     if leader:
+        commands.append(_step_down(stream, leader))
         # servers before 2.11 elect any replica
-        commands[:0] = _step_down(stream, leader), *step(f"Repeat that until {leader} is the leader")
+        commands += step(f"Repeat that until {leader} is the leader")
+    # a server that is given the stream again before it has deleted its copy keeps the old messages
+    commands += (scale_down, Pause(10), scale_back)
     return Remedy(
-        f"{goal}. Use credentials of account {owner(cluster, stream.account)}",
+        f"{goal}. Use credentials of account {account_label(cluster, stream.account)}",
         tuple(commands),
         Risk.DISRUPTIVE,
-        "stream.refill",
-        (("account", stream.account), ("leader", leader), ("stream", stream.name)),
+        action="stream.refill",
+        parameters=(("account", stream.account), ("leader", leader), ("stream", stream.name)),
         is_choice=True,
     )
 
 
 def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> tuple[Remedy, ...]:
-    """Choose the next step. A new replica gets its messages from the leader, so a copy that stays must lead first."""
-    # where the node leads and alone differs, its stop is enough for that
-    misled = [vote for vote in votes if not vote.is_leader_kept and len(vote.odd) > 1]
-    if not misled and _can_fetch(cluster, node):
-        own = {(vote.stream.account, vote.stream.name) for vote in votes}
-        cost = copies.cost((replicas_of(cluster, node),))
-        if all((each.stream.account, each.stream.name) in own for each in cost.conflicts):
-            return (fetch_again(cluster, node, [vote.stream for vote in votes]),)
-    misled = [vote for vote in votes if not vote.is_leader_kept]
-    if misled:
-        return tuple(
-            _lead(cluster, vote.stream, whole)
-            for vote in misled[:_MAX_REMEDIES]
-            if (whole := next((cluster.node(copy.node) for copy in vote.kept if copy.is_current), None)) is not None
-        )
-    # with its Raft logs the node would give up the best copy of another stream
-    return tuple(refill(cluster, vote.stream) for vote in votes[:_MAX_REMEDIES] if _can_fetch(cluster, node))
+    """Return the next remedies for a node with diverged replicas. Each vote names the copies of a stream to keep.
+
+    A new replica gets its messages from the leader, so a copy that is kept must lead first.
+    """
+    wrongly_led = [vote for vote in votes if not vote.is_leader_kept]
+    # if the node leads and only its copy differs, stopping it is enough to get a good leader
+    needs_step_down = any(len(vote.odd) > 1 for vote in wrongly_led)
+    if not needs_step_down and _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, votes):
+        return (fetch_again(cluster, node, [vote.stream for vote in votes]),)
+    if wrongly_led:
+        return tuple(_move_leaders(cluster, wrongly_led[:_MAX_REMEDIES]))
+    if not _can_fetch(cluster, node):
+        return ()
+    # one stream at a time: with its Raft logs the node would give up the best copy of another stream
+    return tuple(refill(cluster, vote.stream) for vote in votes[:_MAX_REMEDIES])
+
+
+def _can_discard_raft_logs(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> bool:
+    """Tell whether discarding the Raft logs of a node endangers only the diverged streams in ``votes``."""
+    diverged = {(vote.stream.account, vote.stream.name) for vote in votes}
+    cost = copies.cost((_discard_replicas(cluster, node),))
+    return all((conflict.stream.account, conflict.stream.name) in diverged for conflict in cost.conflicts)
+
+
+def _move_leaders(cluster: Cluster, votes: list[Vote]) -> Iterator[Remedy]:
+    """Yield a remedy for each stream that makes the first of its kept and current copies the leader, if it has one."""
+    for vote in votes:
+        candidates = [copy.node for copy in vote.kept if copy.is_current]
+        if not candidates:
+            continue
+        new_leader = cluster.node(candidates[0])
+        if new_leader is not None:
+            yield _lead(cluster, vote.stream, new_leader)
 
 
 def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:
-    """Let a node lead. The next step waits for the next report: servers before 2.11 elect any replica."""
+    """Return the remedy that makes a node the leader of a stream.
+
+    Servers before 2.11 elect any replica, so further steps must wait for the next report.
+    """
     return Remedy(
         f"Make {node.name} the leader of {stream.name}, with credentials of account "
         f"{account_words(cluster, stream.account)}. Do not restart a node. Then run symphony-doctor again",
         (_step_down(stream, node.peer_name),),
         Risk.DISRUPTIVE,
-        "stream.move-leader",
-        (("account", stream.account), ("leader", node.peer_name), ("stream", stream.name)),
+        action="stream.move-leader",
+        parameters=(("account", stream.account), ("leader", node.peer_name), ("stream", stream.name)),
     )
 
 
 def _step_down(stream: Stream, preferred: str) -> AnyStep:
+    """Return the command that makes the leader of a stream step down in favour of the ``preferred`` server."""
     options = (*option("--preferred", preferred), "-f")
     return replace(nats("stream", "cluster", "step-down", name=stream.name, options=options), account=stream.account)
 
 
 def _can_fetch(cluster: Cluster, node: Node) -> bool:
-    """Return whether the other nodes have a quorum without this one."""
+    """Tell whether a node can fetch its streams again: the others have a quorum, and its system account is known."""
     quorum = quorum_of(cluster)
-    others = [each for each in cluster.nodes if each.name in quorum.members and each.is_up and each is not node]
-    return len(others) >= quorum.needed and isinstance(node.system_account, Seen)
+    running_voters = [
+        other for other in cluster.nodes if other.name in quorum.members and other.is_up and other is not node
+    ]
+    return len(running_voters) >= quorum.needed and isinstance(node.system_account, Seen)

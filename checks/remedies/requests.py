@@ -1,4 +1,4 @@
-"""Gives a remedy the request with which the doctor does what its `nats` commands do."""
+"""The JetStream request that `fix` sends in place of the `nats` commands of a remedy."""
 
 from __future__ import annotations
 
@@ -9,12 +9,23 @@ from symphony_doctor.api import Consumer, Remedy, Stream
 
 
 def with_request(remedy: Remedy, request: str, target: Stream | Consumer, **values: object) -> Remedy:
-    """Add one of ``jetstream.requests`` to a remedy. Only a change of leader is not the operator's decision."""
-    stream, consumer = (target.stream, target.name) if isinstance(target, Consumer) else (target.name, "")
-    parameters = {"account": target.account, "consumer": consumer, "request": request, "risk": remedy.risk.value}
-    return replace(
-        remedy,
-        action="stream.request",
-        parameters=(*parameters.items(), ("stream", stream), ("values", json.dumps(values))),
-        is_choice=request not in {"step-down", "step-down-consumer"},
+    """Return a remedy that `fix` can apply by sending ``request``, one of ``jetstream.requests``, with some values.
+
+    The operator must choose the remedy, unless it only changes a leader.
+    """
+    if isinstance(target, Consumer):
+        stream = target.stream
+        consumer = target.name
+    else:
+        stream = target.name
+        consumer = ""
+    parameters = (
+        ("account", target.account),
+        ("consumer", consumer),
+        ("request", request),
+        ("risk", remedy.risk.value),
+        ("stream", stream),
+        ("values", json.dumps(values)),
     )
+    only_changes_leader = request in {"step-down", "step-down-consumer"}
+    return replace(remedy, action="stream.request", parameters=parameters, is_choice=not only_changes_leader)

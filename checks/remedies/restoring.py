@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
-from symphony_doctor.api import Cluster, Doctor, Remedy, Risk, Seen, StreamBackup, StreamKey, path_argument
+from symphony_doctor.api import AnyStep, Cluster, Doctor, Remedy, Risk, Seen, StreamBackup, StreamKey, path_argument
 
 from ..common.wording import listing, time_words, verb
 from .commands import option
@@ -16,53 +16,65 @@ _MAX_NAMES = 3
 
 def is_saved(cluster: Cluster, streams: Iterable[StreamKey]) -> bool:
     """Tell whether the inventory's backups have any of some streams."""
-    return any(_saved(cluster, key) for key in streams)
+    return any(_newest_backup(cluster, key) for key in streams)
 
 
 def restore_from_backup(
     cluster: Cluster, streams: Iterable[StreamKey], *, lead: str = "", then: str = "", replaces: bool = False
 ) -> Remedy:
-    """Restore streams, each from the newest backup that has it.
+    """Return the remedy that restores streams, each from the newest backup that has it.
 
     ``lead`` and ``then`` are sentences before and after the title. Without ``replaces``, the streams must be gone or
     empty. The command has no option that confirms anything, so it shows its plan and asks.
     """
-    every = sorted(set(streams))
-    saved = {key: found for key in every if (found := _saved(cluster, key)) is not None}
-    if saved:
-        times = {each.started_at for each in saved.values()}
-        source = f"the backup of {time_words(*times)}" if len(times) == 1 else "the newest backups that have them"
-        title = f"Restore {_names(saved)} from {source}"
-        if others := [key for key in every if key not in saved]:
-            title += f". {_names(others)} {verb(len(others), 'is', 'are')} not in the backups"
-    else:
-        which = "another backup" if isinstance(cluster.backups, Seen) else "a backup"
-        title = f"If you have {which}, restore {_names(every)} from it. Replace {_ANY_DIRECTORY} with its directory"
-    restored = [*saved] or every
-    left = len(restored) - MAX_STREAMS
-    return Remedy(
-        ". ".join(filter(None, (lead, title, then))),
-        (
-            *(_restore(cluster, key, saved.get(key)) for key in restored[:MAX_STREAMS]),
-            *(step(f"Restore the other {left} streams in the same way") if left > 0 else ()),
-        ),
-        Risk.DESTRUCTIVE if replaces else Risk.SAFE,
-    )
+    keys = sorted(set(streams))
+    backups: dict[StreamKey, StreamBackup] = {}
+    for key in keys:
+        backup = _newest_backup(cluster, key)
+        if backup is not None:
+            backups[key] = backup
+
+    # without any known backup, the commands have a placeholder for the directory
+    restored = list(backups) if backups else keys
+    commands: list[AnyStep] = [_restore_command(cluster, key, backups.get(key)) for key in restored[:MAX_STREAMS]]
+    if len(restored) > MAX_STREAMS:
+        commands += step(f"Restore the other {len(restored) - MAX_STREAMS} streams in the same way")
+    sentences = (lead, _title(cluster, keys, backups), then)
+    title = ". ".join(sentence for sentence in sentences if sentence)
+    return Remedy(title, tuple(commands), Risk.DESTRUCTIVE if replaces else Risk.SAFE)
+
+
+def _title(cluster: Cluster, streams: list[StreamKey], backups: Mapping[StreamKey, StreamBackup]) -> str:
+    """Return the title of a restore, which names the backups to use and the streams that have none."""
+    if not backups:
+        backup_words = "another backup" if isinstance(cluster.backups, Seen) else "a backup"
+        names = _names(streams)
+        return f"If you have {backup_words}, restore {names} from it. Replace {_ANY_DIRECTORY} with its directory"
+    times = {backup.started_at for backup in backups.values()}
+    source = f"the backup of {time_words(*times)}" if len(times) == 1 else "the newest backups that have them"
+    title = f"Restore {_names(backups)} from {source}"
+    unsaved = [key for key in streams if key not in backups]
+    if unsaved:
+        title += f". {_names(unsaved)} {verb(len(unsaved), 'is', 'are')} not in the backups"
+    return title
 
 
 def _names(streams: Iterable[StreamKey]) -> str:
+    """List the first few distinct names of some streams, for a title."""
     return listing(dict.fromkeys(key.name for key in streams), _MAX_NAMES)
 
 
-def _saved(cluster: Cluster, key: StreamKey) -> StreamBackup | None:
+def _newest_backup(cluster: Cluster, key: StreamKey) -> StreamBackup | None:
+    """Return the newest backup of a stream; ``None`` if it has none, or if the backups were not read."""
     return cluster.backups.value.stream(key.account, key.name) if isinstance(cluster.backups, Seen) else None
 
 
-def _restore(cluster: Cluster, key: StreamKey, saved: StreamBackup | None) -> Doctor:
-    if saved is not None:
-        # not the directory itself: a backup that is saved after the loss becomes its newest one
-        directory = path_argument(saved.folder)
-        name = saved.account_name
+def _restore_command(cluster: Cluster, key: StreamKey, backup: StreamBackup | None) -> Doctor:
+    """Return the command that restores one stream. Without a known backup, its directory is a placeholder."""
+    if backup is not None:
+        # name the exact backup: in the parent directory, one that is saved after the loss would be the newest
+        directory = path_argument(backup.folder)
+        name = backup.account_name
     else:
         account = cluster.account(key.account)
         directory = _ANY_DIRECTORY

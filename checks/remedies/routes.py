@@ -13,53 +13,109 @@ from .commands import edit, set_key
 
 
 def correct_route(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...]) -> Remedy | None:
-    """Correct a route of some nodes, or the port of its target; ``None`` if the right address is unknown."""
+    """Return the remedy that corrects a route of some nodes, or the port of its target.
+
+    Return ``None`` if the intended target or its right address is unknown.
+    """
+    candidates = _possible_targets(cluster, route, nodes)
+    candidates_on_host = [node for node in candidates if _names_host_of(cluster, route, node)]
+    if candidates_on_host:
+        candidates = candidates_on_host
+    if len(candidates) != 1:
+        return None
+    target = candidates[0]
+    for address in _working_addresses(cluster, target):
+        if address != route.address:
+            return _replace_route(nodes, route.address, address)
+    if not candidates_on_host:
+        return None
+    return _correct_port(cluster, route, nodes, target)
+
+
+def _possible_targets(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...]) -> list[Node]:
+    """Return the nodes that a route may be meant for: its known targets, else those that ``nodes`` have no route to."""
+    if route.targets:
+        return [node_of(cluster, name) for name in route.targets]
+    names: set[str] = set()
+    for node in nodes:
+        _, without_route = wrong_routes(cluster, node_of(cluster, node))
+        names.update(without_route)
+    return [node_of(cluster, name) for name in names]
+
+
+def _names_host_of(cluster: Cluster, route: ConfiguredRoute, node: Node) -> bool:
+    """Tell whether the host of a route is a known host of a node, or a domain name that begins with the node's name."""
+    host, _, _ = route.address.rpartition(":")
+    return host_of(route.address) in _known_hosts(cluster, node) or host.startswith(f"{node.name}.")
+
+
+def _correct_port(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...], target: Node) -> Remedy | None:
+    """Return the remedy for a route of ``nodes`` that has the host of ``target``, but not its port.
+
+    It changes either the route or the port of the target. Return ``None`` unless the ports are proven to mismatch.
+    """
     host, _, port = route.address.rpartition(":")
-    names = route.targets or {name for node in nodes for name in wrong_routes(cluster, node_of(cluster, node))[1]}
-    aims = [node_of(cluster, name) for name in names]
-    at_host = [
-        each for each in aims if host_of(route.address) in _hosts(cluster, each) or host.startswith(f"{each.name}.")
-    ]
-    if len(at_host or aims) != 1:
-        return None
-    target = (at_host or aims)[0]
-    if answering := [each for each in _answering(cluster, target) if each != route.address]:
-        return _replace(nodes, route.address, answering[0])
-    listens = _port(target)
+    target_port = _port(target)
     # a container or a NAT can forward one port to another
-    is_mapped = isinstance(target.pod, Seen) or setting_of(target, "cluster.advertise") is not None
-    if not at_host or not target.is_up or is_mapped or listens is None or str(listens) == port:
+    may_be_forwarded = isinstance(target.pod, Seen) or setting_of(target, "cluster.advertise") is not None
+    if not target.is_up or may_be_forwarded:
         return None
-    is_free = isinstance(route.probe, Missing) and route.probe.reason is Reason.REFUSED
-    if not is_free or {str(_port(each)) for each in cluster.nodes if each is not target and _port(each)} != {port}:
-        return _replace(nodes, route.address, f"{host}:{listens}")
-    # all other nodes listen on this port, so the target is the one that differs
-    if not isinstance(target.nats_config, Seen):
+    if target_port is None or str(target_port) == port:
         return None
-    listen = setting_of(target, "cluster.listen")
-    key = "cluster.listen" if listen else "cluster.port"
-    value = "".join(listen.shown.rpartition(":")[:2]) + port if listen else port
+    is_port_free = isinstance(route.probe, Missing) and route.probe.reason is Reason.REFUSED
+    if is_port_free:
+        other_ports = {str(_port(node)) for node in cluster.nodes if node is not target and _port(node)}
+        if other_ports == {port}:
+            # all other nodes listen on this port, so the target is the one that differs
+            return _set_route_port(target, port)
+    return _replace_route(nodes, route.address, f"{host}:{target_port}")
+
+
+def _set_route_port(node: Node, port: str) -> Remedy | None:
+    """Return the remedy that makes a node listen for routes on ``port``; ``None`` if its nats.config was not read."""
+    if not isinstance(node.nats_config, Seen):
+        return None
+    listen = setting_of(node, "cluster.listen")
+    if listen:
+        host, colon, _ = listen.shown.rpartition(":")
+        key = "cluster.listen"
+        value = f"{host}{colon}{port}"
+    else:
+        key = "cluster.port"
+        value = port
     change = f"set {key} to {value}, the port in the routes of the other nodes"
-    return set_key((target.name,), key, value, change)
+    return set_key((node.name,), key, value, change)
 
 
-def _replace(nodes: tuple[str, ...], old: str, new: str) -> Remedy:
+def _replace_route(nodes: tuple[str, ...], old: str, new: str) -> Remedy:
+    """Return the remedy that replaces an address in cluster.routes of some nodes."""
     setting = SettingChange("cluster.routes", "replace", new, old=old)
     return edit("nats.config", nodes, f"replace {old} with {new} in cluster.routes", setting=setting, is_choice=False)
 
 
-def _answering(cluster: Cluster, node: Node) -> list[str]:
-    routes = (route for each in cluster.nodes for route in items_of(each.configured_routes))
-    return [each.address for each in routes if isinstance(each.probe, Seen) and each.targets == (node.name,)]
+def _working_addresses(cluster: Cluster, target: Node) -> list[str]:
+    """Return the addresses in the routes of all nodes that lead to ``target`` and responded to the doctor's probe."""
+    addresses = []
+    for node in cluster.nodes:
+        for route in items_of(node.configured_routes):
+            responds = isinstance(route.probe, Seen)
+            if responds and route.targets == (target.name,):
+                addresses.append(route.address)
+    return addresses
 
 
-def _hosts(cluster: Cluster, node: Node) -> set[str]:
+def _known_hosts(cluster: Cluster, node: Node) -> set[str]:
     """Return the hosts at which the doctor has reached a node: by a route, as a client or by SSH."""
-    ssh = re.findall(r"^ssh://(?:[^/]*@)?([^/:]+)", node.directory or "")
-    return {*ssh, *map(host_of, (*_answering(cluster, node), (node.client_url or "").rpartition("/")[2]))}
+    route_hosts = [host_of(address) for address in _working_addresses(cluster, node)]
+    client_address = (node.client_url or "").rpartition("/")[2]
+    ssh_hosts = re.findall(r"^ssh://(?:[^/]*@)?([^/:]+)", node.directory or "")
+    return {*route_hosts, host_of(client_address), *ssh_hosts}
 
 
 def _port(node: Node) -> int | None:
     """Return the route port of a node: that of its server, else that in its file."""
+    running_port = route_port(node)
+    if running_port:
+        return running_port
     block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
-    return route_port(node) or (block.listen.port if block and block.listen else None)
+    return block.listen.port if block and block.listen else None

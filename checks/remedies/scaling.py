@@ -27,19 +27,26 @@ from .procedures import step
 
 def config_of(cluster: Cluster, key: StreamKey) -> StreamConfig | None:
     """Return the configuration of a stream, if any node has it."""
-    found = cluster.stream(key.account, key.name)
-    return found.config if found is not None else None
+    stream = cluster.stream(key.account, key.name)
+    return stream.config if stream is not None else None
 
 
-def scale(stream: Stream, had: int, replicas: int, goal: str) -> ScaleStream:
-    """Return the step that sets the replicas of a stream, for which there is room."""
+def scale(stream: Stream, current_replicas: int, replicas: int, goal: str) -> ScaleStream:
+    """Return the step that scales a stream from ``current_replicas`` to ``replicas``, for which there must be room.
+
+    ``goal`` is the beginning of the remedy's title.
+    """
     discards = Discard(((stream.account, stream.name),), replicas=replicas)
-    return ScaleStream(stream.account, stream.name, had, replicas, is_room_proven=True, goal=goal, discards=discards)
+    return ScaleStream(
+        stream.account, stream.name, current_replicas, replicas, is_room_proven=True, goal=goal, discards=discards
+    )
 
 
-def scale_down_and_back(stream: Stream, had: int, lowest: int, goal: str) -> tuple[ScaleStream, ScaleStream]:
+def scale_down_and_back(
+    stream: Stream, current_replicas: int, lowest: int, goal: str
+) -> tuple[ScaleStream, ScaleStream]:
     """Return the steps that scale a stream to ``lowest`` replicas, and then to those that it is configured with."""
-    down = replace(scale(stream, had, lowest, goal), is_temporary=True)
+    down = replace(scale(stream, current_replicas, lowest, goal), is_temporary=True)
     return down, scale(stream, lowest, stream.config.num_replicas, goal)
 
 
@@ -53,35 +60,46 @@ def scale_later(heading: str, streams: Iterable[tuple[StreamKey, int]], replicas
 
     ``streams`` are pairs of a stream and the replicas that it has by then.
     """
-    steps = [ScaleStream(key.account, key.name, had, replicas) for key, had in streams if had < replicas]
+    steps = [
+        ScaleStream(key.account, key.name, current_replicas, replicas)
+        for key, current_replicas in streams
+        if current_replicas < replicas
+    ]
     return step(heading, *steps) if steps else ()
 
 
 def missing_tier(cluster: Cluster, stream: Stream, replicas: int) -> Need | None:
-    """Return the tier that the account of a stream lacks for some replicas. Without it, every write fails."""
+    """Return the tier that the account of a stream lacks for a number of replicas, or ``None``.
+
+    Without that tier in the account's JWT, every write fails.
+    """
     account = cluster.account(stream.account)
     tiers = {tier.replicas for tier in account.token.tiers} if account is not None else set()
-    if not tiers or tiers & {0, replicas}:
+    is_untiered = not tiers or 0 in tiers
+    if is_untiered or replicas in tiers:
         return None
     sentence = f"Account {account_words(cluster, stream.account)} needs the tier R{replicas} in its JWT"
     return Need(Shortage.TIER, stream.account, sentence)
 
 
-def _needed(verdict: Verdict) -> str:
-    """Return the sentences on what is known to be lacking. Checks have their own words for nodes that are down."""
+def _describe_shortages(verdict: Verdict) -> str:
+    """Return a sentence for each known shortage of a preflight. The checks themselves report nodes that are down."""
     needs = (need for need in verdict.needs if need.shortage not in {Shortage.UNKNOWN, Shortage.NODES})
     return "".join(f"{need.sentence}. " for need in needs)
 
 
-def _if_it_fits(by_hand: Remedy, goal: str, verdict: Verdict) -> Remedy:
-    """Return a remedy that adds replicas, without its steps unless the replicas are proven to fit."""
+def _if_it_fits(remedy: Remedy, goal: str, verdict: Verdict) -> Remedy:
+    """Return ``remedy`` as it is if the preflight has proven that its new replicas fit.
+
+    Otherwise drop its printed commands, and explain the next step in the title.
+    """
     if verdict.fits:
-        return by_hand
-    if needed := _needed(verdict):
-        title = f"Make room for the replicas first. {needed}{goal} afterwards"
+        return remedy
+    if shortages := _describe_shortages(verdict):
+        title = f"Make room for the replicas first. {shortages}{goal} afterwards"
     else:
         title = f"{goal} with the doctor, which first checks that the replicas fit"
-    return replace(by_hand, title=title, commands=())
+    return replace(remedy, title=title, commands=())
 
 
 def _to_replicas(cluster: Cluster, stream: Stream, replicas: int) -> tuple[Remedy, str]:
@@ -90,41 +108,47 @@ def _to_replicas(cluster: Cluster, stream: Stream, replicas: int) -> tuple[Remed
     title = f"{goal}, with credentials of account {account_words(cluster, stream.account)}"
     scaling = scale(stream, stream.config.num_replicas, replicas, goal)
     parameters = (("account", stream.account), ("replicas", str(replicas)), ("stream", stream.name))
-    return Remedy(title, (scaling,), Risk.SAFE, "stream.set-replicas", parameters), goal
+    return Remedy(title, (scaling,), Risk.SAFE, action="stream.set-replicas", parameters=parameters), goal
 
 
 def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
-    """Give a stream the replicas that the preflight was asked about."""
+    """Return the remedy that scales a stream to the number of replicas that the preflight ``verdict`` is about."""
     remedy, goal = _to_replicas(cluster, stream, verdict.change.replicas)
     return _if_it_fits(remedy, goal, verdict)
 
 
-def add_missing_replicas(cluster: Cluster, stream: Stream, had: int, verdict: Verdict) -> Remedy:
-    """Scale a stream to the replicas that it has, and back: servers place replicas only if the number grows."""
+def add_missing_replicas(cluster: Cluster, stream: Stream, current_replicas: int, verdict: Verdict) -> Remedy:
+    """Return the remedy that scales a stream down to the replicas that exist, and back to the configured number.
+
+    Servers place new replicas only when the number grows.
+    """
     goal = f"Scale to the replicas that exist, then back to {stream.config.num_replicas}"
-    by_hand = Remedy(
+    remedy = Remedy(
         f"{goal}, with credentials of account {account_words(cluster, stream.account)}",
-        scale_down_and_back(stream, had, had, goal),
+        scale_down_and_back(stream, current_replicas, current_replicas, goal),
         Risk.SAFE,
-        "stream.add-missing-replicas",
-        (("account", stream.account), ("stream", stream.name)),
+        action="stream.add-missing-replicas",
+        parameters=(("account", stream.account), ("stream", stream.name)),
     )
-    # on the way it counts against the tier of fewer replicas
-    if need := missing_tier(cluster, stream, had):
+    # between the two steps, the stream counts against the tier of fewer replicas
+    if need := missing_tier(cluster, stream, current_replicas):
         verdict = replace(verdict, needs=(*verdict.needs, need))
-    return _if_it_fits(by_hand, goal, verdict)
+    return _if_it_fits(remedy, goal, verdict)
 
 
 def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
-    """Scale a stream down, which only a person decides. With tiers it then counts against another limit."""
-    by_hand, goal = _to_replicas(cluster, stream, verdict.change.replicas)
-    if needed := _needed(verdict):
-        return Remedy(f"Raise the limits of the account first. {needed}{goal} afterwards", ())
-    return replace(by_hand, is_choice=True)
+    """Return the remedy that scales a stream down, which the operator must choose.
+
+    In an account with tiers, the stream then counts against another limit, which may have to be raised first.
+    """
+    remedy, goal = _to_replicas(cluster, stream, verdict.change.replicas)
+    if shortages := _describe_shortages(verdict):
+        return Remedy(f"Raise the limits of the account first. {shortages}{goal} afterwards", ())
+    return replace(remedy, is_choice=True)
 
 
 def resubmit(cluster: Cluster, stream: Stream) -> Remedy:
-    """Send the unchanged configuration again: the member that lacks its replica creates it."""
+    """Return the remedy that reapplies a stream's configuration, so that a server creates its missing replica."""
     command = edit_stream(stream.name, stream.config, "--replicas", stream.config.num_replicas)
     # `stream edit` sends nothing if it sees no difference
     commands = [command] if command.words[0] == "kv" else []
@@ -132,6 +156,6 @@ def resubmit(cluster: Cluster, stream: Stream) -> Remedy:
         f"Reapply the stream configuration, with credentials of account {account_words(cluster, stream.account)}",
         tuple(commands),
         Risk.SAFE,
-        "stream.resubmit",
-        (("account", stream.account), ("stream", stream.name)),
+        action="stream.resubmit",
+        parameters=(("account", stream.account), ("stream", stream.name)),
     )

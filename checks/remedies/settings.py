@@ -7,6 +7,7 @@ from symphony_doctor.api import (
     Aside,
     Cluster,
     Inspect,
+    Iterator,
     Mapping,
     Move,
     MoveAside,
@@ -31,15 +32,18 @@ from .commands import (
     with_action,
 )
 from .paths import storage_of
-from .procedures import step, them, while_stopped
+from .procedures import name_or_count, step, while_stopped
 
 
-def restore_named_storage(cluster: Cluster, former: Mapping[str, str]) -> Remedy:
-    """Restore the names of servers and what they deleted under new ones; ``former`` are the names by node."""
+def restore_named_storage(cluster: Cluster, former_names: Mapping[str, str]) -> Remedy:
+    """Return the remedy for renamed servers that deleted their streams: restore their names and their storage.
+
+    ``former_names`` has the former server_name by node.
+    """
     changes: list[AnyStep] = []
-    for name in sorted(former):
+    for name in sorted(former_names):
         node = node_of(cluster, name)
-        change = SettingChange("server_name", "set", former[name])
+        change = SettingChange("server_name", "set", former_names[name])
         changes += step(
             "2. Restore the former server_name, and the storage from a backup",
             open_file("nats.config", change=change),
@@ -47,91 +51,120 @@ def restore_named_storage(cluster: Cluster, former: Mapping[str, str]) -> Remedy
             node=name,
         )
     return Remedy(
-        f"Restore the former server_name and a backup of the storage while {listing(sorted(former))} "
-        f"{verb(len(former), 'is', 'are')} stopped",
-        while_stopped(sorted(former), *changes),
+        f"Restore the former server_name and a backup of the storage while {listing(sorted(former_names))} "
+        f"{verb(len(former_names), 'is', 'are')} stopped",
+        while_stopped(sorted(former_names), *changes),
         Risk.DISRUPTIVE,
     )
 
 
 def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remedy, ...]:
-    """Give the state of the meta group to the new system account, or let the nodes start with the former one.
+    """Return the remedies for nodes whose system_account was changed; nothing unless they had the same one before.
 
-    The state is in the directory of the system account. Return nothing where that is not the reason.
+    The state of the meta group is in the directory of the system account. So either that directory is renamed, or the
+    nodes start with the former account again.
     """
-    former = {name: account for name in names if (account := former_system_account(node_of(cluster, name))) is not None}
-    if not former or len({*former.values()}) > 1:
+    former_accounts: dict[str, str] = {}
+    for name in names:
+        account = former_system_account(node_of(cluster, name))
+        if account is not None:
+            former_accounts[name] = account
+    if len(set(former_accounts.values())) != 1:
         return ()
-    account = next(iter(former.values()))
-    back = Remedy(
-        f"Or restore the former nats.config of {listing(former)} before the next start, with system_account {account} "
-        "and its operator and resolver_preload",
+    changed = tuple(former_accounts)
+    old_account = former_accounts[changed[0]]
+    revert = Remedy(
+        f"Or restore the former nats.config of {listing(changed)} before the next start, with system_account "
+        f"{old_account} and its operator and resolver_preload",
         (),
     )
-    new = {configured_system_account(node_of(cluster, name).nats_config.get()) for name in former}
-    target = next(iter(new))
-    if len(new) > 1 or target is None or not is_account_key(target) or not is_account_key(account):
-        return (back,)
+
+    new_accounts = {configured_system_account(node_of(cluster, name).nats_config.get()) for name in changed}
+    if len(new_accounts) > 1:
+        return (revert,)
+    (new_account,) = new_accounts
+    if new_account is None or not is_account_key(new_account) or not is_account_key(old_account):
+        return (revert,)
     commands: list[AnyStep] = []
-    for name in former:
-        node = node_of(cluster, name)
-        folder = f"{storage_of(node)}/jetstream"
-        is_there = isinstance(node.store, Seen) and target in node.store.value.accounts
-        commands += step(
-            "2. Rename the directory of the system account",
-            *((MoveAside(f"{folder}/{target}", Aside(f"{folder}.{target}")),) if is_there else ()),
-            Move(f"{folder}/{account}", f"{folder}/{target}"),
-            node=name,
-        )
-    login = ", with credentials of the new system account"
-    return (
-        Remedy(
-            f"Stop {them(tuple(former))}, and rename the directory of the former system_account before the next "
-            "start. It contains the state of the meta group",
-            while_stopped(former, *commands, stop="these nodes", start="all nodes", wait=login),
-            Risk.DISRUPTIVE,
-        ),
-        back,
+    for name in changed:
+        moves = _rename_account_directory(node_of(cluster, name), old_account, new_account)
+        commands += step("2. Rename the directory of the system account", *moves, node=name)
+    login_hint = ", with credentials of the new system account"
+    rename = Remedy(
+        f"Stop {name_or_count(changed)}, and rename the directory of the former system_account before the next "
+        "start. It contains the state of the meta group",
+        while_stopped(changed, *commands, stop="these nodes", start="all nodes", wait=login_hint),
+        Risk.DISRUPTIVE,
     )
+    return rename, revert
+
+
+def _rename_account_directory(node: Node, old_account: str, new_account: str) -> Iterator[AnyStep]:
+    """Yield the steps that rename an account's directory in a store. A directory of the new name is moved aside."""
+    store = f"{storage_of(node)}/jetstream"
+    if isinstance(node.store, Seen) and new_account in node.store.value.accounts:
+        yield MoveAside(f"{store}/{new_account}", Aside(f"{store}.{new_account}"))
+    yield Move(f"{store}/{old_account}", f"{store}/{new_account}")
 
 
 def keep_name(cluster: Cluster, name: str) -> Remedy:
-    """Put the former server name back."""
+    """Return the remedy that restores server_name: to that of the running server, else to the node's former one."""
     node = node_of(cluster, name)
     former = node.server.value.server_name if isinstance(node.server, Seen) else former_name(cluster, name)
     return restore_setting(node, "server_name", former)
 
 
 def restore_setting(node: Node, key: str, value: str | None) -> Remedy:
-    """Set a key of nats.config back to the value that the server still runs with, which needs no restart."""
+    """Return the remedy that sets a key of nats.config back to the value in use, without a restart.
+
+    ``value`` is ``None`` if it is unknown.
+    """
     change = SettingChange(key, "set", value) if value else None
     return restore_in_file(node, key, value or "its former value", change)
 
 
 def restore_in_file(node: Node, keys: str, former: str, change: SettingChange | None = None) -> Remedy:
-    """Edit nats.config without a restart; ``former`` is a value, or describes where to find it."""
+    """Return the remedy that reverts keys of nats.config without a restart.
+
+    ``keys`` and ``former`` are for the title: the latter is a value, or describes where to find it. With an exact
+    ``change``, `fix` can make the edit.
+    """
     title = f"Set {keys} back to {former} in nats.config on {node.name} before the next start"
     return with_action(Remedy(title, on_each((node.name,), open_file("nats.config", change=change))))
 
 
-def raise_limit(cluster: Cluster, name: str, limit: str, used: int, how: str) -> Remedy:
-    """Raise max_mem or max_file to another node's value. If none is high enough, ``how`` describes the edit."""
-    sizes = {
-        node.name: (block.max_file if limit == "max_file" else block.max_memory) or 0
-        for node in cluster.nodes
-        if isinstance(node.nats_config, Seen) and (block := node.nats_config.value.jetstream) is not None
-    }
+def raise_limit(cluster: Cluster, name: str, limit: str, used_bytes: int, advice: str) -> Remedy:
+    """Return the remedy that raises ``limit``, max_mem or max_file, on a node to the highest value of any node.
+
+    If that value is not high enough, the operator must choose one, and ``advice`` describes it.
+    """
+    sizes = _configured_limits(cluster, limit)
     key = f"jetstream.{limit}"
     largest = max(sizes.values(), default=0)
-    if largest <= max(used, sizes.get(name, largest)):
-        change = f"raise {limit} in the jetstream block {how}"
-        return edit("nats.config", (name,), change, setting=SettingChange(key))
-    change = f"set {limit} in the jetstream block to {size_setting(largest)}"
-    return edit("nats.config", (name,), change, setting=SettingChange(key, "set", size_setting(largest)))
+    is_increase = name in sizes and largest > sizes[name]
+    if is_increase and largest > used_bytes:
+        change = f"set {limit} in the jetstream block to {size_setting(largest)}"
+        return edit("nats.config", (name,), change, setting=SettingChange(key, "set", size_setting(largest)))
+    change = f"raise {limit} in the jetstream block {advice}"
+    return edit("nats.config", (name,), change, setting=SettingChange(key))
+
+
+def _configured_limits(cluster: Cluster, limit: str) -> dict[str, int]:
+    """Return max_mem or max_file in bytes for each node with a known jetstream block; 0 if it is not set."""
+    sizes = {}
+    for node in cluster.nodes:
+        block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
+        if block is not None:
+            size = block.max_file if limit == "max_file" else block.max_memory
+            sizes[node.name] = size or 0
+    return sizes
 
 
 def rejoin(node: Node) -> Remedy:
-    """Prepare the return of a node that runs alone. The next report knows which streams its start would delete."""
+    """Return the remedy that restores the cluster block of a node that runs alone.
+
+    It has no restart: only the next report can show which streams a start would delete.
+    """
     return Remedy(
         f"Restore the cluster block in nats.config on {node.name}. Do not restart it yet. Run symphony-doctor again "
         "with the directories of all nodes: it names the streams that you must save first",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from symphony_doctor.api import (
     AnyStep,
@@ -36,102 +36,127 @@ _CONFIGURATION = "nats.config"
 
 
 def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
-    """Start Symphony on nodes that are down, and restart it where its process hangs.
+    """Return at most one remedy that gets some nodes running again.
 
-    A node whose configuration keeps its server from starting is left out: that is repaired first. Where the log ends
-    with a fatal line, its reason is removed before the start. A server that still loads its streams is left alone.
-    A node with a torn store is rebuilt, after the others have started.
+    It skips a node whose configuration or file permissions prevent a start, because those are repaired first. It only
+    waits for a server that still loads its streams. A node with a torn store is rebuilt once the others have started.
     """
-    every = [node for node in map(cluster.node, nodes) if node is not None]
-    loading = [node.name for node in every if node.loading]
-    able = [node for node in every if node.name not in loading and not cannot_start(node) and not denied_data(node)]
+    down = [node for node in map(cluster.node, nodes) if node is not None]
+    loading = [node.name for node in down if node.loading]
+    startable = [node for node in down if node.name not in loading and not cannot_start(node) and not denied_data(node)]
     damages = StoreDamages(cluster)
-    torn = [node for node in able if damages.of(node).streams]
-    if torn and len(torn) < len(able):
-        able = [node for node in able if node not in torn]
-    elif remedy := next(filter(None, (rebuild(cluster, node) for node in torn)), None):
-        return (remedy,)
-    failed = {node.name: fatal for node in able if (fatal := fatal_line(node)) is not None}
-    damaged = [node for node in able if node.name in failed and failed[node.name].reason is FatalReason.SNAPSHOT]
-    whole = [node for node in cluster.nodes if node.is_up and isinstance(node.system_account, Seen)]
-    copied: tuple[Remedy, ...] = ()
-    if whole and len(whole) < cluster.majority and len(damaged) > 1:
-        # without a quorum no server gives them the state
-        copied = (copy_meta_state(whole[0], damaged),)
-        able = [node for node in able if node not in damaged]
-    failures = [start_after_repair(node, failed[node.name]) for node in able if node.name in failed]
-    able = [node for node in able if node.name not in failed]
-    hung = [node.name for node in able if isinstance(node.running, Seen) and node.running.value.hangs]
-    stopped = [node.name for node in able if node.name not in hung]
-    # what needs no person comes first: it may restore the quorum
-    return together(
-        *copied,
-        *((start(stopped),) if stopped else ()),
-        *((restart(hung, "it accepts connections but does not respond"),) if hung else ()),
-        *failures,
-        *((wait_until_loaded(loading),) if loading else ()),
-    )
+    torn = [node for node in startable if damages.of(node).streams]
+    if len(torn) < len(startable):
+        startable = [node for node in startable if node not in torn]
+    else:
+        for node in torn:
+            remedy = rebuild(cluster, node)
+            if remedy is not None:
+                return (remedy,)
+    remedies = list(_start_remedies(cluster, startable))
+    if loading:
+        remedies.append(wait_until_loaded(loading))
+    return together(*remedies)
+
+
+def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
+    """Yield the remedies that start stopped nodes, restart hung ones, and repair those with a fatal line in the log."""
+    fatal_lines = _fatal_lines(nodes)
+    failed = [node for node in nodes if node.name in fatal_lines]
+    with_damaged_meta = [node for node in failed if fatal_lines[node.name].reason is FatalReason.SNAPSHOT]
+    running = [node for node in cluster.nodes if node.is_up and isinstance(node.system_account, Seen)]
+    only_minority_runs = 0 < len(running) < cluster.majority
+    if only_minority_runs and len(with_damaged_meta) > 1:
+        # without a quorum, no server sends them the state of the meta group
+        yield copy_meta_state(running[0], with_damaged_meta)
+        failed = [node for node in failed if node not in with_damaged_meta]
+
+    # plain starts and restarts come before the manual repairs, because they may restore the quorum
+    others = [node for node in nodes if node.name not in fatal_lines]
+    hung = [node.name for node in others if isinstance(node.running, Seen) and node.running.value.hangs]
+    stopped = [node.name for node in others if node.name not in hung]
+    if stopped:
+        yield start(stopped)
+    if hung:
+        yield restart(hung, "it accepts connections but does not respond")
+    for node in failed:
+        yield start_after_repair(node, fatal_lines[node.name])
+
+
+def _fatal_lines(nodes: Iterable[Node]) -> dict[str, FatalLine]:
+    """Return the fatal line of each node whose log ends with one, by the name of the node."""
+    lines = {}
+    for node in nodes:
+        line = fatal_line(node)
+        if line is not None:
+            lines[node.name] = line
+    return lines
 
 
 def list_loading(streams: Iterable[str]) -> str:
-    """Return the names of streams that a server is loading, given by account and name."""
-    return listing([each.partition(" > ")[2] for each in streams], most=3)
+    """List the names of the first few streams that a server is loading. Each is given as ``ACCOUNT > NAME``."""
+    return listing([stream.partition(" > ")[2] for stream in streams], most=3)
 
 
 def wait_until_loaded(nodes: Iterable[str]) -> Remedy:
-    """Wait for servers that load their streams: one that is restarted begins again, and then reads all messages."""
-    every = tuple(nodes)
+    """Return the remedy that waits for servers that load their streams.
+
+    After a restart, such a server would begin again, and then read all messages.
+    """
+    names = tuple(nodes)
     return Remedy(
-        f"Wait until {listing(every, len(every))} {verb(len(every), 'has', 'have')} loaded all streams. Do not restart "
-        f"{verb(len(every), 'it', 'them')}",
-        (*read_log(every, 20), Wait("", 60)),
+        f"Wait until {listing(names, len(names))} {verb(len(names), 'has', 'have')} loaded all streams. Do not restart "
+        f"{verb(len(names), 'it', 'them')}",
+        (*read_log(names, 20), Wait(codes="", minutes=60)),
     )
 
 
 def lacks_store_key(node: Node) -> bool:
-    """Return whether the store of a node is encrypted and its nats.config has no key for it."""
+    """Tell whether the store of a node is encrypted, and its nats.config is known to have no key for it."""
     config = node.nats_config
     if isinstance(config, Missing) or config.value.lacking("jetstream.key", "jetstream.tpm") is not None:
         return False
-    has_key = any(each.path[:2] in {("jetstream", "key"), ("jetstream", "tpm")} for each in config.value.settings)
-    return not has_key and any(each.encrypted for each in items_of(node.stream_directories))
+    key_paths = {("jetstream", "key"), ("jetstream", "tpm")}
+    has_key = any(setting.path[:2] in key_paths for setting in config.value.settings)
+    return not has_key and any(directory.encrypted for directory in items_of(node.stream_directories))
 
 
 def start(nodes: Iterable[str]) -> Remedy:
-    """Start Symphony where it is down, and look at why it stopped."""
-    every = tuple(nodes)
+    """Return the remedy that starts Symphony on some nodes, and shows their logs for the reason of the stop."""
+    names = tuple(nodes)
     return Remedy(
-        f"Start Symphony on {listing(every, len(every))} and check {verb(len(every), 'its log', 'their logs')}",
-        on_each(every, START, ReadLog(200)),
+        f"Start Symphony on {listing(names, len(names))} and check {verb(len(names), 'its log', 'their logs')}",
+        on_each(names, START, ReadLog(200)),
     )
 
 
 def start_after_repair(node: Node, fatal: FatalLine) -> Remedy:
-    """Remove what keeps a server from starting, and start it only then."""
-    step, commands = preparation(node, fatal)
+    """Return the remedy that removes the cause of a fatal log line, and then starts the node."""
+    description, commands = preparation(node, fatal)
     return Remedy(
-        f"{step}. Then start Symphony on {node.name}",
+        f"{description}. Then start Symphony on {node.name}",
         on_each((node.name,), *commands, START),
         Risk.DISRUPTIVE,
     )
 
 
-_Step = tuple[str, tuple[AnyStep, ...]]
+_Preparation = tuple[str, tuple[AnyStep, ...]]
 """Steps before the start: a description, and the commands."""
 
 
-def preparation(node: Node, fatal: FatalLine) -> _Step:
-    """Return what to do before a server starts that ended with this line, or that cannot use its store."""
+def preparation(node: Node, fatal: FatalLine) -> _Preparation:
+    """Return the description and the commands of the repair that a fatal log line requires before the next start."""
     name = node.name
     match fatal.reason:
         case FatalReason.PERMISSION:
-            return _allow(node, fatal)
+            return _permission_preparation(node, fatal)
         case FatalReason.ADDRESS_IN_USE:
             port = fatal.port
-            used = f"port {port}" if port else "the port"
+            port_words = f"port {port}" if port else "the port"
+            port_filter = ("sport", "=", f":{port}") if port else ()
             return (
-                f"Stop the process that uses {used} on {name}, or set another port in {_CONFIGURATION}",
-                (Inspect(("ss", "-ltnp", *(("sport", "=", f":{port}") if port else ())), as_root=True),),
+                f"Stop the process that uses {port_words} on {name}, or set another port in {_CONFIGURATION}",
+                (Inspect(("ss", "-ltnp", *port_filter), as_root=True),),
             )
         case FatalReason.FOREIGN_ADDRESS:
             return (
@@ -157,9 +182,10 @@ def preparation(node: Node, fatal: FatalLine) -> _Step:
             return _store_preparation(node, fatal)
 
 
-def _store_preparation(node: Node, fatal: FatalLine) -> _Step:
+def _store_preparation(node: Node, fatal: FatalLine) -> _Preparation:
+    """Return the description and the commands for a fatal error of the store. For other errors, refer to the log."""
     name = node.name
-    store = _store(node)
+    store = _store_path(node)
     match fatal.reason:
         case FatalReason.READ_ONLY | FatalReason.DEVICE:
             state = "is read-only" if fatal.reason is FatalReason.READ_ONLY else "has errors"
@@ -192,41 +218,46 @@ def _store_preparation(node: Node, fatal: FatalLine) -> _Step:
             return f"Check the log of {name} and correct the reported error", read_log((name,), 200)
 
 
-def _allow(node: Node, fatal: FatalLine) -> _Step:
-    """Let the user that runs Symphony use a port, a file or the store."""
+def _permission_preparation(node: Node, fatal: FatalLine) -> _Preparation:
+    """Return the description and the commands that give Symphony's user access to a port, a file or the store."""
     if fatal.is_about_listening:
         return (
             f"Set a port above 1023 in {_CONFIGURATION} on {node.name}, or permit the service to use the port",
             (open_file(_CONFIGURATION),),
         )
-    store = _store(node)
-    path = fatal.path if fatal.path and not fatal.path.startswith(store.removesuffix("/jetstream")) else store
-    # the server makes the directory jetstream in store_dir, and both must belong to it
-    above = (path.removesuffix("/jetstream"),) if path == store and path.endswith("/jetstream") else ()
-    model = NodePath(_own_file(node))
-    is_unclear = fatal.may_be_read_only
-    return (
-        f"Make the user that runs Symphony the owner of {path} on {node.name}"
-        + (". If findmnt shows `ro`, make the file system writable instead" if is_unclear else ""),
-        (
-            *((Inspect(("findmnt", "--target", NodePath(path))),) if is_unclear else ()),
-            Inspect(("ls", "-ld", model, *map(NodePath, (*above, path)))),
-            *(Run(("chown", "--reference", model, NodePath(each)), as_root=True) for each in above),
-            Run(("chown", "-R", "--reference", model, NodePath(path)), as_root=True),
-        ),
-    )
+    store = _store_path(node)
+    store_dir = store.removesuffix("/jetstream")
+    # for any path in store_dir, the whole store gets the right owner
+    path = fatal.path if fatal.path and not fatal.path.startswith(store_dir) else store
+    description = f"Make the user that runs Symphony the owner of {path} on {node.name}"
+    commands: list[AnyStep] = []
+    if fatal.may_be_read_only:
+        description += ". If findmnt shows `ro`, make the file system writable instead"
+        commands.append(Inspect(("findmnt", "--target", NodePath(path))))
+
+    reference = NodePath(_path_owned_by_server(node))
+    if path == store and store.endswith("/jetstream"):
+        # the server makes the directory jetstream in store_dir, and both must belong to it
+        commands.append(Inspect(("ls", "-ld", reference, NodePath(store_dir), NodePath(path))))
+        commands.append(Run(("chown", "--reference", reference, NodePath(store_dir)), as_root=True))
+    else:
+        commands.append(Inspect(("ls", "-ld", reference, NodePath(path))))
+    commands.append(Run(("chown", "-R", "--reference", reference, NodePath(path)), as_root=True))
+    return description, tuple(commands)
 
 
-def _store(node: Node) -> str:
+def _store_path(node: Node) -> str:
+    """Return the path of a node's store. If it was not read, return the configured store_dir, else the default one."""
     if isinstance(node.store, Seen):
         return node.store.value.path
-    config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
-    store = config.jetstream.store_dir if config is not None and config.jetstream is not None else None
-    return store.value if store is not None else "storage"
+    block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
+    if block is not None and block.store_dir is not None:
+        return block.store_dir.value
+    return "storage"
 
 
-def _own_file(node: Node) -> str:
-    """Return a file that belongs to the user that runs the server: its log, else the directory of its resolver."""
+def _path_owned_by_server(node: Node) -> str:
+    """Return a path that belongs to the server's user: its log, else its resolver directory, else nats.config."""
     config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
     if config is not None and config.log_file is not None:
         return config.log_file.value

@@ -1,6 +1,8 @@
-"""Procedures that put a store where its server looks for it."""
+"""Procedures that make a server use the store that has its data."""
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -37,77 +39,111 @@ from .commands import (
     open_file,
 )
 from .paths import parent, storage_of, store_aside
-from .procedures import MAX_STREAMS, discard, step, them, while_stopped, whole_store
+from .procedures import MAX_STREAMS, discard, discard_store, name_or_count, step, while_stopped
+
+
+class FormerStore(NamedTuple):
+    """A store that its server no longer uses, with the streams that are missing or shorter in the stores in use."""
+
+    path: str
+    streams: tuple[StreamKey, ...]
 
 
 def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False) -> Remedy:
-    """Move each store to where nats.config has it: one node after the other, so that the others keep the data.
+    """Return the remedy that moves stores to new paths, one node at a time, so that the others keep the data.
 
-    ``changes`` are nodes with the directory in use and the configured one. With ``is_set`` that is yet to be set.
+    Each change is a node, the path of its store, and the new path. With ``is_set``, the remedy also sets store_dir in
+    nats.config. Otherwise the file already has the new path.
     """
     commands: list[AnyStep] = []
-    every = tuple(changes)
-    for name, used, configured in every:
+    names = []
+    for name, old_path, new_path in changes:
+        names.append(name)
+        store_dir = parent(new_path)
         if is_set:
-            commands.append(_set_store_dir("", name, parent(configured)))
-        commands += _in_turn(
-            f"Move the store of {name}", name, MakeDirectory(parent(configured)), Move(used, configured)
+            commands.append(_set_store_dir("", name, store_dir))
+        commands += _change_one_node(
+            f"Move the store of {name}", name, MakeDirectory(store_dir), Move(old_path, new_path)
         )
-    return Remedy(
-        f"Move the store of {listing(name for name, _, _ in every)} to the new directory"
-        + (", one node at a time" if len(every) > 1 else ""),
-        tuple(commands),
-        Risk.DISRUPTIVE,
-    )
+    order = ", one node at a time" if len(names) > 1 else ""
+    return Remedy(f"Move the store of {listing(names)} to the new directory{order}", tuple(commands), Risk.DISRUPTIVE)
 
 
 def intended_store_dir(cluster: Cluster, node: Node) -> str:
-    """Return the store_dir of all other nodes, if that of a node lacks one of its characters; else an empty string."""
-    own = _store_dir(node)
-    others = {_store_dir(other) for other in cluster.nodes if other is not node}
-    usual = others.pop() if len(others) == 1 else ""
-    return usual if own and any(usual[:index] + usual[index + 1 :] == own for index in range(len(usual))) else ""
+    """Return the right spelling of a node's store_dir if it looks misspelt; else an empty string.
+
+    It looks misspelt if all other nodes have the same store_dir, and it equals that one with one character missing.
+    """
+    store_dir = _store_dir(node)
+    other_store_dirs = {_store_dir(other) for other in cluster.nodes if other is not node}
+    if not store_dir or len(other_store_dirs) != 1:
+        return ""
+    (usual,) = other_store_dirs
+    misspellings = (usual[:index] + usual[index + 1 :] for index in range(len(usual)))
+    return usual if store_dir in misspellings else ""
 
 
 def _store_dir(node: Node) -> str:
+    """Return jetstream.store_dir from a node's nats.config; an empty string if it is unknown or not set."""
     block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
     return block.store_dir.value if block is not None and block.store_dir is not None else ""
 
 
-def replace_former_store(name: str, used: str, former: str, store_dir: str) -> Remedy:
-    """Put the store in use in the place of a former one, which is older and is kept beside it."""
+def replace_former_store(name: str, used_store: str, former_store: str, store_dir: str) -> Remedy:
+    """Return the remedy that moves the outdated ``former_store`` aside, and the store in use into its place."""
     edit = open_file("nats.config", change=SettingChange("jetstream.store_dir", "set", store_dir))
     return Remedy(
         f"Move the store of {name} to {store_dir}, and set store_dir to it. The former store is kept",
-        _in_turn(f"Move the store of {name}", name, MoveAside(former, Aside(former)), Move(used, former), edit),
+        _change_one_node(
+            f"Move the store of {name}",
+            name,
+            MoveAside(former_store, Aside(former_store)),
+            Move(used_store, former_store),
+            edit,
+        ),
         Risk.DISRUPTIVE,
     )
 
 
-def use_former_store(cluster: Cluster, unused: Mapping[str, tuple[str, tuple[StreamKey, ...]]]) -> Remedy:
-    """Bring back the streams of former stores where that is safe, and keep what was written since."""
-    names = tuple(sorted(unused))
-    prediction = Prediction(cluster)
-    peers = {key: each.peers for key, each in (prediction.assignments or {}).items()}
+def use_former_store(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> Remedy:
+    """Return the remedy that brings back the streams of former stores, given by node, and keeps the newer data.
+
+    If that is not safe, the remedy only asks the operator to keep the directories.
+    """
+    names = tuple(sorted(former_stores))
     # beside newer stores, a server keeps its messages only in streams that are assigned to it alone
-    would_lose = any(peers.get(key) != (prediction.peer(name),) for name in names for key in unused[name][1])
-    if would_lose and len(names) < cluster.size:
+    if not _are_single_copies(cluster, former_stores) and len(names) < cluster.size:
         # a server that is catching up does not list its streams yet
         if any(isinstance(node.health, Seen) and not node.health.value.ok for node in cluster.nodes):
             return Remedy("Keep these directories. Run symphony-doctor again when all nodes are healthy", (WAIT,))
         return _keep_both(cluster, names, "directories")
     if _has_two_histories(cluster, names):
-        return put_back_single_copies(cluster, unused)
-    edits = (_set_store_dir("2. ", name, parent(unused[name][0]), whole_store(cluster, name)) for name in names)
+        return put_back_single_copies(cluster, former_stores)
+    edits = [
+        _set_store_dir("2. ", name, parent(former_stores[name].path), discard_store(cluster, name)) for name in names
+    ]
     return Remedy(
-        f"Set store_dir to its former value on {listing(names)} while {them(names)} "
+        f"Set store_dir to its former value on {listing(names)} while {name_or_count(names)} "
         f"{verb(len(names), 'is', 'are')} stopped. Data written since then stays in the other directory",
         while_stopped(names, *edits, _META_GROUP_KNOWS_STREAMS),
         Risk.DISRUPTIVE,
     )
 
 
-_META_GROUP_KNOWS_STREAMS = Wait("DL001", 1, heading="2. If this reports DL001, start no node, and follow its steps")
+def _are_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> bool:
+    """Tell whether the meta group assigns every stream of the former stores to the node of that store alone."""
+    prediction = Prediction(cluster)
+    assignments = prediction.assignments or {}
+    for name, store in former_stores.items():
+        for key in store.streams:
+            if key not in assignments or assignments[key].peers != (prediction.peer(name),):
+                return False
+    return True
+
+
+_META_GROUP_KNOWS_STREAMS = Wait(
+    "DL001", minutes=1, heading="2. If this reports DL001, start no node, and follow its steps"
+)
 """A former store can be a copy without a meta group. A server that starts from it deletes all its streams."""
 
 
@@ -119,20 +155,22 @@ def _has_two_histories(cluster: Cluster, names: tuple[str, ...]) -> bool:
     return cluster.majority <= len(names) < cluster.size
 
 
-def _keep_both(cluster: Cluster, names: tuple[str, ...], what: str) -> Remedy:
+def _keep_both(cluster: Cluster, names: tuple[str, ...], noun: str) -> Remedy:
+    """Return the advice to keep the former stores of some nodes unused. ``noun`` is "directories" or "disks"."""
     others = listing(node.name for node in cluster.nodes if node.name not in names)
     return Remedy(
-        f"Keep these {what}. Do not use them while {others} {verb(cluster.size - len(names), 'uses', 'use')} "
+        f"Keep these {noun}. Do not use them while {others} {verb(cluster.size - len(names), 'uses', 'use')} "
         "newer stores: one of them would delete the streams of the other. Decide which stores are right",
         (),
     )
 
 
 def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Remedy:
-    """Mount a disk that the store should be on. What the server has written without it is kept beside the mount point.
+    """Return the remedy that mounts the disks on which the stores should be.
 
-    ``places`` are the nodes with the mount point and the path of the store. A disk that never had a store gets the
-    present one.
+    ``places`` has the mount point and the path of the store, by node. Data written without the disk is kept beside the
+    mount point. A disk that never had a store gets a copy of it. A minority of the nodes is changed one at a time;
+    otherwise they all stop together.
     """
     names = tuple(sorted(places))
     if _has_two_histories(cluster, names):
@@ -142,12 +180,12 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
     for name in names:
         mount, store = places[name]
         mounting = (
-            MoveAside(store, Aside(mount), discards=whole_store(cluster, name)),
+            MoveAside(store, Aside(mount), discards=discard_store(cluster, name)),
             Run(("mount", NodePath(mount)), as_root=True),
-            Run(("sh", "-c", _FILL, "sh", NodePath(store), Aside(mount)), as_root=True),
+            Run(("sh", "-c", _COPY_STORE_IF_ABSENT, "sh", NodePath(store), Aside(mount)), as_root=True),
         )
         if is_minority:
-            commands += _in_turn(f"Mount the disk of {name}", name, *mounting)
+            commands += _change_one_node(f"Mount the disk of {name}", name, *mounting)
         else:
             commands += step("2. Mount the disk", *mounting, node=name)
     return Remedy(
@@ -158,49 +196,51 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
     )
 
 
-_FILL = '[ -e "$1" ] || { mkdir -p "${1%/*}" && cp -a "$2" "$1"; }'
+_COPY_STORE_IF_ABSENT = '[ -e "$1" ] || { mkdir -p "${1%/*}" && cp -a "$2" "$1"; }'
 """Copies the store to a disk that has none."""
 
 
-def put_back_single_copies(cluster: Cluster, unused: Mapping[str, tuple[str, tuple[StreamKey, ...]]]) -> Remedy:
-    """Take streams of one replica from the former store of their node: no other node has a copy that could differ.
+def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> Remedy:
+    """Return the remedy that copies streams with one replica from the former store of each node into its present one.
 
-    ``unused`` are the nodes with the path of that store and its streams.
+    This is safe because no other node has a copy that could differ.
     """
-    names = tuple(sorted(unused))
+    names = tuple(sorted(former_stores))
     commands: list[AnyStep] = []
     for name in names:
-        former, streams = unused[name]
+        former = former_stores[name]
         node = node_of(cluster, name)
-        moves = list[AnyStep]()
-        for key in streams[:MAX_STREAMS]:
+        changes: list[AnyStep] = []
+        for key in former.streams[:MAX_STREAMS]:
             below = f"/{key.account}/streams/{key.name}"
-            here = f"{storage_of(node)}/jetstream{below}"
-            kept = replace(store_aside(node), below=below)
-            moves += (MoveAside(here, kept, discards=discard(node, (key,))), CopyFiles(former + below, name, here))
-        commands += _in_turn(f"Put the streams of {name} back while it is stopped", name, *moves)
+            path_in_use = f"{storage_of(node)}/jetstream{below}"
+            aside = replace(store_aside(node), below=below)
+            changes.append(MoveAside(path_in_use, aside, discards=discard(node, (key,))))
+            changes.append(CopyFiles(former.path + below, to=name, target=path_in_use))
+        commands += _change_one_node(f"Put the streams of {name} back while it is stopped", name, *changes)
+    order = ", one node at a time" if len(names) > 1 else ""
     return Remedy(
-        f"Copy these streams from the former store of {listing(names)}"
-        + (", one node at a time" if len(names) > 1 else "")
-        + ". Data written since then is kept beside the store",
+        f"Copy these streams from the former store of {listing(names)}{order}. "
+        "Data written since then is kept beside the store",
         tuple(commands),
         Risk.DISRUPTIVE,
     )
 
 
-def _in_turn(heading: str, name: str, *changes: AnyStep) -> tuple[AnyStep, ...]:
-    """Change one node while it is stopped, and wait for it before the next one."""
+def _change_one_node(heading: str, name: str, *changes: AnyStep) -> tuple[AnyStep, ...]:
+    """Return the steps that stop one node, make the ``changes``, start it, and wait until it is healthy."""
     wait = step(f"Wait until {name} is healthy, then continue", WAIT)
     return (*step(heading, STOP, *changes, PREPARED_START, node=name), *wait)
 
 
-def _set_store_dir(number: str, name: str, path: str, discards: Discard | None = None) -> AnyStep:
+def _set_store_dir(heading_prefix: str, name: str, path: str, discards: Discard | None = None) -> AnyStep:
+    """Return the step that sets jetstream.store_dir to ``path`` in the nats.config of a node."""
     edit = open_file("nats.config", change=SettingChange("jetstream.store_dir", "set", path))
-    return replace(edit, heading=f"{number}Set jetstream.store_dir to {path}", node=name, discards=discards)
+    return replace(edit, heading=f"{heading_prefix}Set jetstream.store_dir to {path}", node=name, discards=discards)
 
 
 def restore_storage(cluster: Cluster, name: str) -> Remedy:
-    """Look for the disk or a backup of it: nothing else has the data."""
+    """Return the remedy that asks the operator to find a node's disk or a backup of it. No other node has the data."""
     storage = storage_of(node_of(cluster, name))
     return Remedy(
         f"Restore {storage} on {name} from a backup or from its former disk. Then start {name}",
@@ -209,7 +249,7 @@ def restore_storage(cluster: Cluster, name: str) -> Remedy:
 
 
 def use_own_store(node: Node, path: str) -> Remedy:
-    """Give a node a store of its own: it gets its streams from the other nodes."""
+    """Return the remedy that gives a node a separate store at ``path``. It gets its streams from the other nodes."""
     return Remedy(
         f"Give {node.name} its own store. It copies its streams from the other nodes",
         while_stopped((node.name,), _set_store_dir("2. ", node.name, path)),

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import chain
+from typing import NamedTuple
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     NEW_META_GROUP,
@@ -30,14 +33,12 @@ from symphony_doctor.api import (
     StreamKey,
     Subject,
     check,
-    held_streams,
     on_each,
     peer_id,
     plural,
     will_be_clustered,
 )
 from symphony_doctor.internal_api import (
-    by_key,
     gaps_in,
     gaps_of,
     held_by,
@@ -64,19 +65,26 @@ from ..remedies.commands import PREPARED_START, set_key
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
 from ..remedies.lost_machines import replace_machines
 from ..remedies.procedures import stored_replicas
-from ..remedies.replacing import can_replace_others, copy_storage, has_every_replicated, start_in_order
+from ..remedies.replacing import can_replace_others, copy_storage, has_all_replicated_streams, start_in_order
 from ..remedies.replicas import bring_back
 from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import keep_name, keep_system_account, rejoin, restore_named_storage
-from ..remedies.stores import intended_store_dir, move_store, replace_former_store, restore_storage, use_former_store
+from ..remedies.stores import (
+    FormerStore,
+    intended_store_dir,
+    move_store,
+    replace_former_store,
+    restore_storage,
+    use_former_store,
+)
 
 _MAX_ACCOUNTS = 5
 """Accounts whose directories are searched for."""
 
-_CLOCKS = 2 * timing.CLOCK_TOLERANCE
-"""Seconds by which the clocks of two stopped nodes can have differed. They cannot be read."""
+_CLOCK_SKEW_SECONDS = 2 * timing.CLOCK_TOLERANCE
+"""The assumed difference between the clocks of two stopped nodes, which cannot be read."""
 
-_MAX_EVIDENCE = 200
+MAX_EVIDENCE = 200
 """Streams that one finding names in its evidence."""
 
 
@@ -111,102 +119,137 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` lists the streams, and they have replicas on all nodes.
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
-    prediction = Prediction(cluster)
-    at_risk = prediction.unassigned
+    at_risk = Prediction(cluster).unassigned
     if not at_risk:
         return
     names = tuple(sorted(at_risk))
-    streams = tuple(sorted({key for keys in at_risk.values() for key in keys}))
-    running = tuple(name for name in names if meta_leader(node_of(cluster, name)))
-    when = (
-        "within 30 s after the next start, once there is a meta leader"
-        if not running
-        else "within 30 s after the start, or at the next restart"
-    )
+    streams = distinct_streams(at_risk.values())
     kept, foreign = kept_and_foreign(cluster)
-    places = ((name, node_of(cluster, name).store.where, at_risk[name]) for name in names)
-    is_choice = not {*names}.isdisjoint(kept) and not {*names}.isdisjoint(foreign)
+    has_mixed_identities = any(name in kept for name in names) and any(name in foreign for name in names)
+    detail = _deletion_warning(cluster, names, streams)
+    if has_mixed_identities:
+        detail += " These nodes have different identities, so their data cannot be merged."
+    evidence: list[EvidenceEntry] = []
+    for name in names:
+        evidence += stream_evidence(
+            name, node_of(cluster, name).store.where, "assigned by the meta group", at_risk[name]
+        )
     finding = node_finding(
         title=f"{plural(len(streams), 'stream')} on {listing(names)} will be deleted: the meta group does not know "
         f"{verb(len(streams), 'it', 'them')}",
-        detail=f"The {verb(len(names), 'server', 'servers')} will delete {_names(streams)} {when}. "
-        + (
-            f"Stop {listing(running)} now. "
-            f"Do not start {verb(len(running), 'it', 'them')} before the streams are saved."
-            if running
-            else f"Do not start {listing(names)} before the streams are saved."
-        )
-        + (" These nodes have different identities, so their data cannot be merged." if is_choice else ""),
+        detail=detail,
         subject=Subject("node", ", ".join(names)),
         nodes=names,
-        evidence=_of_nodes(places, "assigned by the meta group"),
-        remedies=_saved(cluster, names, streams, kept, foreign),
-        decision=choice_of_data(cluster, names) if is_choice else "",
+        evidence=evidence[:MAX_EVIDENCE],
+        remedies=_saving_remedies(cluster, names, streams, kept, foreign),
+        decision=choice_of_data(cluster, names) if has_mixed_identities else "",
     )
-    if witnesses := _unread_witnesses(cluster, names, streams):
+    nodes_to_read = _nodes_to_read(cluster, names, streams)
+    if nodes_to_read:
         finding = replace(
             finding,
             title=f"{plural(len(streams), 'stream')} on {listing(names)} may be deleted at the next start",
-            detail=f"The state of the meta group that was read lacks {_names(streams)}. "
+            detail=f"The state of the meta group that was read lacks {stream_names(streams)}. "
             f"Do not start or restart {listing(names)} yet.",
-            remedies=(find_out(cluster, witnesses, "whether the streams are at risk"),),
+            remedies=(find_out(cluster, nodes_to_read, "whether the streams are at risk"),),
         )
     yield finding
 
 
-def _unread_witnesses(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> tuple[str, ...]:
-    """Return the unread nodes that could show that unassigned streams are safe."""
+def _deletion_warning(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> str:
+    """Describe when some nodes will delete their unassigned streams, and how the operator prevents that."""
+    with_meta_leader = [name for name in names if meta_leader(node_of(cluster, name))]
+    if with_meta_leader:
+        when = "within 30 s after the start, or at the next restart"
+        advice = (
+            f"Stop {listing(with_meta_leader)} now. "
+            f"Do not start {verb(len(with_meta_leader), 'it', 'them')} before the streams are saved."
+        )
+    else:
+        when = "within 30 s after the next start, once there is a meta leader"
+        advice = f"Do not start {listing(names)} before the streams are saved."
+    return f"The {verb(len(names), 'server', 'servers')} will delete {stream_names(streams)} {when}. {advice}"
+
+
+def _nodes_to_read(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> tuple[str, ...]:
+    """Return the unread nodes whose files could show that the unassigned ``streams`` on ``names`` are safe."""
     if any(meta_leader(node_of(cluster, name)) for name in names):
         return ()
-    metas = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
-    has_assignments = any(isinstance(each, Seen) and each.value.assignments for each in metas)
-    # only a meta group creates replicated streams, and the other nodes may still have it
-    if stored_replicas(cluster.nodes).keys() & streams and not has_assignments:
+    meta_states = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
+    has_assignments = any(isinstance(meta, Seen) and meta.value.assignments for meta in meta_states)
+    # only a meta group creates replicated streams, and the unread nodes may still have its state
+    if _is_any_replicated(cluster, streams) and not has_assignments:
         return unread(cluster, Kind.STORE)
+    is_any_account_known = any(cluster.account(key.account) for key in streams)
+    if is_any_account_known:
+        return ()
     # a server keeps the streams of an account that it does not know
-    is_known = any(cluster.account(key.account) for key in streams)
-    return () if is_known else tuple(name for name in unread(cluster, Kind.ACCOUNTS) if name in names)
+    return tuple(name for name in unread(cluster, Kind.ACCOUNTS) if name in names)
 
 
-def _saved(
+def _is_any_replicated(cluster: Cluster, streams: tuple[StreamKey, ...]) -> bool:
+    """Tell whether any of these streams has several replicas, according to its configuration on a disk."""
+    replicated = stored_replicas(cluster.nodes)
+    return any(key in replicated for key in streams)
+
+
+def _saving_remedies(
     cluster: Cluster,
     names: tuple[str, ...],
     streams: tuple[StreamKey, ...],
     kept: tuple[str, ...],
     foreign: tuple[str, ...],
 ) -> tuple[Remedy, ...]:
-    """Choose the procedure: one server alone loads no replicated stream.
+    """Choose the procedure that saves the unassigned ``streams`` on the nodes ``names``.
 
-    ``foreign`` are the nodes with another operator than ``kept``: their accounts will not exist in the cluster.
+    The cluster keeps the operator of the ``kept`` nodes. The ``foreign`` nodes have another one, so their accounts will
+    not exist in the cluster.
     """
-    former = keep_system_account(cluster, names)
-    if former:
-        return former
-    is_new = not Prediction(cluster).assignments
-    own = tuple(name for name in names if name not in foreign)
-    if not own:
+    system_account_remedies = keep_system_account(cluster, names)
+    if system_account_remedies:
+        return system_account_remedies
+    is_new_cluster = not Prediction(cluster).assignments
+    kept_holders = tuple(name for name in names if name not in foreign)
+    foreign_holders = tuple(name for name in names if name in foreign)
+    if not kept_holders:
         return (share_identity(cluster, kept, foreign),)
-    if own != names:
-        primary = source_of(cluster, own)
+    if foreign_holders:
+        primary = source_of(cluster, kept_holders)
         # with a second node of its identity, a start of the primary would delete its streams
-        can_run = len(kept) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
-        if len(own) == 1 and can_run and (places := join_arguments(cluster, primary)) is not None:
-            return (keep_one(cluster, primary, (name for name in names if name in foreign), places),)
-        if is_new:
-            held_there = held_by(cluster, *own)
-            names = own
-            streams = tuple(key for key in streams if key in held_there)
-    if stored_replicas(cluster.nodes).keys() & streams:
+        can_primary_run = len(kept) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
+        if len(kept_holders) == 1 and can_primary_run:
+            directories = join_arguments(cluster, primary)
+            if directories is not None:
+                return (keep_one(cluster, primary, foreign_holders, directories),)
+        if is_new_cluster:
+            # save only the streams of the identity that is kept
+            kept_streams = held_by(cluster, *kept_holders)
+            names = kept_holders
+            streams = tuple(key for key in streams if key in kept_streams)
+    if _is_any_replicated(cluster, streams):
+        # a server that runs alone does not load replicated streams, so it cannot back them up
         return (adopt(cluster, names, streams),)
-    on_disk = {name: held_by(cluster, name) for name in names}
-    held = {name: tuple(key for key in streams if key in keys) for name, keys in on_disk.items()}
-    # where a stream is on several nodes, it is restored from the one with most of them
-    most = sorted(filter(held.get, held), key=lambda name: (-len(held[name]), name))
-    remedy = back_up_and_restore(cluster, {name: held[name] for name in most}, is_new=is_new)
-    if is_new and len(most) == 1 and cluster.size > 1:
+    return (_backup_remedy(cluster, names, streams, is_new_cluster=is_new_cluster),)
+
+
+def _backup_remedy(
+    cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...], *, is_new_cluster: bool
+) -> Remedy:
+    """Return the remedy that backs up streams on the nodes that have them, and restores them into the cluster."""
+    streams_by_node = {}
+    for name in names:
+        on_disk = held_by(cluster, name)
+        node_streams = tuple(key for key in streams if key in on_disk)
+        if node_streams:
+            streams_by_node[name] = node_streams
+    # the node with the most streams comes first: of equally long copies, its copy is restored
+    holders = sorted(streams_by_node, key=lambda name: (-len(streams_by_node[name]), name))
+    remedy = back_up_and_restore(cluster, {name: streams_by_node[name] for name in holders}, is_new=is_new_cluster)
+    is_instance_becoming_cluster = is_new_cluster and len(holders) == 1 and cluster.size > 1
+    if is_instance_becoming_cluster:
         # the doctor can do it without a backup, as `symphony-doctor join` does
-        remedy = replace(remedy, action="cluster.join", parameters=(("primary", most[0]),))
-    return (remedy,)
+        return replace(remedy, action="cluster.join", parameters=(("primary", holders[0]),))
+    return remedy
 
 
 @check(
@@ -214,7 +257,7 @@ def _saved(
     name="empty-majority",
     severity=Severity.CRITICAL,
     needs=(Kind.STORE, Kind.RUNNING),
-    # nodes of another identity do not vote, and its remedy copies the storage too
+    # nodes of another identity do not vote, and the remedy for the identity copies the storage too
     explained_by=(*DIVIDED, *anywhere("DL008")),
     protects_data=True,
     compares=True,
@@ -237,83 +280,100 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.RUNNING)
     prediction = Prediction(cluster)
-    yield from _outvoted(cluster, prediction)
+    yield from _outvoted_findings(cluster, prediction)
     if prediction.maybe_outvoted:
-        detail = f"a replica of {_names(prediction.maybe_outvoted)} has more messages than its leader"
+        detail = f"a replica of {stream_names(prediction.maybe_outvoted)} has more messages than its leader"
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=detail))
     empty = prediction.empty_majority
-    # a directory without storage/ may be a copy of the configuration alone
-    if not empty or any(node.name in empty and not isinstance(node.running, Seen) for node in cluster.nodes):
-        return
+    # a directory without storage/ may be a mere copy of the configuration, so the state of its server must be known
+    if empty and all(isinstance(node.running, Seen) for node in cluster.nodes if node.name in empty):
+        yield _empty_majority_finding(cluster, prediction)
+
+
+def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding:
+    """Return the finding that the nodes with empty stores would outvote those that hold the data."""
+    empty = prediction.empty_majority
     holders = prediction.holders
-    waiting = tuple(name for name in empty if (there := cluster.node(name)) is not None and not there.is_up)
-    yield node_finding(
+    not_started = [name for name in empty if not node_of(cluster, name).is_up]
+    if not_started:
+        advice = f"Do not start {listing(not_started)} before you copy the storage there."
+    else:
+        advice = f"Stop {listing(empty)} now, and copy the storage there."
+
+    remedies = list(_fill_new_machines(cluster, prediction))
+    if has_all_replicated_streams(cluster, holders[0]):
+        remedies.append(copy_storage(cluster, holders[0], empty))
+    else:
+        remedies.append(start_in_order(cluster, (*_newest_first(cluster, holders), *empty)))
+
+    evidence = []
+    for node in cluster.nodes:
+        actual = "present" if node.name in holders else "missing"
+        evidence.append(EvidenceEntry(node.name, node.store.where, "the state of the meta group", actual))
+    return node_finding(
         title=f"{listing(empty)} {verb(len(empty), 'has an empty store', 'have empty stores')} and would outvote "
         f"{listing(holders)}",
-        detail=f"{listing(holders)} {verb(len(holders), 'has', 'have')} the only copy of the data. "
-        + (
-            f"Do not start {listing(waiting)} before you copy the storage there."
-            if waiting
-            else f"Stop {listing(empty)} now, and copy the storage there."
-        ),
+        detail=f"{listing(holders)} {verb(len(holders), 'has', 'have')} the only copy of the data. {advice}",
         subject=Subject("cluster", "storage"),
         nodes=empty,
-        evidence=(
-            EvidenceEntry(
-                node.name,
-                node.store.where,
-                "the state of the meta group",
-                "present" if node.name in holders else "missing",
-            )
-            for node in cluster.nodes
-        ),
-        remedies=(
-            *_fill_new_machines(cluster, prediction),
-            copy_storage(cluster, holders[0], empty)
-            if has_every_replicated(cluster, holders[0])
-            else start_in_order(cluster, (*_newest_first(cluster, holders), *empty)),
-        ),
+        evidence=evidence,
+        remedies=remedies,
     )
 
 
 def _fill_new_machines(cluster: Cluster, prediction: Prediction) -> tuple[Remedy, ...]:
-    """Return the replacement of an empty majority on blank hosts, which has each loss confirmed by name."""
+    """Return the remedy with `join --replace`, if all empty nodes are SSH hosts without a nats.config; else nothing.
+
+    That command makes the operator confirm each lost stream by name.
+    """
     nodes = [node_of(cluster, name) for name in prediction.empty_majority]
-    if not all(is_absent(node.nats_config) and (node.directory or "").startswith("ssh://") for node in nodes):
-        return ()
-    gone = tuple(key for node in nodes for key in prediction.emptied.get(node.name, ()))
-    return replace_machines(cluster, prediction.empty_majority, _only_in_backups(gone) if gone else "")
+    for node in nodes:
+        is_ssh_host = (node.directory or "").startswith("ssh://")
+        if not is_ssh_host or not is_absent(node.nats_config):
+            return ()
+    lost_streams: list[StreamKey] = []
+    for node in nodes:
+        lost_streams += prediction.emptied.get(node.name, ())
+    loss = only_in_backups(lost_streams) if lost_streams else ""
+    return replace_machines(cluster, prediction.empty_majority, loss)
 
 
-def _only_in_backups(streams: tuple[StreamKey, ...]) -> str:
-    return f"{_names(streams)} can only come from a backup"
+def only_in_backups(streams: Iterable[StreamKey]) -> str:
+    """Return the sentence that only a backup can bring these streams back."""
+    return f"{stream_names(streams)} can only come from a backup"
 
 
 def _newest_first(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
-    """Return nodes by the state of the meta group in their stores, then by the time of the last message."""
+    """Sort nodes by their stores, the newest first: by the meta group's Raft index, then by the last message."""
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
-    written = {name: max((each.written_at for each in stores[name].positions), default=0.0) for name in names}
-    index = {name: each.meta.value.index if isinstance(each.meta, Seen) else 0 for name, each in stores.items()}
-    return tuple(sorted(written, key=lambda name: (-index[name], -written[name], name)))
+    sort_keys = {}
+    for name in names:
+        store = stores[name]
+        meta_index = store.meta.value.index if isinstance(store.meta, Seen) else 0
+        last_written_at = max((position.written_at for position in store.positions), default=0.0)
+        sort_keys[name] = (-meta_index, -last_written_at, name)
+    return tuple(sorted(sort_keys, key=lambda name: sort_keys[name]))
 
 
-def _outvoted(cluster: Cluster, prediction: Prediction) -> Iterator[Finding]:
-    """Report what happened already: a leader without the messages that another node still has."""
+def _outvoted_findings(cluster: Cluster, prediction: Prediction) -> Iterator[Finding]:
+    """Yield a finding for each node that is already outvoted: it has messages that the leaders of its streams lack."""
     for name, streams in sorted(prediction.outvoted.items()):
-        others = tuple(node.name for node in cluster.nodes if node.name != name)
-        yield node_finding(
-            title=f"{name} has the only complete copy of {plural(len(streams), 'stream')}",
-            detail=f"{_names(streams)} {verb(len(streams), 'is', 'are')} empty or incomplete on the other nodes. "
-            f"Do not restart {name}, or it will delete its own messages.",
-            nodes=(name,),
-            evidence=_evidence(name, "JSZ", "the same number of messages on the leader", streams),
-            remedies=copy_storage(cluster, name, others)
-            if has_every_replicated(cluster, name)
-            else Remedy(
+        if has_all_replicated_streams(cluster, name):
+            others = tuple(node.name for node in cluster.nodes if node.name != name)
+            remedy = copy_storage(cluster, name, others)
+        else:
+            remedy = Remedy(
                 f"Keep a copy of the storage of {name}. Other nodes have streams that {name} does not have, so its "
                 "storage cannot replace theirs. Decide for each stream which copy is right",
                 (),
-            ),
+            )
+        yield node_finding(
+            title=f"{name} has the only complete copy of {plural(len(streams), 'stream')}",
+            detail=f"{stream_names(streams)} {verb(len(streams), 'is', 'are')} empty or incomplete on the other nodes. "
+            f"Do not restart {name}, or it will delete its own messages.",
+            nodes=(name,),
+            evidence=stream_evidence(name, "JSZ", "the same number of messages on the leader", streams),
+            remedies=remedy,
         )
 
 
@@ -322,7 +382,7 @@ def _outvoted(cluster: Cluster, prediction: Prediction) -> Iterator[Finding]:
     name="last-copy",
     severity=Severity.CRITICAL,
     needs=(Kind.STREAMS, Kind.RUNNING),
-    # a server under the name of another one holds back its own copies, and its former name brings them back
+    # a server that runs under the name of another one does not serve its copies until it gets its former name again
     explained_by=on_same_node("RT004"),
     protects_data=True,
 )
@@ -348,92 +408,145 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     prediction = Prediction(cluster)
     if prediction.is_whole:
         return
-    by_holder = _unreachable_streams(cluster, prediction, restart_seconds)
-    former = _renamed_servers(cluster, prediction)
-    deleted = list[StreamKey]()
-    there = {key for node in cluster.nodes for key in held_streams(node)}
-    for holders, streams in sorted(by_holder.items()):
-        if former.keys() >= {*holders} and there.isdisjoint(streams):
-            deleted += streams
-            continue
-        # a disk may have been replaced; and where one server was renamed, the others may have been too
-        unknown = [name for name in unread(cluster, Kind.STORE) if name in holders or former.keys() & holders]
-        state = f"{verb(len(streams), 'is', 'are')} placed" if unknown else verb(len(streams), "exists", "exist")
-        yield node_finding(
-            title=f"{plural(len(streams), 'stream')} {state} only on {listing(holders)}",
-            detail=f"Do not replace, rename or remove {listing(holders)}: "
-            f"{_names(tuple(sorted(streams)))} would be lost.",
-            subject=Subject("node", ", ".join(holders)),
-            nodes=(former[name][0] if unknown and name in former else name for name in holders),
-            evidence=_evidence(holders[0], "the state of the meta group", "a copy on a running node", tuple(streams)),
-            remedies=find_out(cluster, unknown, "whether the data is still there")
-            if unknown
-            else (*_without_holders(cluster, holders), bring_back(cluster, holders, tuple(sorted(streams)))),
-        )
-    if deleted:
-        yield _deleted_by_renaming(cluster, dict(former.values()), tuple(sorted(deleted)))
-    for name, gone in sorted(prediction.emptied.items()):
+    yield from _unreachable_findings(cluster, prediction, restart_seconds)
+    for name, streams in sorted(prediction.emptied.items()):
         if name in prediction.empty_majority or name in prediction.store_changes:
-            continue  # DL002 and DL004 say more
-        yield node_finding(
-            title=f"{name} had the only copy of {plural(len(gone), 'stream')}, and its disk is now empty",
-            detail=f"If {name} starts now, {_names(gone)} will be created again without data. "
-            "Restore its storage from a backup first.",
-            nodes=(name,),
-            evidence=_evidence(name, node_of(cluster, name).store.where, "the directory of the stream", gone),
-            remedies=(
-                *replace_machines(cluster, (name,), _only_in_backups(gone)),
-                restore_storage(cluster, name),
-                _start_without(name, gone),
-                restore_from_backup(cluster, gone, lead=f"Last resort, second step, when {name} runs"),
-            ),
-        )
-    for name, renamed in sorted(prediction.renamed.items()):
-        yield node_finding(
-            title=f"{name} will start with a new server_name and delete the only copy of "
-            f"{plural(len(renamed), 'stream')}",
-            detail=f"{_names(renamed)} {verb(len(renamed), 'belongs', 'belong')} to the former server_name. "
-            f"Do not start {name} before you restore that name.",
-            subject=Subject("setting", f"{name}/server_name"),
-            nodes=(name,),
-            evidence=_evidence(name, node_of(cluster, name).store.where, "assigned to this server name", renamed),
-            remedies=keep_name(cluster, name),
-        )
+            continue  # DL002 and DL004 report these with their cause
+        yield _emptied_disk_finding(cluster, name, streams)
+    for name, streams in sorted(prediction.renamed.items()):
+        yield _pending_rename_finding(cluster, name, streams)
 
 
-def _without_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy, ...]:
-    """Return the replacement of nodes with only copies, unless one of their hosts responds."""
-    nodes = filter(None, map(cluster.node, holders))
-    return replace_machines(cluster) if all(is_host_unreachable(cluster, node) for node in nodes) else ()
+class _RenamedServer(NamedTuple):
+    """A running node, and a server_name that it may have had before."""
+
+    node: str
+    former_name: str
 
 
-def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, tuple[str, str]]:
-    """Return the peers that running servers were under another name, each with the node and its former name."""
-    found = {}
+def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seconds: int) -> Iterator[Finding]:
+    """Yield a finding for each group of absent peers with the only copies of some streams.
+
+    If those peers run under new names and no disk has the streams, they are already deleted. One last finding has
+    all such streams.
+    """
+    streams_by_holders = _unreachable_streams(cluster, prediction, restart_seconds)
+    renamed = _renamed_servers(cluster, prediction)
+    on_any_disk = held_by(cluster, *(node.name for node in cluster.nodes))
+    deleted: list[StreamKey] = []
+    for holders, streams in sorted(streams_by_holders.items()):
+        are_all_renamed = all(holder in renamed for holder in holders)
+        if are_all_renamed and on_any_disk.isdisjoint(streams):
+            deleted += streams
+        else:
+            yield _only_copy_finding(cluster, holders, tuple(sorted(streams)), renamed)
+    if deleted:
+        former_names = {server.node: server.former_name for server in renamed.values()}
+        yield _deleted_by_renaming(cluster, former_names, tuple(sorted(deleted)))
+
+
+def _only_copy_finding(
+    cluster: Cluster, holders: tuple[str, ...], streams: tuple[StreamKey, ...], renamed: Mapping[str, _RenamedServer]
+) -> Finding:
+    """Return the finding that some streams are only on the ``holders``, which are down, removed or renamed.
+
+    If a relevant store was not read, the remedy is to read it. Otherwise it is to replace or start the holders.
+    """
+    # the disk of a holder may have been replaced; and if one server was renamed, any other may have been too
+    is_any_renamed = any(holder in renamed for holder in holders)
+    nodes_to_read = [name for name in unread(cluster, Kind.STORE) if name in holders or is_any_renamed]
+    if nodes_to_read:
+        state = f"{verb(len(streams), 'is', 'are')} placed"
+        nodes = tuple(renamed[holder].node if holder in renamed else holder for holder in holders)
+        remedies = [find_out(cluster, nodes_to_read, "whether the data is still there")]
+    else:
+        state = verb(len(streams), "exists", "exist")
+        nodes = holders
+        remedies = [*_replace_holders(cluster, holders), bring_back(cluster, holders, streams)]
+    return node_finding(
+        title=f"{plural(len(streams), 'stream')} {state} only on {listing(holders)}",
+        detail=f"Do not replace, rename or remove {listing(holders)}: {stream_names(streams)} would be lost.",
+        subject=Subject("node", ", ".join(holders)),
+        nodes=nodes,
+        evidence=stream_evidence(holders[0], "the state of the meta group", "a copy on a running node", streams),
+        remedies=remedies,
+    )
+
+
+def _emptied_disk_finding(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding on a stopped node whose disk is empty, and that had the only copies of some streams."""
+    return node_finding(
+        title=f"{name} had the only copy of {plural(len(streams), 'stream')}, and its disk is now empty",
+        detail=f"If {name} starts now, {stream_names(streams)} will be created again without data. "
+        "Restore its storage from a backup first.",
+        nodes=(name,),
+        evidence=stream_evidence(name, node_of(cluster, name).store.where, "the directory of the stream", streams),
+        remedies=(
+            *replace_machines(cluster, emptied=(name,), loss=only_in_backups(streams)),
+            restore_storage(cluster, name),
+            _start_without(name, streams),
+            restore_from_backup(cluster, streams, lead=f"Last resort, second step, when {name} runs"),
+        ),
+    )
+
+
+def _pending_rename_finding(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding on a node whose next start, under a new server_name, deletes the only copies of streams."""
+    return node_finding(
+        title=f"{name} will start with a new server_name and delete the only copy of {plural(len(streams), 'stream')}",
+        detail=f"{stream_names(streams)} {verb(len(streams), 'belongs', 'belong')} to the former server_name. "
+        f"Do not start {name} before you restore that name.",
+        subject=Subject("setting", f"{name}/server_name"),
+        nodes=(name,),
+        evidence=stream_evidence(name, node_of(cluster, name).store.where, "assigned to this server name", streams),
+        remedies=keep_name(cluster, name),
+    )
+
+
+def _replace_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the remedy that replaces lost machines; nothing if the host of one of the ``holders`` may be reachable."""
+    for name in holders:
+        node = cluster.node(name)
+        if node is not None and not is_host_unreachable(cluster, node):
+            return ()
+    return replace_machines(cluster)
+
+
+def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, _RenamedServer]:
+    """Return the running servers that may have had another name, by the name of the peer that they were then.
+
+    The candidates for a former name are those in the node's log, and the name of its directory.
+    """
+    renamed = {}
     for node in cluster.nodes:
         if not node.is_up and not node.has_process:
             continue
-        logs = items_of(node.log)
-        names = {name for log in logs for name in log.former_names} | {(node.directory or "").rpartition("/")[2]}
-        for name in sorted(filter(None, names)):
-            if peer_id(name) != prediction.peer(node.name):
-                found[prediction.peer_name(peer_id(name))] = node.name, name
-    return found
+        directory_name = (node.directory or "").rpartition("/")[2]
+        candidates = {directory_name}
+        for log in items_of(node.log):
+            candidates.update(log.former_names)
+        for name in sorted(candidates - {""}):
+            former_peer = peer_id(name)
+            if former_peer != prediction.peer(node.name):
+                renamed[prediction.peer_name(former_peer)] = _RenamedServer(node=node.name, former_name=name)
+    return renamed
 
 
-def _deleted_by_renaming(cluster: Cluster, former: dict[str, str], streams: tuple[StreamKey, ...]) -> Finding:
-    nodes = tuple(sorted(former))
+def _deleted_by_renaming(cluster: Cluster, former_names: dict[str, str], streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding that servers deleted streams when they started under new names."""
+    nodes = tuple(sorted(former_names))
     return node_finding(
         title=f"{listing(nodes)} deleted {plural(len(streams), 'stream')}, because {verb(len(nodes), 'it', 'they')} "
         f"started with a new server_name",
         detail=f"The meta group knows {verb(len(nodes), 'this server', 'these servers')} as "
-        f"{listing([former[node] for node in nodes])}. A server with a new name deletes its copies of all streams. "
-        f"{_names(streams)} {verb(len(streams), 'is', 'are')} only in your backups.",
+        f"{listing([former_names[node] for node in nodes])}. "
+        "A server with a new name deletes its copies of all streams. "
+        f"{stream_names(streams)} {verb(len(streams), 'is', 'are')} only in your backups.",
         subject=Subject("cluster", "server_name"),
         nodes=nodes,
-        evidence=_evidence(nodes[0], "the state of the meta group", "a copy on a running node", streams),
+        evidence=stream_evidence(nodes[0], "the state of the meta group", "a copy on a running node", streams),
         remedies=(
-            restore_named_storage(cluster, former),
+            restore_named_storage(cluster, former_names),
             restore_from_backup(
                 cluster,
                 streams,
@@ -444,9 +557,12 @@ def _deleted_by_renaming(cluster: Cluster, former: dict[str, str], streams: tupl
 
 
 def _start_without(name: str, streams: tuple[StreamKey, ...]) -> Remedy:
-    """Start a node whose disk is lost for good: the cluster is short of it until then."""
+    """Return the last resort for a node whose disk is permanently lost: start it without the data of its streams.
+
+    Until then, the cluster lacks that node.
+    """
     return Remedy(
-        f"Last resort, if no copy of that disk exists: Start {name}. The data of {_names(streams)} is then lost",
+        f"Last resort, if no copy of that disk exists: Start {name}. The data of {stream_names(streams)} is then lost",
         on_each((name,), PREPARED_START),
         Risk.DESTRUCTIVE,
     )
@@ -456,24 +572,33 @@ def _unreachable_streams(
     cluster: Cluster, prediction: Prediction, restart_seconds: int
 ) -> dict[tuple[str, ...], list[StreamKey]]:
     """Return the streams whose whole copies are all on nodes that are down or no longer configured, by these nodes."""
-    at_home = {prediction.peer(node.name) for node in cluster.nodes}
+    configured_peers = {prediction.peer(node.name) for node in cluster.nodes}
     # a node that is known by its address alone may be any peer
-    is_certain = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
-    down = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
-    # what is there alone is back with its node
-    returning = {
+    are_all_names_known = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
+    down_nodes = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
+    # these peers are expected to return with their streams
+    is_cluster_stopped = not any(node.is_up for node in cluster.nodes)
+    returning_peers = {
         peer
-        for peer, name in down.items()
-        if prediction.is_restarting(name, restart_seconds) or not any(node.is_up for node in cluster.nodes)
+        for peer, name in down_nodes.items()
+        if prediction.is_restarting(name, restart_seconds) or is_cluster_stopped
     }
-    renamed = {key for streams in prediction.renamed.values() for key in streams}
-    found: dict[tuple[str, ...], list[StreamKey]] = {}
-    for key, copies in prediction.copies.items():
-        is_lost = copies and all(peer in down or (is_certain and peer not in at_home) for peer in copies)
-        if is_lost and not copies <= returning and key not in renamed:
-            holders = tuple(sorted(down.get(peer) or prediction.peer_name(peer) for peer in copies))
-            found.setdefault(holders, []).append(key)
-    return found
+    # a pending rename has a separate finding
+    streams_of_renamed = set(chain.from_iterable(prediction.renamed.values()))
+
+    def is_unreachable(peer: str) -> bool:
+        is_removed = are_all_names_known and peer not in configured_peers
+        return is_removed or peer in down_nodes
+
+    streams_by_holders: dict[tuple[str, ...], list[StreamKey]] = {}
+    for key, peers in prediction.copies.items():
+        if not peers or not all(is_unreachable(peer) for peer in peers):
+            continue
+        if peers <= returning_peers or key in streams_of_renamed:
+            continue
+        holders = tuple(sorted(down_nodes.get(peer) or prediction.peer_name(peer) for peer in peers))
+        streams_by_holders.setdefault(holders, []).append(key)
+    return streams_by_holders
 
 
 @one_sample("only an operator changes a setting")
@@ -503,31 +628,36 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not changes:
         return
     names = tuple(sorted(changes))
-    places = tuple(dict.fromkeys(used for used, _ in changes.values()))
+    used_stores = tuple(dict.fromkeys(used for used, _ in changes.values()))
     yield node_finding(
         title=f"{listing(names)} will start with a different store: store_dir was changed or replaced",
-        detail=f"{verb(len(names), 'Its', 'Their')} streams are in {listing(places)}, and the "
+        detail=f"{verb(len(names), 'Its', 'Their')} streams are in {listing(used_stores)}, and the "
         f"{verb(len(names), 'server', 'servers')} would not load them. "
-        f"Do not restart {listing(names)} before you move the {verb(len(places), 'directory', 'directories')}.",
+        f"Do not restart {listing(names)} before you move the {verb(len(used_stores), 'directory', 'directories')}.",
         subject=Subject("setting", "jetstream.store_dir"),
         evidence=(EvidenceEntry(name, node_of(cluster, name).nats_config.where, *changes[name]) for name in names),
-        remedies=_store_change_remedies(cluster, changes),
+        remedies=_store_change_remedy(cluster, changes),
     )
 
 
-def _store_change_remedies(cluster: Cluster, changes: Mapping[str, tuple[str, str]]) -> Iterator[Remedy]:
+def _store_change_remedy(cluster: Cluster, changes: Mapping[str, tuple[str, str]]) -> Remedy:
+    """Return the remedy that corrects a misspelt store_dir of a single node, or else moves the stores.
+
+    ``changes`` has the path of the store in use and the configured one, by node.
+    """
     names = sorted(changes)
-    node = node_of(cluster, names[0])
-    (used, _) = changes[names[0]]
-    if len(names) == 1 and (intended := intended_store_dir(cluster, node)) and _is_store_of(intended, used):
-        yield set_key(names, "jetstream.store_dir", intended)
-        return
-    yield move_store((name, *changes[name]) for name in names)
+    if len(names) == 1:
+        used_store, _ = changes[names[0]]
+        intended = intended_store_dir(cluster, node_of(cluster, names[0]))
+        if intended and _is_store_of(intended, used_store):
+            return set_key(names, "jetstream.store_dir", intended)
+    return move_store((name, *changes[name]) for name in names)
 
 
 def _is_store_of(store_dir: str, store: str) -> bool:
-    """Tell whether a store is in a store_dir, which may be relative."""
-    return f"/{store}".endswith(f"/{store_dir.removeprefix('./').strip('/')}/jetstream")
+    """Tell whether the path ``store`` is the jetstream directory in ``store_dir``, which may be a relative path."""
+    directory = store_dir.removeprefix("./").strip("/")
+    return f"/{store}".endswith(f"/{directory}/jetstream")
 
 
 @check(
@@ -555,40 +685,69 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     prediction = Prediction(cluster)
-    unused = {at: (it.path, keys) for at, (it, keys) in prediction.unused.items() if at not in prediction.store_changes}
+    former_stores = {}
+    for name, (store, streams) in prediction.unused.items():
+        # DL004 reports a change that is still pending
+        if name not in prediction.store_changes:
+            former_stores[name] = FormerStore(store.path, streams)
     # only nats.config or the server shows which store is in use
-    for name in {*unread(cluster, Kind.NATS_CONFIG)} & {*unread(cluster, Kind.JETSTREAM)} & unused.keys():
+    with_unknown_store = set(unread(cluster, Kind.NATS_CONFIG)) & set(unread(cluster, Kind.JETSTREAM))
+    for name in with_unknown_store & former_stores.keys():
         yield from gaps_in(name, node_of(cluster, name).nats_config)
-        del unused[name]
-    if not unused:
-        yield from filter(None, (_misspelt_store(cluster, node) for node in cluster.nodes))
+        del former_stores[name]
+    if former_stores:
+        yield _unused_store_finding(cluster, former_stores)
         return
-    names = tuple(sorted(unused))
-    streams = tuple(sorted({key for _, keys in unused.values() for key in keys}))
-    places = tuple(dict.fromkeys(path for path, _ in unused.values()))
-    yield node_finding(
+    for node in cluster.nodes:
+        finding = _misspelt_store_finding(cluster, node)
+        if finding is not None:
+            yield finding
+
+
+def _unused_store_finding(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> Finding:
+    """Return the finding that streams are in former stores, given by node, which no server uses."""
+    names = tuple(sorted(former_stores))
+    streams = distinct_streams(store.streams for store in former_stores.values())
+    paths = tuple(dict.fromkeys(store.path for store in former_stores.values()))
+    evidence: list[EvidenceEntry] = []
+    for name in names:
+        store = former_stores[name]
+        evidence += stream_evidence(name, store.path, "used by a server", store.streams)
+    return node_finding(
         title=f"{plural(len(streams), 'stream')} on {listing(names)} {verb(len(streams), 'is', 'are')} in a store "
         "that no server uses",
-        detail=f"{_names(streams)} {verb(len(streams), 'is', 'are')} still in {listing(places)}, but the servers "
-        f"started with another store_dir. Do not delete {verb(len(places), 'this directory', 'these directories')}.",
+        detail=f"{stream_names(streams)} {verb(len(streams), 'is', 'are')} still in {listing(paths)}, but the servers "
+        f"started with another store_dir. Do not delete {verb(len(paths), 'this directory', 'these directories')}.",
         subject=Subject("cluster", "store_dir"),
         nodes=names,
-        evidence=_of_nodes(((name, *unused[name]) for name in names), "used by a server"),
-        remedies=read_first(cluster, Kind.STORE, "which nodes have changed their store")
-        or read_first(cluster, Kind.NATS_CONFIG, "which store is in use")
-        or use_former_store(cluster, unused),
+        evidence=evidence[:MAX_EVIDENCE],
+        remedies=_unused_store_remedies(cluster, former_stores),
     )
 
 
-def _misspelt_store(cluster: Cluster, node: Node) -> Finding | None:
-    """Return the finding on a node that has copied its replicas into a new store, beside its former one."""
+def _unused_store_remedies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> tuple[Remedy, ...]:
+    """Return the remedy for former stores. If a running node's store or nats.config is unread, ask for that first."""
+    read_stores = read_first(cluster, Kind.STORE, "which nodes have changed their store")
+    if read_stores:
+        return read_stores
+    read_configs = read_first(cluster, Kind.NATS_CONFIG, "which store is in use")
+    if read_configs:
+        return read_configs
+    return (use_former_store(cluster, former_stores),)
+
+
+def _misspelt_store_finding(cluster: Cluster, node: Node) -> Finding | None:
+    """Return a warning if a running node has filled a new store because its store_dir is misspelt; else ``None``."""
     intended = intended_store_dir(cluster, node)
-    if not intended or not node.is_up or not isinstance(node.store, Seen) or not items_of(node.stream_directories):
+    if not intended or not node.is_up:
+        return None
+    if not isinstance(node.store, Seen) or not items_of(node.stream_directories):
         return None
     store = node.store.value
-    former = next((unused.path for unused in store.unused if _is_store_of(intended, unused.path)), None)
-    if former is None:
+    former_paths = [unused.path for unused in store.unused if _is_store_of(intended, unused.path)]
+    if not former_paths:
         return None
+    former = former_paths[0]
     return node_finding(
         title=f"{node.name} started with a new store, because its store_dir is misspelt",
         detail=f"It uses {store.path}. Its former store {former} is out of date, and the other nodes set {intended}.",
@@ -625,86 +784,123 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
     Verify: the last sequence of every stream is that of the newest copy.
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
-    if sum(node.is_up for node in cluster.nodes) >= cluster.majority:
+    running = [node.name for node in cluster.nodes if node.is_up]
+    if len(running) >= cluster.majority:
         return
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
-    newest: dict[str, dict[StreamKey, tuple[EvidenceEntry, ...]]] = {}
-    for name, key, evidence in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
-        # a server that runs takes part in the next election
-        if not any(node.is_up for node in cluster.nodes if node.name == name):
-            newest.setdefault(name, {})[key] = evidence
-    if not newest:
+    newer_copies: dict[str, dict[StreamKey, _NewerCopy]] = {}
+    for copy in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
+        # the data of a running server is safe, because it votes in the next election
+        if copy.node not in running:
+            newer_copies.setdefault(copy.node, {})[copy.stream] = copy
+    if not newer_copies:
         return
-    model = max(newest, key=lambda name: (len(newest[name]), name))
-    others = tuple(name for name in sorted(stores) if name != model)
-    streams = tuple(sorted(newest[model]))
+
+    newest_node = max(newer_copies, key=lambda name: (len(newer_copies[name]), name))
+    others = tuple(name for name in sorted(stores) if name != newest_node)
+    streams = sorted(newer_copies[newest_node])
+    evidence: list[EvidenceEntry] = []
+    for key in streams[:MAX_EVIDENCE]:
+        evidence += newer_copies[newest_node][key].evidence
+    if can_replace_others(cluster, newest_node):
+        remedy = copy_storage(cluster, newest_node, others)
+    else:
+        remedy = start_in_order(cluster, _newest_first(cluster, stores))
     yield node_finding(
-        title=f"The stores are from different times: the newest data is only on {model}",
-        detail=f"Do not start the nodes yet. {listing(others)} would outvote {model}, "
-        f"and its newest messages of {_names(streams)} would be deleted.",
+        title=f"The stores are from different times: the newest data is only on {newest_node}",
+        detail=f"Do not start the nodes yet. {listing(others)} would outvote {newest_node}, "
+        f"and its newest messages of {stream_names(streams)} would be deleted.",
         subject=Subject("cluster", "storage"),
-        nodes=(model,),
-        evidence=(entry for key in streams[:_MAX_EVIDENCE] for entry in newest[model][key]),
-        remedies=copy_storage(cluster, model, others)
-        if can_replace_others(cluster, model)
-        else start_in_order(cluster, _newest_first(cluster, stores)),
+        nodes=(newest_node,),
+        evidence=evidence,
+        remedies=remedy,
     )
 
 
-_Newer = tuple[str, StreamKey, tuple[EvidenceEntry, ...]]
-"""A node, a stream of which it has more than a majority, and the evidence."""
+class _NewerCopy(NamedTuple):
+    """A node's copy of a stream, with data that the majority lacks."""
+
+    node: str
+    stream: StreamKey
+    evidence: tuple[EvidenceEntry, ...]
 
 
-def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart: float) -> Iterator[_Newer]:
-    """Yield the streams whose last message a majority of the replicas has never received."""
-    held: dict[StreamKey, dict[str, Position]] = {}
-    for name, store in stores.items():
-        for each in store.positions:
-            held.setdefault(StreamKey(each.account, each.stream), {})[name] = each
-    for key, positions in held.items():
+def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart: float) -> Iterator[_NewerCopy]:
+    """Yield the newest copy of each stream whose last message a majority of the replicas has never received."""
+    for key, positions in _positions_by_stream(stores).items():
         stream = cluster.stream(key.account, key.name)
         replicas = stream.config.num_replicas if stream is not None else len(positions)
-        name, newest = max(positions.items(), key=lambda item: (item[1].last_sequence, item[1].written_at))
-        # where acknowledgements remove messages, the last one on a disk need not be the last one that arrived
-        is_kept = stream is not None and not retention.removes_acknowledged(stream.config)
-        lacking = [each for each in positions.values() if _lacks(each, newest, seconds_apart, is_kept=is_kept)]
-        if 2 * len(lacking) > replicas > 1:
+        newest_node = max(positions, key=lambda name: (positions[name].last_sequence, positions[name].written_at))
+        newest = positions[newest_node]
+        # if acknowledgements remove messages, the last one on a disk need not be the last one that arrived
+        keeps_messages = stream is not None and not retention.removes_acknowledged(stream.config)
+        lacking = [
+            copy
+            for copy in positions.values()
+            if _lacks_newest(copy, newest, seconds_apart, keeps_messages=keeps_messages)
+        ]
+        does_majority_lack = 2 * len(lacking) > replicas
+        if replicas > 1 and does_majority_lack:
             expected = f"{key.name} up to {newest.last_sequence}"
-            ends = sorted((other, each.last_sequence) for other, each in positions.items())
-            yield name, key, tuple(EvidenceEntry(at, stores[at].path, expected, f"up to {last}") for at, last in ends)
+            evidence = tuple(
+                EvidenceEntry(name, stores[name].path, expected, f"up to {positions[name].last_sequence}")
+                for name in sorted(positions)
+            )
+            yield _NewerCopy(newest_node, key, evidence)
 
 
-def _lacks(copy: Position, newest: Position, seconds_apart: float, *, is_kept: bool) -> bool:
-    """Return whether a replica has the newest message neither in its store nor in its Raft log."""
+def _positions_by_stream(stores: Mapping[str, Store]) -> dict[StreamKey, dict[str, Position]]:
+    """Return the position of the last message in each store, by stream and then by node."""
+    positions: dict[StreamKey, dict[str, Position]] = {}
+    for name, store in stores.items():
+        for position in store.positions:
+            key = StreamKey(position.account, position.stream)
+            positions.setdefault(key, {})[name] = position
+    return positions
+
+
+def _lacks_newest(copy: Position, newest: Position, seconds_apart: float, *, keeps_messages: bool) -> bool:
+    """Tell whether a replica has the newest message neither in its store nor in its Raft log.
+
+    A shorter copy counts if its last message is more than ``seconds_apart`` older. In a stream that keeps acknowledged
+    messages, it also counts if its Raft log ends before the newest message was written.
+    """
     if copy.last_sequence >= newest.last_sequence:
         return False
-    is_older = copy.last_sequence > 0 and newest.written_at - copy.written_at > seconds_apart
-    return is_older or (is_kept and copy.logged_at is not None and copy.logged_at < newest.written_at - _CLOCKS)
+    is_much_older = copy.last_sequence > 0 and newest.written_at - copy.written_at > seconds_apart
+    if is_much_older:
+        return True
+    if not keeps_messages or copy.logged_at is None:
+        return False
+    return copy.logged_at < newest.written_at - _CLOCK_SKEW_SECONDS
 
 
-def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_Newer]:
-    """Yield the streams that were created after the state of the meta group that a majority has."""
-    metas = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
-    ranked = sorted(metas, key=lambda name: -metas[name].index)
-    if not ranked or len({each.system_account for each in metas.values()}) > 1:
+def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_NewerCopy]:
+    """Yield the copies of streams that were created after the newest state of the meta group that a majority has."""
+    meta_states = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
+    system_accounts = {state.system_account for state in meta_states.values()}
+    if len(system_accounts) != 1:
         return
-    first = ranked[0]
-    needed = metas[ranked[0]].size // 2 + 1
-    if len(ranked) < needed or (agreed := metas[ranked[needed - 1]]).assignments is None:
+    newest_first = sorted(meta_states, key=lambda name: -meta_states[name].index)
+    newest_state = meta_states[newest_first[0]]
+    quorum = newest_state.size // 2 + 1
+    if len(newest_first) < quorum:
         return
-    later = {StreamKey(each.account, each.stream) for each in metas[first].assignments or ()}
-    later -= {StreamKey(each.account, each.stream) for each in agreed.assignments}
-    for name in ranked[: needed - 1]:
+    newer_minority = newest_first[: quorum - 1]
+    older_nodes = newest_first[quorum - 1 :]
+    majority_state = meta_states[older_nodes[0]]
+    if majority_state.assignments is None:
+        return
+    later_streams = {StreamKey(assigned.account, assigned.stream) for assigned in newest_state.assignments or ()}
+    later_streams -= {StreamKey(assigned.account, assigned.stream) for assigned in majority_state.assignments}
+    for name in newer_minority:
         # a server creates the directory only after a majority has stored the assignment
-        for key in later & held_by(cluster, name):
-            yield (
-                name,
-                key,
-                tuple(
-                    EvidenceEntry(other, stores[other].path, f"{key.name} is known, as on {name}", "not known yet")
-                    for other in ranked[needed - 1 :]
-                ),
+        for key in later_streams & held_by(cluster, name):
+            expected = f"{key.name} is known, as on {name}"
+            evidence = tuple(
+                EvidenceEntry(other, stores[other].path, expected, "not known yet") for other in older_nodes
             )
+            yield _NewerCopy(name, key, evidence)
 
 
 @check("DL006", name="streams-deleted", severity=Severity.ERROR, needs=(Kind.LOG,), protects_data=True)
@@ -728,66 +924,79 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     logs = yield from require(cluster, lambda node: node.log)
     existing = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
-    events = [
-        (name, event)
-        for name, seen in sorted(logs.items())
-        for log in seen.value
-        for event in _deletions(node_of(cluster, name), log)
-        if logged_stream(event.about) not in existing
-    ]
+    events: list[tuple[str, LogEvent]] = []
+    for name, node_logs in sorted(logs.items()):
+        for log in node_logs.value:
+            deletions = _deletions(node_of(cluster, name), log)
+            events += [(name, event) for event in deletions if logged_stream(event.about) not in existing]
     if not events:
         return
-    deleted = by_key(events)
-    every = {event.about for _, event in events}
-    consumers = sum(about.count(" > ") > 1 for about in every)
-    counts = (plural(len(every) - consumers, "stream"), plural(consumers, "durable consumer"))
-    what = " and ".join(text for text in counts if not text.startswith("0 "))
+    nodes = tuple(dict.fromkeys(name for name, _ in events))
+    deleted = {event.about for _, event in events}
+    names = stream_names(sorted(logged_stream(label) for label in deleted))
     yield node_finding(
-        title=f"{listing(deleted)} deleted {what} that the new meta group did not know",
-        detail=f"{_names(tuple(sorted(logged_stream(about) for about in every)))} "
-        f"{verb(len(every), 'is', 'are')} lost there. Look for a copy before you create anything again. It can be in a "
-        "backup, in a disk snapshot, or on a node that has not started since.",
+        title=f"{listing(nodes)} deleted {_count_deleted(deleted)} that the new meta group did not know",
+        detail=f"{names} {verb(len(deleted), 'is', 'are')} lost there. Look for a copy before you create anything "
+        "again. It can be in a backup, in a disk snapshot, or on a node that has not started since.",
         subject=Subject("cluster", "deleted streams"),
-        nodes=deleted,
-        evidence=logged_lines(events[:_MAX_EVIDENCE], "the stream is kept"),
-        remedies=_deleted_remedies(cluster, every),
+        nodes=nodes,
+        evidence=logged_lines(events[:MAX_EVIDENCE], "the stream is kept"),
+        remedies=_deleted_remedies(cluster, deleted),
     )
 
 
+def _count_deleted(deleted: set[str]) -> str:
+    """Return a text such as "2 streams and 1 durable consumer".
+
+    ``deleted`` are labels from a log: ``ACCOUNT > STREAM`` or ``ACCOUNT > STREAM > CONSUMER``.
+    """
+    consumers = {label for label in deleted if label.count(" > ") > 1}
+    streams = deleted - consumers
+    counts = []
+    if streams:
+        counts.append(plural(len(streams), "stream"))
+    if consumers:
+        counts.append(plural(len(consumers), "durable consumer"))
+    return " and ".join(counts)
+
+
 def _deletions(node: Node, log: Log) -> Iterator[LogEvent]:
-    """Yield the streams that a log reports as deleted, and those that are deleted unless the node still has them."""
-    logged = {
-        each.about: each for each in log.events if each.kind is LogKind.STREAM_DELETED and each.peer == NEW_META_GROUP
-    }
-    yield from logged.values()
+    """Yield the events of a log about streams and consumers that a new meta group may have deleted.
+
+    These are the logged deletions, and the streams created while the node ran alone, which a server can delete
+    silently. The caller drops those that still exist, so the latter count only if all stream directories were read.
+    """
+    logged_deletions = {}
+    for event in log.events:
+        if event.kind is LogKind.STREAM_DELETED and event.peer == NEW_META_GROUP:
+            logged_deletions[event.about] = event
+    yield from logged_deletions.values()
     if isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None:
-        yield from (each for each in log.made_alone if each.about not in logged)
+        yield from (event for event in log.made_alone if event.about not in logged_deletions)
 
 
 def _deleted_remedies(cluster: Cluster, deleted: set[str]) -> tuple[Remedy, ...]:
-    find = _find_copies(cluster, {logged_stream(about).account for about in deleted})
-    streams = {logged_stream(about) for about in deleted if about.count(" > ") == 1}
+    """Return the remedies that search for copies and restore a backup. The restore comes first if a backup is known.
+
+    ``deleted`` are labels from a log: ``ACCOUNT > STREAM`` or ``ACCOUNT > STREAM > CONSUMER``.
+    """
+    search = _find_copies(cluster, {logged_stream(label).account for label in deleted})
+    streams = {logged_stream(label) for label in deleted if label.count(" > ") == 1}
     if not streams:
-        return (find,)
+        return (search,)
     restore = restore_from_backup(cluster, streams)
-    return (restore, find) if is_saved(cluster, streams) else (find, restore)
+    return (restore, search) if is_saved(cluster, streams) else (search, restore)
 
 
 def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:
-    """Look for other directories of these accounts' streams: it reads only."""
+    """Return the remedy that searches all nodes for stream directories of some accounts. It changes nothing."""
+    searches = []
+    for account in sorted(accounts)[:_MAX_ACCOUNTS]:
+        command = ("find", "/", "-type", "d", "-path", f"*/{account}/streams/*", "-prune")
+        searches.append(Inspect(command, as_root=True, is_inside=True))
     return Remedy(
         "Find other copies of the streams on each node, such as a backup or an older store",
-        on_each(
-            (node.name for node in cluster.nodes),
-            *(
-                Inspect(
-                    ("find", "/", "-type", "d", "-path", f"*/{account}/streams/*", "-prune"),
-                    as_root=True,
-                    is_inside=True,
-                )
-                for account in sorted(accounts)[:_MAX_ACCOUNTS]
-            ),
-        ),
+        on_each((node.name for node in cluster.nodes), *searches),
     )
 
 
@@ -819,35 +1028,40 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.STREAM_DIRECTORIES)
     for node in cluster.nodes:
-        server = node.jetstream
+        jetstream = node.jetstream
         directories = node.stream_directories
-        if isinstance(server, Missing) or isinstance(directories, Missing) or server.lacking is not None:
+        if isinstance(jetstream, Missing) or isinstance(directories, Missing) or jetstream.lacking is not None:
             continue
-        if not server.value.enabled or server.value.meta is not None or will_be_clustered(node, cluster):
+        is_standalone = jetstream.value.enabled and jetstream.value.meta is None
+        if not is_standalone or will_be_clustered(node, cluster):
             continue
-        served = {StreamKey(each.account, each.config.name) for each in server.value.streams}
-        idle = tuple(sorted(stored_replicas((node,)).keys() - served))
-        if idle:
+        served = {StreamKey(state.account, state.config.name) for state in jetstream.value.streams}
+        unserved = tuple(sorted(stored_replicas((node,)).keys() - served))
+        if unserved:
             yield node_finding(
                 title=f"{node.name} runs without its cluster, and does not serve "
-                f"{plural(len(idle), 'replicated stream')}",
-                detail=f"{_names(idle)} {verb(len(idle), 'is', 'are')} still on its disk. Do not create streams on "
-                f"{node.name}: the server deletes them within 30 s after it joins the cluster again.",
-                evidence=_evidence(node.name, directories.where, "served by the cluster", idle),
+                f"{plural(len(unserved), 'replicated stream')}",
+                detail=f"{stream_names(unserved)} {verb(len(unserved), 'is', 'are')} still on its disk. "
+                f"Do not create streams on {node.name}: "
+                "the server deletes them within 30 s after it joins the cluster again.",
+                evidence=stream_evidence(node.name, directories.where, "served by the cluster", unserved),
                 remedies=rejoin(node),
             )
 
 
-def _names(streams: tuple[StreamKey, ...]) -> str:
-    return listing(dict.fromkeys(each.name for each in streams), most=5)
+def stream_names(streams: Iterable[StreamKey]) -> str:
+    """List the first few distinct names of some streams, for a sentence."""
+    return listing(dict.fromkeys(key.name for key in streams), most=5)
 
 
-def _evidence(node: str, where: str, expected: str, streams: tuple[StreamKey, ...]) -> tuple[EvidenceEntry, ...]:
+def stream_evidence(node: str, where: str, expected: str, streams: tuple[StreamKey, ...]) -> tuple[EvidenceEntry, ...]:
+    """Return an evidence entry for each stream on a node, sorted and limited to ``MAX_EVIDENCE``."""
     return tuple(
-        EvidenceEntry(node, where, expected, f"{each.name} of account {each.account}")
-        for each in sorted(streams)[:_MAX_EVIDENCE]
+        EvidenceEntry(node, where, expected, f"{key.name} of account {key.account}")
+        for key in sorted(streams)[:MAX_EVIDENCE]
     )
 
 
-def _of_nodes(places: Iterable[tuple[str, str, tuple[StreamKey, ...]]], expected: str) -> list[EvidenceEntry]:
-    return [entry for node, where, keys in places for entry in _evidence(node, where, expected, keys)][:_MAX_EVIDENCE]
+def distinct_streams(groups: Iterable[Iterable[StreamKey]]) -> tuple[StreamKey, ...]:
+    """Return the streams of all groups, sorted and without duplicates."""
+    return tuple(sorted(set(chain.from_iterable(groups))))
