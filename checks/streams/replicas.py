@@ -1,8 +1,7 @@
-"""Replicas of streams: each of them there, heard, and keeping up."""
+"""The check that every replica of a stream exists, is reachable, and is in sync with its leader."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import cache, partial
 
 from msgspec import Struct
@@ -15,12 +14,15 @@ from symphony_doctor.api import (
     Iterator,
     JetStream,
     Kind,
+    Mapping,
+    Node,
     Prediction,
     Remedy,
     Replica,
     Seen,
     Severity,
     Stream,
+    StreamState,
     check,
     peer_id,
     plural,
@@ -50,7 +52,7 @@ from ..remedies.starting import bring_up
 
 
 class _Fault(Struct, frozen=True):
-    """What is wrong with one replica."""
+    """The fault of one replica. It is ``absent`` if it is assigned to a server that does not have it."""
 
     text: str
     absent: bool = False
@@ -73,9 +75,9 @@ class _Fault(Struct, frozen=True):
         *on_same_node("RT006"),
         *STORED,
         *on_same_node("JS016", "JS007", "RT003", "CF003"),
-        # of two servers with one name, the name that the other one had is missed as a replica
+        # if a server has taken the name of another one, the replicas under its former name are missing
         *anywhere("RT004"),
-        # without a meta leader nobody hears of the replicas that others have
+        # without a meta leader, the servers do not learn about each other's replicas
         *anywhere("JS006"),
     ),
 )
@@ -96,86 +98,170 @@ def replica_unhealthy(cluster: Cluster, *, most_lag: int = 1000) -> Iterator[Fin
 
     Verify: `nats stream info STREAM` shows every replica current.
     """
-    values = yield from require(cluster, lambda node: node.jetstream)
-    nodes = by_server_name(cluster)
-    peers = {peer_id(name): node for name, node in nodes.items()}
-    reported = {node: reported_accounts(seen) for node, seen in values.items()}
-    states = states_before(cluster)
-    seconds = seconds_between(cluster)
-    prediction = Prediction(cluster)
-    # only few nodes are asked about the streams that their server lists
-    listed = cache(lambda node: {(each.account, each.config.name) for each in values[node].value.streams})
-    start = cache(partial(bring_up, cluster))
-    refill_store = cache(partial(_refill_store, cluster, StoreDamages(cluster)))
+    servers = yield from require(cluster, lambda node: node.jetstream)
+    fault_finder = _FaultFinder(cluster, servers, max_lag=most_lag)
+    remedy_chooser = _RemedyChooser(cluster, servers)
     for stream in cluster.streams:
-        state = stream.state
-        if state is None or not stream.by_leader:
+        if stream.state is None or not stream.by_leader:
             continue
-        before = states.get((stream.account, stream.name))
-        faults: dict[str, _Fault] = {}
-        for replica in state.replicas:
-            node = nodes.get(replica.name) if replica.has_name else peers.get(replica.peer)
-            fault = _replica_fault(replica, most_lag, replica_before(before, replica), seconds)
-            if fault is not None and replica.active == 0 and not replica.offline:
-                started = node is not None and is_young(cluster, node.name, timing.LOST_QUORUM)
-                elected = abs(reported_at(cluster, state.leader) - state.led_since) < timing.NEW_STREAM
-                if elected or started:
-                    fault = None  # its leader leads since a moment, or it is there since one: nothing was heard yet
-            if node is not None and node.name in reported and node.name not in stream.listed_by:
-                accounts = reported[node.name]
-                # the answer of its server may have broken off before that account
-                is_reported = accounts is None or stream.account in accounts
-                is_due = not is_new(state, read_at(cluster, node.jetstream))
-                if is_reported and is_due and (stream.account, stream.name) not in listed(node.name):
-                    fault = _Fault("assigned but missing on the server", absent=True)
-            if fault is not None:
-                faults[node.name if node is not None else replica.label] = fault
+        faults = fault_finder.faults_of(stream, stream.state)
         if faults:
-            bad = tuple(sorted(faults))
-            diverged = {
-                nodes[name].name for name in prediction.diverged if name in nodes and _follows(values.values(), name)
-            }
-            absent = any(fault.absent for fault in faults.values())
-            recovers = all(fault.catching_up for fault in faults.values())
-            yield node_finding(
-                title=f"{verb(len(bad), 'The replica', 'The replicas')} of stream {stream.name} on {listing(bad)} "
-                f"{verb(len(bad), 'is', 'are')} {'catching up' if recovers else 'not healthy'}",
-                detail=(
-                    f"{len(faults)} of {plural(len(state.replicas) + 1, 'replica')} "
-                    f"{verb(len(faults), 'is', 'are')} missing, unreachable or out of sync. "
-                    f"The leader is {state.leader}."
-                ),
-                subject=subject_of(stream),
-                nodes=bad,
-                evidence=(
-                    EvidenceEntry(state.leader, f"JSZ, replica on {name}", "current", fault.text)
-                    for name, fault in sorted(faults.items())
-                ),
-                remedies=refill(cluster, stream)
-                if diverged.intersection(bad)
-                else (not absent and refill_store(bad))
-                or _replica_remedies(cluster, stream, bad, start, absent=absent),
-                severity=Severity.WARNING if recovers else None,
-            )
+            yield _finding(stream, stream.state, faults, remedy_chooser.remedies_for(stream, faults))
 
 
-def _refill_store(cluster: Cluster, damages: StoreDamages, names: tuple[str, ...]) -> tuple[Remedy, ...]:
-    """Return the rebuild of a running node whose store is torn. A plain restart could truncate its replicas."""
-    nodes = (node_of(cluster, name) for name in names)
-    remedies = (rebuild(cluster, node) for node in nodes if node.is_up and damages.of(node).can_refill)
-    return tuple(filter(None, remedies))[:1]
-
-
-def _follows(servers: Iterable[Seen[JetStream]], name: str) -> bool:
-    """Return whether the meta leader hears a server: only then it takes part in changes of streams."""
-    metas = [seen.value.meta for seen in servers if seen.value.meta is not None]
-    leading = [meta for meta in metas if meta.leader not in {replica.name for replica in meta.replicas}]
-    return any(meta.leader == name for meta in leading) or any(
-        replica.name == name and replica.current for meta in leading for replica in meta.replicas
+def _finding(stream: Stream, state: StreamState, faults: Mapping[str, _Fault], remedies: Iterable[Remedy]) -> Finding:
+    """Return the finding on the faulty replicas of a stream, given by node. It is a warning if all are catching up."""
+    names = tuple(sorted(faults))
+    is_recovering = all(fault.catching_up for fault in faults.values())
+    replica_count = len(state.replicas) + 1  # the leader does not list itself
+    return node_finding(
+        title=f"{verb(len(names), 'The replica', 'The replicas')} of stream {stream.name} on {listing(names)} "
+        f"{verb(len(names), 'is', 'are')} {'catching up' if is_recovering else 'not healthy'}",
+        detail=f"{len(names)} of {plural(replica_count, 'replica')} {verb(len(names), 'is', 'are')} missing, "
+        f"unreachable or out of sync. The leader is {state.leader}.",
+        subject=subject_of(stream),
+        nodes=names,
+        evidence=(
+            EvidenceEntry(state.leader, f"JSZ, replica on {name}", "current", faults[name].text) for name in names
+        ),
+        remedies=remedies,
+        severity=Severity.WARNING if is_recovering else None,
     )
 
 
-def _replica_fault(replica: Replica, most_lag: int, before: Replica | None, seconds: float) -> _Fault | None:
+class _FaultFinder:
+    """Finds the faulty replicas of streams, with lookup tables that are built once for all streams."""
+
+    def __init__(self, cluster: Cluster, servers: Mapping[str, Seen[JetStream]], *, max_lag: int) -> None:
+        self._cluster = cluster
+        self._servers = servers
+        self._max_lag = max_lag
+        self._nodes_by_name = by_server_name(cluster)
+        self._nodes_by_peer = {peer_id(name): node for name, node in self._nodes_by_name.items()}
+        self._reported_accounts = {name: reported_accounts(jetstream) for name, jetstream in servers.items()}
+        self._earlier_states = states_before(cluster)
+        self._seconds_between_samples = seconds_between(cluster)
+        self._listed_streams: dict[str, set[tuple[str, str]]] = {}
+
+    def faults_of(self, stream: Stream, state: StreamState) -> dict[str, _Fault]:
+        """Return the faults of a stream's followers, by node. ``state`` is the report of its leader."""
+        earlier_state = self._earlier_states.get((stream.account, stream.name))
+        faults = {}
+        for replica in state.replicas:
+            node = self._nodes_by_name.get(replica.name) if replica.has_name else self._nodes_by_peer.get(replica.peer)
+            earlier_replica = replica_before(earlier_state, replica)
+            fault = _replica_fault(replica, self._max_lag, earlier_replica, self._seconds_between_samples)
+            if fault is not None and self._awaits_first_contact(replica, node, state):
+                fault = None
+            if node is not None and self._is_missing_on(node, stream):
+                fault = _Fault("assigned but missing on the server", absent=True)
+            if fault is not None:
+                name = node.name if node is not None else replica.label
+                faults[name] = fault
+        return faults
+
+    def _awaits_first_contact(self, replica: Replica, node: Node | None, state: StreamState) -> bool:
+        """Tell whether a replica has had no time to contact its leader, just after its start or an election."""
+        had_contact = replica.active != 0
+        if had_contact or replica.offline:
+            return False
+        has_just_started = node is not None and is_young(self._cluster, node.name, timing.LOST_QUORUM)
+        seconds_as_leader = abs(reported_at(self._cluster, state.leader) - state.led_since)
+        return has_just_started or seconds_as_leader < timing.NEW_STREAM
+
+    def _is_missing_on(self, node: Node, stream: Stream) -> bool:
+        """Tell whether the report of a node's server proves that it lacks a stream which it should have by then."""
+        if node.name not in self._servers or node.name in stream.listed_by:
+            return False
+        accounts = self._reported_accounts[node.name]
+        if accounts is not None and stream.account not in accounts:
+            return False  # the response of the server broke off before that account
+        if is_new(stream.state, read_at(self._cluster, node.jetstream)):
+            return False
+        return (stream.account, stream.name) not in self._streams_listed_by(node.name)
+
+    def _streams_listed_by(self, name: str) -> set[tuple[str, str]]:
+        """Return the account and name of each stream that a server lists. Few nodes need this, so it is lazy."""
+        if name not in self._listed_streams:
+            states = self._servers[name].value.streams
+            self._listed_streams[name] = {(state.account, state.config.name) for state in states}
+        return self._listed_streams[name]
+
+
+class _RemedyChooser:
+    """Chooses the remedies for faulty replicas."""
+
+    def __init__(self, cluster: Cluster, servers: Mapping[str, Seen[JetStream]]) -> None:
+        self._cluster = cluster
+        self._servers = servers
+        self._nodes_by_name = by_server_name(cluster)
+        self._prediction = Prediction(cluster)
+        # cached, because thousands of streams can have faults on the same nodes
+        self._bring_up = cache(partial(bring_up, cluster))
+        self._rebuild_torn_store = cache(partial(_rebuild_torn_store, cluster, StoreDamages(cluster)))
+
+    def remedies_for(self, stream: Stream, faults: Mapping[str, _Fault]) -> tuple[Remedy, ...]:
+        """Return the remedies for the first cause that applies to the faults of a stream, given by node.
+
+        The causes are a diverged copy, a torn store, a node that is down, a missing replica, and mere lag.
+        """
+        names = tuple(sorted(faults))
+        if self._diverged_nodes().intersection(names):
+            return (refill(self._cluster, stream),)
+        is_any_absent = any(fault.absent for fault in faults.values())
+        if not is_any_absent:
+            rebuild_remedies = self._rebuild_torn_store(names)
+            if rebuild_remedies:
+                return rebuild_remedies
+        down = tuple(name for name in names if node_of(self._cluster, name).is_down)
+        if down:
+            return self._bring_up(down)
+        if is_any_absent:
+            return (resubmit(self._cluster, stream),)
+        return _lag_remedies(self._cluster, stream, names)
+
+    def _diverged_nodes(self) -> set[str]:
+        """Return the nodes that have a diverged copy of any stream, and that are current in the meta group."""
+        return {
+            self._nodes_by_name[name].name
+            for name in self._prediction.diverged
+            if name in self._nodes_by_name and _is_current_in_meta_group(self._servers.values(), name)
+        }
+
+
+def _rebuild_torn_store(cluster: Cluster, damages: StoreDamages, names: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the remedy that rebuilds the first running node whose torn store its peers can refill; else nothing.
+
+    A plain restart could truncate its replicas.
+    """
+    nodes = (node_of(cluster, name) for name in names)
+    remedies = [rebuild(cluster, node) for node in nodes if node.is_up and damages.of(node).can_refill]
+    for remedy in remedies:
+        if remedy is not None:
+            return (remedy,)
+    return ()
+
+
+def _is_current_in_meta_group(servers: Iterable[Seen[JetStream]], name: str) -> bool:
+    """Tell whether a server is the meta leader or a current follower. Only then does it apply changes of streams."""
+    for jetstream in servers:
+        meta = jetstream.value.meta
+        if meta is None:
+            continue
+        is_view_of_follower = any(replica.name == meta.leader for replica in meta.replicas)
+        if is_view_of_follower:
+            continue
+        if meta.leader == name or any(replica.name == name and replica.current for replica in meta.replicas):
+            return True
+    return False
+
+
+def _replica_fault(replica: Replica, max_lag: int, before: Replica | None, seconds: float) -> _Fault | None:
+    """Return the fault that a leader's report shows for a replica, or ``None``.
+
+    ``before`` is the same replica in the sample of ``seconds`` earlier. ``replica.active`` is the number of seconds
+    since its last contact with the leader; 0 means that it had none.
+    """
     if replica.offline:
         return _Fault("offline")
     if replica.current:
@@ -184,7 +270,7 @@ def _replica_fault(replica: Replica, most_lag: int, before: Replica | None, seco
         return _Fault(f"unreachable for {replica.active:.0f} s")
     if replica.active == 0:
         return _Fault(f"never connected, {plural(replica.lag, 'operation')} behind")
-    if replica.lag <= most_lag:
+    if replica.lag <= max_lag:
         return None
     lag_before = before.lag if before is not None else None
     return _Fault(
@@ -193,20 +279,13 @@ def _replica_fault(replica: Replica, most_lag: int, before: Replica | None, seco
     )
 
 
-def _replica_remedies(
-    cluster: Cluster,
-    stream: Stream,
-    nodes: tuple[str, ...],
-    start: Callable[[tuple[str, ...]], tuple[Remedy, ...]],
-    *,
-    absent: bool,
-) -> tuple[Remedy, ...]:
-    down = tuple(name for name in nodes if node_of(cluster, name).is_down)
-    if down:
-        return start(down)
-    if absent:
-        return (resubmit(cluster, stream),)
+def _lag_remedies(cluster: Cluster, stream: Stream, names: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the remedies for replicas that exist but are behind: watch them, and else restart their nodes.
+
+    These servers already have the configuration of the stream, so reapplying it would not help.
+    """
     inspection = Remedy("Check whether the replica catches up", (show("stream", "info", name=stream.name),))
-    known = [name for name in nodes if cluster.node(name) is not None]
-    # its configuration is there already: to reapply it does nothing
-    return inspection, *((restart(known, "do this if the replica does not catch up"),) if known else ())
+    restartable = [name for name in names if cluster.node(name) is not None]
+    if not restartable:
+        return (inspection,)
+    return inspection, restart(restartable, "do this if the replica does not catch up")

@@ -5,17 +5,22 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from functools import cache
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
+    Evidence,
     EvidenceEntry,
     Finding,
     Gap,
     Iterator,
+    JetStream,
     Kind,
     LogKind,
+    Mapping,
     Missing,
+    Node,
     Remedy,
     Responder,
     Risk,
@@ -28,7 +33,6 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import (
     INTERNAL_CLIENT_CLOSED,
-    by_key,
     edit_stream,
     keeping_settings,
     node_finding,
@@ -49,10 +53,22 @@ from ..remedies.commands import nats, restart, show
 from ..remedies.mirrors import reconnect
 from ..remedies.requests import with_request
 
-_OF_SYMPHONY = "cirata.services.>"
+_SYMPHONY_SERVICES = "cirata.services.>"
 """Symphony responds on these subjects in every account, through an import."""
 
 _MAX_NAMED = 20
+_WILDCARDS = frozenset({"*", ">"})
+
+
+class _Service(NamedTuple):
+    """A client that responds to requests, and the node that it is connected to."""
+
+    node: str
+    responder: Responder
+
+
+_ServiceIndex = dict[str, list[_Service]]
+"""The services of one account, by the first token of their subject."""
 
 
 @check("JS027", name="stream-takes-requests", severity=Severity.WARNING, needs=(Kind.JETSTREAM,))
@@ -73,68 +89,90 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats request SUBJECT ''` returns the response of the service.
     """
     servers = yield from require(cluster, lambda node: node.jetstream)
-    services: dict[str, dict[str, list[tuple[str, Responder]]]] = {}
-    unknown = []
-    for node, seen in sorted(servers.items()):
-        found = seen.value.responders
-        if (lacking := found if isinstance(found, Missing) else found.lacking) is not None:
-            unknown.append(Gap(node, lacking))
-        for each in () if isinstance(found, Missing) else found.value:
-            services.setdefault(each.account, {}).setdefault(each.subject.partition(".")[0], []).append((node, each))
-    # the subjects of buckets are reserved for them
-    for stream in (each for each in cluster.streams if not each.name.startswith(("KV_", "OBJ_", "$"))):
+    services_by_account, unreported_gaps = _index_services(servers)
+    for stream in cluster.streams:
+        # the subjects of buckets are reserved for them
+        if stream.name.startswith(("KV_", "OBJ_", "$")):
+            continue
         subjects = own_subjects(stream.config)
         if not subjects or retention.setting(stream.config, "no_ack"):
             continue
-        yield from unknown
-        unknown.clear()
-        taken = _taken(subjects, services.get(stream.account, {}))
-        if taken or any(overlap(each, _OF_SYMPHONY) and each.startswith("cirata.") for each in subjects):
-            yield _takes_requests(cluster, stream, taken)
+        # unknown services matter only if some stream acknowledges messages
+        yield from unreported_gaps
+        unreported_gaps.clear()
+        services = _services_on(subjects, services_by_account.get(stream.account, {}))
+        if services or any(
+            overlap(subject, _SYMPHONY_SERVICES) and subject.startswith("cirata.") for subject in subjects
+        ):
+            yield _takes_requests(cluster, stream, services)
 
 
-def _taken(subjects: Sequence[str], services: dict[str, list[tuple[str, Responder]]]) -> list[tuple[str, Responder]]:
-    """Return the services on some subjects, with their nodes. ``services`` are by the first token of their subject."""
-    found: dict[tuple[str, Responder], None] = {}
+def _index_services(servers: Mapping[str, Seen[JetStream]]) -> tuple[dict[str, _ServiceIndex], list[Gap]]:
+    """Return the services of all servers by account, and a gap for each server whose list is missing or incomplete."""
+    services_by_account: dict[str, _ServiceIndex] = {}
+    gaps = []
+    for node, jetstream in sorted(servers.items()):
+        responders = jetstream.value.responders
+        if isinstance(responders, Missing):
+            gaps.append(Gap(node, responders))
+            continue
+        if responders.lacking is not None:
+            gaps.append(Gap(node, responders.lacking))
+        for responder in responders.value:
+            index = services_by_account.setdefault(responder.account, {})
+            first_token = responder.subject.partition(".")[0]
+            index.setdefault(first_token, []).append(_Service(node, responder))
+    return services_by_account, gaps
+
+
+def _services_on(subjects: Sequence[str], index: _ServiceIndex) -> list[_Service]:
+    """Return the distinct services whose subject overlaps one of ``subjects``, sorted by subject and node."""
+    matches: list[_Service] = []
     for subject in subjects:
-        first = subject.partition(".")[0]
-        # a subscription that begins with a wildcard is that of a bridge or a monitor
-        for token in services.keys() - {"*", ">"} if first in {"*", ">"} else (first,):
-            found |= dict.fromkeys(each for each in services.get(token, ()) if overlap(subject, each[1].subject))
-    return sorted(found, key=lambda each: (each[1].subject, each[0]))
+        first_token = subject.partition(".")[0]
+        # a subscription that begins with a wildcard never counts: it is that of a bridge or a monitor
+        tokens = index.keys() - _WILDCARDS if first_token in _WILDCARDS else {first_token}
+        for token in tokens:
+            matches += [service for service in index.get(token, ()) if overlap(subject, service.responder.subject)]
+    return sorted(dict.fromkeys(matches), key=lambda service: (service.responder.subject, service.node))
 
 
-def _takes_requests(cluster: Cluster, stream: Stream, taken: Sequence[tuple[str, Responder]]) -> Finding:
-    subjects = list(dict.fromkeys(each.subject for _, each in taken)) or [_OF_SYMPHONY]
+def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Service]) -> Finding:
+    """Return the finding that a stream acknowledges requests to some services, or, without any, to Symphony's."""
+    if services:
+        service_subjects = list(dict.fromkeys(service.responder.subject for service in services))
+        is_certain = any(service.responder.is_declared for service in services)
+    else:
+        service_subjects = [_SYMPHONY_SERVICES]
+        is_certain = True
+
     nodes = members_of(cluster, stream) or tuple(sorted(stream.listed_by))
-    user = login(cluster, stream.account)
-    own = listing(own_subjects(stream.config))
+    evidence = []
+    if nodes:
+        stream_subjects = listing(own_subjects(stream.config))
+        evidence.append(EvidenceEntry(nodes[0], "JSZ", "no_ack, or other subjects", stream_subjects))
+    for node, responder in services[:_MAX_NAMED]:
+        evidence.append(EvidenceEntry(node, "CONNZ", "no service", f"a client responds on {responder.subject}"))
+
+    login_hint = login(cluster, stream.account)
     record_only = Remedy(
         "If the stream only records this traffic, turn off its acknowledgements. It continues to record, "
-        f"but clients that publish to it with JetStream would time out. {user}",
+        f"but clients that publish to it with JetStream would time out. {login_hint}",
         (keeping_settings(nats("stream", "edit", name=stream.name, options=("--no-ack", "-f")), stream.config),),
         Risk.DISRUPTIVE,
     )
+    change_subjects = Remedy(
+        f"Otherwise change the subjects of the stream, so that they leave out those of the service. {login_hint}",
+        (show("stream", "info", name=stream.name),),
+    )
     return node_finding(
-        title=f"Stream {stream.name} acknowledges requests to the service on {listing(subjects, 2)}",
+        title=f"Stream {stream.name} acknowledges requests to the service on {listing(service_subjects, 2)}",
         detail="Callers can get the acknowledgement of the stream instead of the response of the service.",
         subject=subject_of(stream),
         nodes=nodes,
-        evidence=(
-            *(EvidenceEntry(node, "JSZ", "no_ack, or other subjects", own) for node in nodes[:1]),
-            *(
-                EvidenceEntry(node, "CONNZ", "no service", f"a client responds on {each.subject}")
-                for node, each in taken[:_MAX_NAMED]
-            ),
-        ),
-        remedies=(
-            with_request(record_only, "update", stream, no_ack=True),
-            Remedy(
-                f"Otherwise change the subjects of the stream, so that they leave out those of the service. {user}",
-                (show("stream", "info", name=stream.name),),
-            ),
-        ),
-        severity=Severity.ERROR if not taken or any(each.is_declared for _, each in taken) else None,
+        evidence=evidence,
+        remedies=(with_request(record_only, "update", stream, no_ack=True), change_subjects),
+        severity=Severity.ERROR if is_certain else None,
     )
 
 
@@ -167,28 +205,41 @@ def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
         consumer = reader.consumer
         filters = reader.delivery.filters
         subjects = subjects_of(consumer.account, consumer.stream) if filters else None
-        unmatched = _unmatched(filters, subjects)
+        unmatched = _unmatched_filters(filters, subjects)
         is_draining = len(unmatched) == len(filters) and (consumer.waiting or consumer.unacknowledged)
         if unmatched and not is_draining:
-            yield _of_consumer(cluster, reader, unmatched, subjects or ())
+            yield _consumer_finding(cluster, reader, unmatched, subjects or ())
     for stream in cluster.streams:
-        for link in links.of(stream) if _may_filter(stream.config) else ():
+        if not _may_filter(stream.config):
+            continue
+        for link in links.of(stream):
             subjects = subjects_of(link.origin.account, link.origin.name)
-            if unmatched := _unmatched(link.filters, subjects):
-                yield _of_link(cluster, link, unmatched, subjects or ())
+            unmatched = _unmatched_filters(link.filters, subjects)
+            if unmatched:
+                yield _link_finding(cluster, link, unmatched, subjects or ())
 
 
 def _may_filter(config: StreamConfig) -> bool:
+    """Tell whether a stream may filter the messages that it copies: it has sources, or is a mirror with a filter."""
     if config.mirror is None:
         return bool(config.sources)
-    return not dict(config.settings).keys().isdisjoint(("mirror.filter_subject", "mirror.subject_transforms.0.src"))
+    settings = dict(config.settings)
+    return "mirror.filter_subject" in settings or "mirror.subject_transforms.0.src" in settings
 
 
-def _unmatched(filters: Sequence[str], subjects: Sequence[str] | None) -> list[str]:
-    return [one for one in filters if not any(overlap(one, each) for each in subjects)] if subjects else []
+def _unmatched_filters(filters: Sequence[str], subjects: Sequence[str] | None) -> list[str]:
+    """Return the filters that overlap none of a stream's subjects; none if the subjects are unknown or empty."""
+    if not subjects:
+        return []
+    return [subject_filter for subject_filter in filters if not _overlaps_any(subject_filter, subjects)]
 
 
-def _mismatch(filters: Sequence[str], stream: Stream, subjects: Sequence[str]) -> str:
+def _overlaps_any(subject: str, others: Sequence[str]) -> bool:
+    return any(overlap(subject, other) for other in others)
+
+
+def _mismatch_detail(filters: Sequence[str], stream: Stream, subjects: Sequence[str]) -> str:
+    """Return the detail of a finding on filters that match none of the ``subjects`` of a stream."""
     count = stream.state.messages if stream.state is not None else 0
     return (
         f"No new message can arrive through {verb(len(filters), 'this filter', 'these filters')}. {stream.name} has "
@@ -196,38 +247,56 @@ def _mismatch(filters: Sequence[str], stream: Stream, subjects: Sequence[str]) -
     )
 
 
-def _of_consumer(cluster: Cluster, reader: Reader, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
+def _consumer_finding(cluster: Cluster, reader: Reader, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
+    """Return the finding on a consumer whose ``filters`` match none of the ``subjects`` of its stream."""
     consumer = reader.consumer
+    remedies: list[Remedy] = []
+    if reader.delivery.count:
+        # the consumer has delivered messages, so the stream may have had these subjects before
+        remedies += _add_subjects(cluster, reader.stream, filters)
+    correct_filter = Remedy(
+        "Correct the filter in the client, and create the consumer again so that it delivers the earlier "
+        f"messages. If the filter is right, add its subject to the stream. {login(cluster, consumer.account)}",
+        (consumer_info(consumer), show("stream", "subjects", name=consumer.stream)),
+    )
+    remedies.append(correct_filter)
     return node_finding(
         title=f"Consumer {consumer.name} filters {listing(filters, 2)}, which stream {consumer.stream} does not store",
-        detail=_mismatch(filters, reader.stream, subjects),
+        detail=_mismatch_detail(filters, reader.stream, subjects),
         subject=consumer_subject(consumer),
         evidence=EvidenceEntry(reader.node, "JSZ", f"a filter within {listing(subjects)}", listing(filters)),
-        remedies=(
-            *(_add_subjects(cluster, reader.stream, filters) if reader.delivery.count else ()),
-            Remedy(
-                "Correct the filter in the client, and create the consumer again so that it delivers the earlier "
-                f"messages. If the filter is right, add its subject to the stream. {login(cluster, consumer.account)}",
-                (consumer_info(consumer), show("stream", "subjects", name=consumer.stream)),
-            ),
-        ),
+        remedies=remedies,
     )
 
 
 def _add_subjects(cluster: Cluster, stream: Stream, filters: Sequence[str]) -> Iterator[Remedy]:
-    """Yield the update that gives a stream its former subjects, unless it transforms them or another has them now."""
-    config = stream.config
-    own = own_subjects(stream.config)
-    taken = (one for each in cluster.streams if each.account == stream.account for one in own_subjects(each.config))
-    # the command line splits subjects at commas
-    is_plain = own == stored_subjects(config) and not any("," in it or it[0] in "$*>-@" for it in (*own, *filters))
-    if is_plain and not any(overlap(one, each) for one in taken for each in filters):
-        title = f"If {listing(filters, 2)} was removed by mistake, add it again. {login(cluster, stream.account)}"
-        command = edit_stream(stream.name, config, "--subjects", ",".join((*own, *filters)))
-        yield with_request(Remedy(title, (command,)), "update", stream, subjects=(*own, *filters))
+    """Yield the remedy that adds ``filters`` to the subjects of a stream, if a plain update can do that."""
+    subjects = own_subjects(stream.config)
+    stores_other_subjects = subjects != stored_subjects(stream.config)
+    if stores_other_subjects:
+        return
+    new_subjects = (*subjects, *filters)
+    # the command line splits subjects at commas; the other characters begin system subjects, wildcards and options
+    has_special_subject = any("," in subject or subject[0] in "$*>-@" for subject in new_subjects)
+    if has_special_subject or _is_any_in_use(cluster, stream.account, filters):
+        return
+    title = f"If {listing(filters, 2)} was removed by mistake, add it again. {login(cluster, stream.account)}"
+    command = edit_stream(stream.name, stream.config, "--subjects", ",".join(new_subjects))
+    yield with_request(Remedy(title, (command,)), "update", stream, subjects=new_subjects)
 
 
-def _of_link(cluster: Cluster, link: Link, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
+def _is_any_in_use(cluster: Cluster, account: str, subjects: Sequence[str]) -> bool:
+    """Tell whether a stream of an account has a subject that overlaps one of ``subjects``."""
+    for stream in cluster.streams:
+        if stream.account != account:
+            continue
+        if any(_overlaps_any(used_subject, subjects) for used_subject in own_subjects(stream.config)):
+            return True
+    return False
+
+
+def _link_finding(cluster: Cluster, link: Link, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
+    """Return the finding on a mirror or source whose ``filters`` match none of the ``subjects`` of its origin."""
     stream = link.stream
     kind = "mirror" if link.is_mirror else "source"
     nodes = members_of(cluster, stream) or tuple(sorted(stream.listed_by))
@@ -237,7 +306,7 @@ def _of_link(cluster: Cluster, link: Link, filters: Sequence[str], subjects: Seq
     expected = f"a filter within {listing(subjects)}"
     return node_finding(
         title=f"Stream {stream.name} copies {listing(filters, 2)}, which its origin {link.origin.name} does not store",
-        detail=_mismatch(filters, link.origin, subjects),
+        detail=_mismatch_detail(filters, link.origin, subjects),
         subject=subject_of(stream),
         nodes=nodes,
         evidence=(EvidenceEntry(node, where, expected, listing(filters)) for node in nodes[:1]),
@@ -250,7 +319,7 @@ def _of_link(cluster: Cluster, link: Link, filters: Sequence[str], subjects: Seq
     name="subject-not-served",
     severity=Severity.ERROR,
     needs=(Kind.JETSTREAM,),
-    explained_by=(*(it for it in DISCONNECTED if it.code != "AC011"), *AT_RISK, *STORED),
+    explained_by=(*(cause for cause in DISCONNECTED if cause.code != "AC011"), *AT_RISK, *STORED),
     must_last=True,
 )
 def subject_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
@@ -270,46 +339,89 @@ def subject_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: on each node, a publisher gets an acknowledgement on the subject.
     """
-    lacking = yield from require(cluster, lambda n: j.value.unsubscribed if isinstance(j := n.jetstream, Seen) else j)
-    for key, found in by_key((it[:2], (node, it[2])) for node, seen in lacking.items() for it in seen.value).items():
-        if (stream := cluster.stream(*key)) is None or stream.state is None:
+    reports = yield from require(cluster, _unsubscribed_subjects)
+    missing_by_stream: dict[tuple[str, str], list[_MissingSubscription]] = {}
+    for node, report in reports.items():
+        for account, name, subject in report.value:
+            missing_by_stream.setdefault((account, name), []).append(_MissingSubscription(node, subject))
+    for (account, name), missing in missing_by_stream.items():
+        stream = cluster.stream(account, name)
+        if stream is None or stream.state is None:
             continue
         leader = by_server_name(cluster).get(stream.state.leader)
-        own = [each for each in found if leader and each[0] == leader.name]
-        nodes, subjects = (sorted(set(each)) for each in zip(*own or found, strict=True))
-        why = "Its leader has no subscription" if own else "The routes do not carry its subscription"
-        allow = Remedy("If nats.config has cluster.permissions, allow the subject there on every node", ())
-        cure = reconnect(cluster, stream, "subscribes") if stream.state.replicas else restart(nodes, "it resubscribes")
-        finding = node_finding(
-            title=f"Stream {stream.name} does not receive its subject {listing(subjects, 2)} on {listing(nodes)}",
-            detail=f"Publishers get no responders, and their messages are not stored. {why}.",
-            subject=subject_of(stream),
-            evidence=(EvidenceEntry(node, "SUBSZ" if own else "ROUTEZ", "a subscription", "none") for node in nodes),
-            remedies=cure if own else (allow, cure),
-        )
-        yield _with_logged_origin(cluster, stream, finding) if own else finding
+        missing_on_leader = [subscription for subscription in missing if leader and subscription.node == leader.name]
+        if missing_on_leader:
+            finding = _unserved_finding(cluster, stream, missing_on_leader, is_on_leader=True)
+            yield _with_logged_cause(cluster, stream, finding)
+        else:
+            yield _unserved_finding(cluster, stream, missing, is_on_leader=False)
 
 
-def _with_logged_origin(cluster: Cluster, stream: Stream, finding: Finding) -> Finding:
-    """Name the connection limit of an account as the origin, if the leader has logged it since its start."""
+class _MissingSubscription(NamedTuple):
+    """A subject of a stream, and a node that does not pass its messages on to the stream."""
+
+    node: str
+    subject: str
+
+
+def _unsubscribed_subjects(node: Node) -> Evidence[tuple[tuple[str, str, str], ...]]:
+    """Return the account, stream and subject of each subscription that a server lacks, or why that is unknown."""
+    if isinstance(node.jetstream, Seen):
+        return node.jetstream.value.unsubscribed
+    return node.jetstream
+
+
+def _unserved_finding(
+    cluster: Cluster, stream: Stream, missing: Sequence[_MissingSubscription], *, is_on_leader: bool
+) -> Finding:
+    """Return the finding on subscriptions of a stream that are missing on its leader, or else on the routes to it."""
+    nodes = sorted({subscription.node for subscription in missing})
+    subjects = sorted({subscription.subject for subscription in missing})
+    remedies = []
+    if is_on_leader:
+        cause = "Its leader has no subscription"
+        endpoint = "SUBSZ"
+    else:
+        cause = "The routes do not carry its subscription"
+        endpoint = "ROUTEZ"
+        remedies.append(Remedy("If nats.config has cluster.permissions, allow the subject there on every node", ()))
+    if stream.state is not None and stream.state.replicas:
+        remedies.append(reconnect(cluster, stream, "subscribes"))
+    else:
+        remedies.append(restart(nodes, "it resubscribes"))
+    return node_finding(
+        title=f"Stream {stream.name} does not receive its subject {listing(subjects, 2)} on {listing(nodes)}",
+        detail=f"Publishers get no responders, and their messages are not stored. {cause}.",
+        subject=subject_of(stream),
+        evidence=(EvidenceEntry(node, endpoint, "a subscription", "none") for node in nodes),
+        remedies=remedies,
+    )
+
+
+def _with_logged_cause(cluster: Cluster, stream: Stream, finding: Finding) -> Finding:
+    """Add the cause to a finding on a stream's leader, if its log shows that it closed internal clients.
+
+    Older servers do that when an account has a connection limit. Only lines since the server's start count.
+    """
     logs, _ = current_logs(cluster)
     closed = [
         (node, event)
         for node, event in recent_events(cluster, logs, LogKind.OTHER, math.inf)
         if event.about == INTERNAL_CLIENT_CLOSED
     ]
-    of_leader = [(node, event) for node, event in closed if node in finding.nodes]
-    if not of_leader:
+    closed_on_leader = [(node, event) for node, event in closed if node in finding.nodes]
+    if not closed_on_leader:
         return finding
     remedies = finding.remedies
     if stream.state is not None and stream.state.replicas:
         # the server can have closed the clients of followers too
-        remedies += (restart(dict.fromkeys(node for node, _ in closed), "it opens its internal clients again"),)
+        affected_nodes = dict.fromkeys(node for node, _ in closed)
+        remedies += (restart(affected_nodes, "it opens its internal clients again"),)
     return replace(
         finding,
         detail=f"{finding.detail} Its server closed internal clients when it received an account JWT with a "
         "connection limit: the log has 'JETSTREAM - maximum account active connections exceeded'. To prevent a "
         "repeat, upgrade to NATS 2.10.28, 2.11.2 or later, or remove that limit.",
-        evidence=(*finding.evidence, *logged_lines(of_leader, "no closed internal client")),
+        evidence=(*finding.evidence, *logged_lines(closed_on_leader, "no closed internal client")),
         remedies=remedies,
     )
