@@ -1,8 +1,8 @@
-"""Route addresses that may be further names of a node: its IP address beside its host name, its own address.
+"""Route addresses that may be aliases of a node, such as its IP address beside its host name.
 
-Operators copy one cluster block to all nodes, the node's own route included, and write a host by its name
-here and by its address there. Without a server that answers it cannot always be told which node an address
-is of. It is then one of several, and no check may say that a route is missing or leads nowhere.
+Operators copy one cluster block to all nodes, including each node's route to itself. They also write a host by its
+name in one file and by its IP address in another. If no server responds at an address, several nodes can be candidates
+for it. No check may then report that a route is missing or leads nowhere.
 """
 
 from __future__ import annotations
@@ -15,11 +15,17 @@ from symphony_doctor.model.evidence import Evidence, Seen, State
 from symphony_doctor.model.server import RouteGreeting
 
 Probes = Mapping[str, "Evidence[RouteGreeting]"]
-Lists = Mapping[str, frozenset[str]]
+"""The result of connecting to each route address."""
+
+RoutesByNode = Mapping[str, frozenset[str]]
+"""The addresses in cluster.routes of each node."""
 
 
 class Listener(Struct, frozen=True):
-    """Where a node listens for routes: ``host`` is ``None`` for all interfaces; ``answers``: its server does."""
+    """The address at which a node listens for routes.
+
+    ``host`` is ``None`` for all interfaces. ``answers`` is true if the node's server has responded to the doctor.
+    """
 
     node: str
     names: frozenset[str]
@@ -34,63 +40,114 @@ class Listener(Struct, frozen=True):
 
 
 def further_names(
-    addresses: Iterable[str], targets: Mapping[str, str], own: Lists, listeners: list[Listener], probes: Probes
+    addresses: Iterable[str],
+    targets: Mapping[str, str],
+    routes_by_node: RoutesByNode,
+    listeners: list[Listener],
+    probes: Probes,
 ) -> dict[str, tuple[str, ...]]:
-    """Return, for addresses without a target, the nodes that they may be further names of."""
-    unknown = [address for address in addresses if address not in targets]
-    found = _copied(unknown, targets, own, listeners, probes)
-    for address in unknown:
-        possible = (each.node for each in listeners if _may_be(address, each, probes))
-        if names := tuple(sorted(node for node in possible if _is_lacked(address, node, targets, own))):
-            found.setdefault(address, names)
-    return found
+    """Return the nodes that each unresolved route address may be an alias of, for addresses with any candidate.
+
+    ``targets`` has the node of each address that is already resolved.
+    """
+    unresolved = [address for address in addresses if address not in targets]
+    candidates = _candidates_in_shared_lists(unresolved, targets, routes_by_node, listeners, probes)
+    for address in unresolved:
+        possible_nodes = [listener.node for listener in listeners if _may_belong_to(address, listener, probes)]
+        names = sorted(
+            node for node in possible_nodes if _could_be_missing_route(address, node, targets, routes_by_node)
+        )
+        if names:
+            candidates.setdefault(address, tuple(names))
+    return candidates
 
 
 def own_names(
-    unknown: Iterable[str], targets: Mapping[str, str], own: Lists, listeners: list[Listener], probes: Probes
+    unresolved: Iterable[str],
+    targets: Mapping[str, str],
+    routes_by_node: RoutesByNode,
+    listeners: list[Listener],
+    probes: Probes,
 ) -> dict[str, tuple[str, ...]]:
-    """Return the addresses that one node alone lists and that may be its own.
+    """Return the unresolved addresses that may be a node's route to itself, each with that node.
 
-    The node must know all the others by other addresses: else it is one of them.
+    Only that node may list the address, and its resolved routes must lead to all other nodes but not to itself.
+    Otherwise the address is more likely that of another node. ``targets`` has the node of each resolved address.
     """
-    found: dict[str, tuple[str, ...]] = {}
-    for address in unknown:
-        listers = [node for node, listed in own.items() if address in listed]
+    candidates: dict[str, tuple[str, ...]] = {}
+    for address in unresolved:
+        listing_nodes = [node for node, routes in routes_by_node.items() if address in routes]
         for listener in listeners:
-            reached = {targets[each] for each in own.get(listener.node, frozenset()) if each in targets}
-            others = {node for node in own if node != listener.node}
-            knows_all = bool(others) and others <= reached and listener.node not in reached
-            if listers == [listener.node] and knows_all and _may_be(address, listener, probes):
-                found[address] = (listener.node,)
-    return found
+            if listing_nodes != [listener.node]:
+                continue
+            reached = _reached_nodes(routes_by_node[listener.node], targets)
+            others = routes_by_node.keys() - {listener.node}
+            reaches_all_others = bool(others) and others <= reached
+            if reaches_all_others and listener.node not in reached and _may_belong_to(address, listener, probes):
+                candidates[address] = (listener.node,)
+    return candidates
 
 
-def _copied(
-    unknown: list[str], targets: Mapping[str, str], own: Lists, listeners: list[Listener], probes: Probes
+def _candidates_in_shared_lists(
+    unresolved: list[str],
+    targets: Mapping[str, str],
+    routes_by_node: RoutesByNode,
+    listeners: list[Listener],
+    probes: Probes,
 ) -> dict[str, tuple[str, ...]]:
-    """Of a list of routes that two nodes or more have in common, each of these nodes is at one address."""
-    found: dict[str, tuple[str, ...]] = {}
-    for listed in {routes for routes in own.values() if routes and list(own.values()).count(routes) > 1}:
-        reached = {targets[each] for each in listed if each in targets}
-        left = [each for each in listeners if own.get(each.node) == listed and each.node not in reached]
-        for address in [each for each in unknown if each in listed]:
-            names = tuple(sorted(each.node for each in left if _may_be(address, each, probes)))
-            # so many addresses as there are nodes: what is more is of nodes that were not looked at
-            if names and sum(set(taken) <= {each.node for each in left} for taken in found.values()) < len(left):
-                found[address] = names
-    return found
+    """Return the candidate nodes for unresolved addresses in a list of routes that several nodes have in common.
+
+    Such a list was copied between the nodes, so it has one address for each of them. The candidates are those of the
+    nodes that no resolved address of the list leads to.
+    """
+    route_lists = list(routes_by_node.values())
+    shared_lists = {routes for routes in route_lists if routes and route_lists.count(routes) > 1}
+    candidates: dict[str, tuple[str, ...]] = {}
+    for routes in shared_lists:
+        reached = _reached_nodes(routes, targets)
+        sharing = [listener for listener in listeners if routes_by_node.get(listener.node) == routes]
+        unreached = [listener for listener in sharing if listener.node not in reached]
+        unreached_nodes = {listener.node for listener in unreached}
+        for address in unresolved:
+            if address not in routes:
+                continue
+            names = sorted(listener.node for listener in unreached if _may_belong_to(address, listener, probes))
+            if not names:
+                continue
+            # these nodes get one address each; any further address belongs to a node that was not examined
+            assigned = [alias for alias, nodes in candidates.items() if unreached_nodes.issuperset(nodes)]
+            if len(assigned) < len(unreached):
+                candidates[address] = tuple(names)
+    return candidates
 
 
-def _may_be(address: str, listener: Listener, probes: Probes) -> bool:
-    """Tell whether an address may be of a node: its port is, and it is not silent while the node and others answer."""
-    if int(address.rpartition(":")[2]) != listener.port:
+def _reached_nodes(addresses: Iterable[str], targets: Mapping[str, str]) -> set[str]:
+    """Return the nodes that some route addresses are known to lead to."""
+    return {targets[address] for address in addresses if address in targets}
+
+
+def _may_belong_to(address: str, listener: Listener, probes: Probes) -> bool:
+    """Tell whether an address may belong to a listener: it has the same port, and its probe does not rule that out."""
+    port = int(address.rpartition(":")[2])
+    if port != listener.port:
         return False
     probe = probes.get(address)
-    silent = probe is not None and not isinstance(probe, Seen) and probe.state is not State.NOT_ASKED
-    return not (silent and listener.answers and any(isinstance(each, Seen) for each in probes.values()))
+    has_probe_failed = probe is not None and not isinstance(probe, Seen) and probe.state is not State.NOT_ASKED
+    if not has_probe_failed or not listener.answers:
+        return True
+    # the node runs, so its address would have responded, unless the doctor cannot reach any route port
+    has_any_probe_succeeded = any(isinstance(result, Seen) for result in probes.values())
+    return not has_any_probe_succeeded
 
 
-def _is_lacked(address: str, node: str, targets: Mapping[str, str], own: Lists) -> bool:
-    """Tell whether every node that lists an address is another one, and has no other route to the node."""
-    listers = [lister for lister, listed in own.items() if address in listed]
-    return all(lister != node and node not in {targets.get(each) for each in own[lister]} for lister in listers)
+def _could_be_missing_route(address: str, node: str, targets: Mapping[str, str], routes_by_node: RoutesByNode) -> bool:
+    """Tell whether an unresolved address could be the missing route to ``node``, for every node that lists it.
+
+    It could not if ``node`` lists the address itself, or if a node that lists it already has a route to ``node``.
+    """
+    for listing_node, routes in routes_by_node.items():
+        if address not in routes:
+            continue
+        if listing_node == node or node in _reached_nodes(routes, targets):
+            return False
+    return True
