@@ -15,7 +15,10 @@ ROOT = Path(__file__).resolve().parents[1]
 SOURCES = ("symphony_doctor", "checks", "tools", "benchmarks")
 STRICT_PATHS = (
     "checks/remedies/",
-    "checks/streams/data_loss.py",
+    "checks/streams/data_loss_",
+    "checks/streams/replicas.py",
+    "checks/streams/subjects.py",
+    "symphony_doctor/assemble/aliases.py",
     "symphony_doctor/backup/",
     "symphony_doctor/changes/",
     "symphony_doctor/repairs/",

@@ -1,0 +1,271 @@
+"""Streams whose last copy is on a node that is down, removed, emptied or renamed (DL003)."""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import NamedTuple
+
+from symphony_doctor.api import (
+    Cluster,
+    Finding,
+    Gap,
+    Iterator,
+    Kind,
+    Mapping,
+    Prediction,
+    Remedy,
+    Risk,
+    Seen,
+    Severity,
+    StreamKey,
+    Subject,
+    check,
+    on_each,
+    peer_id,
+    plural,
+)
+from symphony_doctor.internal_api import (
+    gaps_of,
+    held_by,
+    is_host_unreachable,
+    items_of,
+    node_finding,
+    node_of,
+)
+
+from ..common.causes import on_same_node
+from ..common.unread import find_out, unread
+from ..common.wording import listing, verb
+from ..remedies.commands import PREPARED_START
+from ..remedies.lost_machines import replace_machines
+from ..remedies.replicas import bring_back
+from ..remedies.restoring import restore_from_backup
+from ..remedies.settings import keep_name, restore_named_storage
+from ..remedies.stores import (
+    restore_storage,
+)
+from .data_loss_wording import only_in_backups, stream_evidence, stream_names
+
+
+@check(
+    "DL003",
+    name="last-copy",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STREAMS, Kind.RUNNING),
+    # a server that runs under the name of another one does not serve its copies until it gets its former name again
+    explained_by=on_same_node("RT004"),
+    protects_data=True,
+)
+def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Finding | Gap]:
+    """The only complete copy of a stream is on a node that is down or was removed.
+
+    What it means: the streams cannot be used until that node is back. If it is replaced, renamed or removed as a peer,
+    the servers create the streams again, empty. The old node deletes its copies when it starts.
+
+    How it is seen: the state of the meta group on disk names the peers of each stream; all of them are down, no longer
+    configured, or without the directory of the stream. Memory streams and mirrors are exempt. A changed server_name has
+    the same effect: the server deletes the streams of its former name as soon as it starts.
+
+    What else it could be: a node under repair. A node that went down less than restart_seconds ago, and still has its
+    disk, counts as restarting.
+
+    By hand: start the node again, add replicas with `symphony-doctor fix --select JS001`, and only then replace or
+    remove the node. If its disk is lost, `symphony-doctor join --replace` restores the streams from a backup.
+
+    Verify: `nats stream info STREAM` shows replicas on other nodes.
+    """
+    yield from gaps_of(cluster, Kind.STREAMS, Kind.RUNNING)
+    prediction = Prediction(cluster)
+    if prediction.is_whole:
+        return
+    yield from _unreachable_findings(cluster, prediction, restart_seconds)
+    for name, streams in sorted(prediction.emptied.items()):
+        if name in prediction.empty_majority or name in prediction.store_changes:
+            continue  # DL002 and DL004 report these with their cause
+        yield _emptied_disk_finding(cluster, name, streams)
+    for name, streams in sorted(prediction.renamed.items()):
+        yield _pending_rename_finding(cluster, name, streams)
+
+
+class _RenamedServer(NamedTuple):
+    """A running node, and a server_name that it may have had before."""
+
+    node: str
+    former_name: str
+
+
+def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seconds: int) -> Iterator[Finding]:
+    """Yield a finding for each group of absent peers with the only copies of some streams.
+
+    If those peers run under new names and no disk has the streams, they are already deleted. One last finding has
+    all such streams.
+    """
+    streams_by_holders = _unreachable_streams(cluster, prediction, restart_seconds)
+    renamed = _renamed_servers(cluster, prediction)
+    on_any_disk = held_by(cluster, *(node.name for node in cluster.nodes))
+    deleted: list[StreamKey] = []
+    for holders, streams in sorted(streams_by_holders.items()):
+        are_all_renamed = all(holder in renamed for holder in holders)
+        if are_all_renamed and on_any_disk.isdisjoint(streams):
+            deleted += streams
+        else:
+            yield _only_copy_finding(cluster, holders, tuple(sorted(streams)), renamed)
+    if deleted:
+        former_names = {server.node: server.former_name for server in renamed.values()}
+        yield _deleted_by_renaming(cluster, former_names, tuple(sorted(deleted)))
+
+
+def _only_copy_finding(
+    cluster: Cluster, holders: tuple[str, ...], streams: tuple[StreamKey, ...], renamed: Mapping[str, _RenamedServer]
+) -> Finding:
+    """Return the finding that some streams are only on the ``holders``, which are down, removed or renamed.
+
+    If a relevant store was not read, the remedy is to read it. Otherwise it is to replace or start the holders.
+    """
+    # the disk of a holder may have been replaced; and if one server was renamed, any other may have been too
+    is_any_renamed = any(holder in renamed for holder in holders)
+    nodes_to_read = [name for name in unread(cluster, Kind.STORE) if name in holders or is_any_renamed]
+    if nodes_to_read:
+        state = f"{verb(len(streams), 'is', 'are')} placed"
+        nodes = tuple(renamed[holder].node if holder in renamed else holder for holder in holders)
+        remedies = [find_out(cluster, nodes_to_read, "whether the data is still there")]
+    else:
+        state = verb(len(streams), "exists", "exist")
+        nodes = holders
+        remedies = [*_replace_holders(cluster, holders), bring_back(cluster, holders, streams)]
+    return node_finding(
+        title=f"{plural(len(streams), 'stream')} {state} only on {listing(holders)}",
+        detail=f"Do not replace, rename or remove {listing(holders)}: {stream_names(streams)} would be lost.",
+        subject=Subject("node", ", ".join(holders)),
+        nodes=nodes,
+        evidence=stream_evidence(holders[0], "the state of the meta group", "a copy on a running node", streams),
+        remedies=remedies,
+    )
+
+
+def _emptied_disk_finding(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding on a stopped node whose disk is empty, and that had the only copies of some streams."""
+    return node_finding(
+        title=f"{name} had the only copy of {plural(len(streams), 'stream')}, and its disk is now empty",
+        detail=f"If {name} starts now, {stream_names(streams)} will be created again without data. "
+        "Restore its storage from a backup first.",
+        nodes=(name,),
+        evidence=stream_evidence(name, node_of(cluster, name).store.where, "the directory of the stream", streams),
+        remedies=(
+            *replace_machines(cluster, emptied=(name,), loss=only_in_backups(streams)),
+            restore_storage(cluster, name),
+            _start_without(name, streams),
+            restore_from_backup(cluster, streams, lead=f"Last resort, second step, when {name} runs"),
+        ),
+    )
+
+
+def _pending_rename_finding(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding on a node whose next start, under a new server_name, deletes the only copies of streams."""
+    return node_finding(
+        title=f"{name} will start with a new server_name and delete the only copy of {plural(len(streams), 'stream')}",
+        detail=f"{stream_names(streams)} {verb(len(streams), 'belongs', 'belong')} to the former server_name. "
+        f"Do not start {name} before you restore that name.",
+        subject=Subject("setting", f"{name}/server_name"),
+        nodes=(name,),
+        evidence=stream_evidence(name, node_of(cluster, name).store.where, "assigned to this server name", streams),
+        remedies=keep_name(cluster, name),
+    )
+
+
+def _replace_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the remedy that replaces lost machines; nothing if the host of one of the ``holders`` may be reachable."""
+    for name in holders:
+        node = cluster.node(name)
+        if node is not None and not is_host_unreachable(cluster, node):
+            return ()
+    return replace_machines(cluster)
+
+
+def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, _RenamedServer]:
+    """Return the running servers that may have had another name, by the name of the peer that they were then.
+
+    The candidates for a former name are those in the node's log, and the name of its directory.
+    """
+    renamed = {}
+    for node in cluster.nodes:
+        if not node.is_up and not node.has_process:
+            continue
+        directory_name = (node.directory or "").rpartition("/")[2]
+        candidates = {directory_name}
+        for log in items_of(node.log):
+            candidates.update(log.former_names)
+        for name in sorted(candidates - {""}):
+            former_peer = peer_id(name)
+            if former_peer != prediction.peer(node.name):
+                renamed[prediction.peer_name(former_peer)] = _RenamedServer(node=node.name, former_name=name)
+    return renamed
+
+
+def _deleted_by_renaming(cluster: Cluster, former_names: dict[str, str], streams: tuple[StreamKey, ...]) -> Finding:
+    """Return the finding that servers deleted streams when they started under new names."""
+    nodes = tuple(sorted(former_names))
+    return node_finding(
+        title=f"{listing(nodes)} deleted {plural(len(streams), 'stream')}, because {verb(len(nodes), 'it', 'they')} "
+        f"started with a new server_name",
+        detail=f"The meta group knows {verb(len(nodes), 'this server', 'these servers')} as "
+        f"{listing([former_names[node] for node in nodes])}. "
+        "A server with a new name deletes its copies of all streams. "
+        f"{stream_names(streams)} {verb(len(streams), 'is', 'are')} only in your backups.",
+        subject=Subject("cluster", "server_name"),
+        nodes=nodes,
+        evidence=stream_evidence(nodes[0], "the state of the meta group", "a copy on a running node", streams),
+        remedies=(
+            restore_named_storage(cluster, former_names),
+            restore_from_backup(
+                cluster,
+                streams,
+                lead="Last resort, if the streams are empty under the former server_name",
+            ),
+        ),
+    )
+
+
+def _start_without(name: str, streams: tuple[StreamKey, ...]) -> Remedy:
+    """Return the last resort for a node whose disk is permanently lost: start it without the data of its streams.
+
+    Until then, the cluster lacks that node.
+    """
+    return Remedy(
+        f"Last resort, if no copy of that disk exists: Start {name}. The data of {stream_names(streams)} is then lost",
+        on_each((name,), PREPARED_START),
+        Risk.DESTRUCTIVE,
+    )
+
+
+def _unreachable_streams(
+    cluster: Cluster, prediction: Prediction, restart_seconds: int
+) -> dict[tuple[str, ...], list[StreamKey]]:
+    """Return the streams whose whole copies are all on nodes that are down or no longer configured, by these nodes."""
+    configured_peers = {prediction.peer(node.name) for node in cluster.nodes}
+    # a node that is known by its address alone may be any peer
+    are_all_names_known = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
+    down_nodes = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
+    # these peers are expected to return with their streams
+    is_cluster_stopped = not any(node.is_up for node in cluster.nodes)
+    returning_peers = {
+        peer
+        for peer, name in down_nodes.items()
+        if prediction.is_restarting(name, restart_seconds) or is_cluster_stopped
+    }
+    # a pending rename has a separate finding
+    streams_of_renamed = set(chain.from_iterable(prediction.renamed.values()))
+
+    def is_unreachable(peer: str) -> bool:
+        is_removed = are_all_names_known and peer not in configured_peers
+        return is_removed or peer in down_nodes
+
+    streams_by_holders: dict[tuple[str, ...], list[StreamKey]] = {}
+    for key, peers in prediction.copies.items():
+        if not peers or not all(is_unreachable(peer) for peer in peers):
+            continue
+        if peers <= returning_peers or key in streams_of_renamed:
+            continue
+        holders = tuple(sorted(down_nodes.get(peer) or prediction.peer_name(peer) for peer in peers))
+        streams_by_holders.setdefault(holders, []).append(key)
+    return streams_by_holders

@@ -1,0 +1,312 @@
+"""Data that a majority of empty or older stores would outvote (DL002, DL005)."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Iterable,
+    Iterator,
+    Kind,
+    Mapping,
+    Missing,
+    Position,
+    Prediction,
+    Reason,
+    Remedy,
+    Seen,
+    Severity,
+    Store,
+    StreamKey,
+    Subject,
+    check,
+    plural,
+)
+from symphony_doctor.internal_api import (
+    gaps_of,
+    held_by,
+    is_absent,
+    node_finding,
+    node_of,
+    retention,
+    timing,
+)
+
+from ..common.causes import DIVIDED, anywhere
+from ..common.wording import listing, verb
+from ..remedies.lost_machines import replace_machines
+from ..remedies.replacing import can_replace_others, copy_storage, has_all_replicated_streams, start_in_order
+from .data_loss_wording import MAX_EVIDENCE, only_in_backups, stream_evidence, stream_names
+
+_CLOCK_SKEW_SECONDS = 2 * timing.CLOCK_TOLERANCE
+"""The assumed difference between the clocks of two stopped nodes, which cannot be read."""
+
+
+@check(
+    "DL002",
+    name="empty-majority",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE, Kind.RUNNING),
+    # nodes of another identity do not vote, and the remedy for the identity copies the storage too
+    explained_by=(*DIVIDED, *anywhere("DL008")),
+    protects_data=True,
+    compares=True,
+)
+def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """Nodes with empty stores would outvote the only nodes with data.
+
+    What it means: servers with empty stores count toward the quorum. If they are a majority, they elect a leader
+    without any streams, and the data of the other nodes is lost. This happens when two of three machines are replaced.
+
+    How it is seen: the stores of a majority of the nodes hold neither streams nor a meta group, another node holds
+    both, and there is no meta leader. Or they have won already: a replica is not current, and has more messages than
+    its leader. If its last message is new, a second sample must show that it receives no further ones.
+
+    What else it could be: the storage directory is not mounted yet.
+
+    By hand: do not start the empty nodes. Stop the node with the data, copy its storage/ to the others, start all.
+
+    Verify: `nats server report jetstream` shows a leader and all streams.
+    """
+    yield from gaps_of(cluster, Kind.STORE, Kind.RUNNING)
+    prediction = Prediction(cluster)
+    yield from _outvoted_findings(cluster, prediction)
+    if prediction.maybe_outvoted:
+        detail = f"a replica of {stream_names(prediction.maybe_outvoted)} has more messages than its leader"
+        yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=detail))
+    empty = prediction.empty_majority
+    # a directory without storage/ may be a mere copy of the configuration, so the state of its server must be known
+    if empty and all(isinstance(node.running, Seen) for node in cluster.nodes if node.name in empty):
+        yield _empty_majority_finding(cluster, prediction)
+
+
+def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding:
+    """Return the finding that the nodes with empty stores would outvote those that hold the data."""
+    empty = prediction.empty_majority
+    holders = prediction.holders
+    not_started = [name for name in empty if not node_of(cluster, name).is_up]
+    if not_started:
+        advice = f"Do not start {listing(not_started)} before you copy the storage there."
+    else:
+        advice = f"Stop {listing(empty)} now, and copy the storage there."
+
+    remedies = list(_fill_new_machines(cluster, prediction))
+    if has_all_replicated_streams(cluster, holders[0]):
+        remedies.append(copy_storage(cluster, holders[0], empty))
+    else:
+        remedies.append(start_in_order(cluster, (*_newest_first(cluster, holders), *empty)))
+
+    evidence = []
+    for node in cluster.nodes:
+        actual = "present" if node.name in holders else "missing"
+        evidence.append(EvidenceEntry(node.name, node.store.where, "the state of the meta group", actual))
+    return node_finding(
+        title=f"{listing(empty)} {verb(len(empty), 'has an empty store', 'have empty stores')} and would outvote "
+        f"{listing(holders)}",
+        detail=f"{listing(holders)} {verb(len(holders), 'has', 'have')} the only copy of the data. {advice}",
+        subject=Subject("cluster", "storage"),
+        nodes=empty,
+        evidence=evidence,
+        remedies=remedies,
+    )
+
+
+def _fill_new_machines(cluster: Cluster, prediction: Prediction) -> tuple[Remedy, ...]:
+    """Return the remedy with `join --replace`, if all empty nodes are SSH hosts without a nats.config; else nothing.
+
+    That command makes the operator confirm each lost stream by name.
+    """
+    nodes = [node_of(cluster, name) for name in prediction.empty_majority]
+    for node in nodes:
+        is_ssh_host = (node.directory or "").startswith("ssh://")
+        if not is_ssh_host or not is_absent(node.nats_config):
+            return ()
+    lost_streams: list[StreamKey] = []
+    for node in nodes:
+        lost_streams += prediction.emptied.get(node.name, ())
+    loss = only_in_backups(lost_streams) if lost_streams else ""
+    return replace_machines(cluster, prediction.empty_majority, loss)
+
+
+def _newest_first(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
+    """Sort nodes by their stores, the newest first: by the meta group's Raft index, then by the last message."""
+    stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
+    sort_keys = {}
+    for name in names:
+        store = stores[name]
+        meta_index = store.meta.value.index if isinstance(store.meta, Seen) else 0
+        last_written_at = max((position.written_at for position in store.positions), default=0.0)
+        sort_keys[name] = (-meta_index, -last_written_at, name)
+    return tuple(sorted(sort_keys, key=lambda name: sort_keys[name]))
+
+
+def _outvoted_findings(cluster: Cluster, prediction: Prediction) -> Iterator[Finding]:
+    """Yield a finding for each node that is already outvoted: it has messages that the leaders of its streams lack."""
+    for name, streams in sorted(prediction.outvoted.items()):
+        if has_all_replicated_streams(cluster, name):
+            others = tuple(node.name for node in cluster.nodes if node.name != name)
+            remedy = copy_storage(cluster, name, others)
+        else:
+            remedy = Remedy(
+                f"Keep a copy of the storage of {name}. Other nodes have streams that {name} does not have, so its "
+                "storage cannot replace theirs. Decide for each stream which copy is right",
+                (),
+            )
+        yield node_finding(
+            title=f"{name} has the only complete copy of {plural(len(streams), 'stream')}",
+            detail=f"{stream_names(streams)} {verb(len(streams), 'is', 'are')} empty or incomplete on the other nodes. "
+            f"Do not restart {name}, or it will delete its own messages.",
+            nodes=(name,),
+            evidence=stream_evidence(name, "JSZ", "the same number of messages on the leader", streams),
+            remedies=remedy,
+        )
+
+
+@check(
+    "DL005",
+    name="mixed-restore",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE, Kind.STREAM_DIRECTORIES),
+    protects_data=True,
+    compares=True,
+)
+def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[Finding | Gap]:
+    """The stores are from different times: the newest data would be rolled back.
+
+    What it means: the newest messages or streams are only on a minority of the nodes, for example after a restore from
+    backups of different times. After the start the majority decides, and they are deleted.
+
+    How it is seen: a node has a stream that the state of the meta group on most disks does not know yet. Or the last
+    message of a stream is neither in the store nor in the Raft log of most replicas, or is more than seconds_apart
+    newer than theirs. The doctor compares the last message of up to 20 replicated streams, and only while less than a
+    majority of the servers runs.
+
+    What else it could be: copies that were made while the servers were running.
+
+    By hand: copy storage/ of the newest node to all others before the first start. If another node has newer messages
+    of some streams, or may have, start the nodes one at a time instead, from the newest store to the oldest.
+
+    Verify: the last sequence of every stream is that of the newest copy.
+    """
+    yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
+    running = [node.name for node in cluster.nodes if node.is_up]
+    if len(running) >= cluster.majority:
+        return
+    stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
+    newer_copies: dict[str, dict[StreamKey, _NewerCopy]] = {}
+    for copy in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
+        # the data of a running server is safe, because it votes in the next election
+        if copy.node not in running:
+            newer_copies.setdefault(copy.node, {})[copy.stream] = copy
+    if not newer_copies:
+        return
+
+    newest_node = max(newer_copies, key=lambda name: (len(newer_copies[name]), name))
+    others = tuple(name for name in sorted(stores) if name != newest_node)
+    streams = sorted(newer_copies[newest_node])
+    evidence: list[EvidenceEntry] = []
+    for key in streams[:MAX_EVIDENCE]:
+        evidence += newer_copies[newest_node][key].evidence
+    if can_replace_others(cluster, newest_node):
+        remedy = copy_storage(cluster, newest_node, others)
+    else:
+        remedy = start_in_order(cluster, _newest_first(cluster, stores))
+    yield node_finding(
+        title=f"The stores are from different times: the newest data is only on {newest_node}",
+        detail=f"Do not start the nodes yet. {listing(others)} would outvote {newest_node}, "
+        f"and its newest messages of {stream_names(streams)} would be deleted.",
+        subject=Subject("cluster", "storage"),
+        nodes=(newest_node,),
+        evidence=evidence,
+        remedies=remedy,
+    )
+
+
+class _NewerCopy(NamedTuple):
+    """A node's copy of a stream, with data that the majority lacks."""
+
+    node: str
+    stream: StreamKey
+    evidence: tuple[EvidenceEntry, ...]
+
+
+def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart: float) -> Iterator[_NewerCopy]:
+    """Yield the newest copy of each stream whose last message a majority of the replicas has never received."""
+    for key, positions in _positions_by_stream(stores).items():
+        stream = cluster.stream(key.account, key.name)
+        replicas = stream.config.num_replicas if stream is not None else len(positions)
+        newest_node = max(positions, key=lambda name: (positions[name].last_sequence, positions[name].written_at))
+        newest = positions[newest_node]
+        # if acknowledgements remove messages, the last one on a disk need not be the last one that arrived
+        keeps_messages = stream is not None and not retention.removes_acknowledged(stream.config)
+        lacking = [
+            copy
+            for copy in positions.values()
+            if _lacks_newest(copy, newest, seconds_apart, keeps_messages=keeps_messages)
+        ]
+        does_majority_lack = 2 * len(lacking) > replicas
+        if replicas > 1 and does_majority_lack:
+            expected = f"{key.name} up to {newest.last_sequence}"
+            evidence = tuple(
+                EvidenceEntry(name, stores[name].path, expected, f"up to {positions[name].last_sequence}")
+                for name in sorted(positions)
+            )
+            yield _NewerCopy(newest_node, key, evidence)
+
+
+def _positions_by_stream(stores: Mapping[str, Store]) -> dict[StreamKey, dict[str, Position]]:
+    """Return the position of the last message in each store, by stream and then by node."""
+    positions: dict[StreamKey, dict[str, Position]] = {}
+    for name, store in stores.items():
+        for position in store.positions:
+            key = StreamKey(position.account, position.stream)
+            positions.setdefault(key, {})[name] = position
+    return positions
+
+
+def _lacks_newest(copy: Position, newest: Position, seconds_apart: float, *, keeps_messages: bool) -> bool:
+    """Tell whether a replica has the newest message neither in its store nor in its Raft log.
+
+    A shorter copy counts if its last message is more than ``seconds_apart`` older. In a stream that keeps acknowledged
+    messages, it also counts if its Raft log ends before the newest message was written.
+    """
+    if copy.last_sequence >= newest.last_sequence:
+        return False
+    is_much_older = copy.last_sequence > 0 and newest.written_at - copy.written_at > seconds_apart
+    if is_much_older:
+        return True
+    if not keeps_messages or copy.logged_at is None:
+        return False
+    return copy.logged_at < newest.written_at - _CLOCK_SKEW_SECONDS
+
+
+def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_NewerCopy]:
+    """Yield the copies of streams that were created after the newest state of the meta group that a majority has."""
+    meta_states = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
+    system_accounts = {state.system_account for state in meta_states.values()}
+    if len(system_accounts) != 1:
+        return
+    newest_first = sorted(meta_states, key=lambda name: -meta_states[name].index)
+    newest_state = meta_states[newest_first[0]]
+    quorum = newest_state.size // 2 + 1
+    if len(newest_first) < quorum:
+        return
+    newer_minority = newest_first[: quorum - 1]
+    older_nodes = newest_first[quorum - 1 :]
+    majority_state = meta_states[older_nodes[0]]
+    if majority_state.assignments is None:
+        return
+    later_streams = {StreamKey(assigned.account, assigned.stream) for assigned in newest_state.assignments or ()}
+    later_streams -= {StreamKey(assigned.account, assigned.stream) for assigned in majority_state.assignments}
+    for name in newer_minority:
+        # a server creates the directory only after a majority has stored the assignment
+        for key in later_streams & held_by(cluster, name):
+            expected = f"{key.name} is known, as on {name}"
+            evidence = tuple(
+                EvidenceEntry(other, stores[other].path, expected, "not known yet") for other in older_nodes
+            )
+            yield _NewerCopy(name, key, evidence)

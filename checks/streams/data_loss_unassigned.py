@@ -1,0 +1,365 @@
+"""Streams that the meta group does not know, and that a server will delete or has deleted (DL001, DL006, DL007)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from symphony_doctor.api import (
+    NEW_META_GROUP,
+    Cluster,
+    EvidenceEntry,
+    Finding,
+    Gap,
+    Inspect,
+    Iterable,
+    Iterator,
+    Kind,
+    Log,
+    LogEvent,
+    LogKind,
+    Missing,
+    Node,
+    Prediction,
+    Remedy,
+    Seen,
+    Severity,
+    StreamKey,
+    Subject,
+    check,
+    on_each,
+    plural,
+    will_be_clustered,
+)
+from symphony_doctor.internal_api import (
+    gaps_of,
+    held_by,
+    meta_leader,
+    node_finding,
+    node_of,
+    require,
+)
+
+from ..common.causes import on_same_node
+from ..common.ongoing_complaints import logged_lines
+from ..common.streams import logged_stream
+from ..common.unread import find_out, unread
+from ..common.wording import listing, verb
+from ..remedies.adoption import adopt
+from ..remedies.backups import back_up_and_restore
+from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
+from ..remedies.procedures import stored_replicas
+from ..remedies.restoring import is_saved, restore_from_backup
+from ..remedies.settings import keep_system_account, rejoin
+from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, stream_names
+
+_MAX_ACCOUNTS = 5
+"""Accounts whose directories are searched for."""
+
+
+@check(
+    "DL001",
+    name="standalone-streams",
+    severity=Severity.CRITICAL,
+    needs=(Kind.STORE, Kind.STREAM_DIRECTORIES),
+    protects_data=True,
+)
+def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node has streams that the meta group does not know; the server will delete them.
+
+    What it means: within 30 seconds after a server has started with a meta leader, it deletes every stream that the
+    meta group did not assign ('Detected orphaned stream ..., will cleanup'). From 2.15 on, it can do so at once and
+    without a line in its log. This happens when a single instance with data
+    becomes a member of a cluster, when a node gets another system account, and to buckets that were created while a
+    node ran alone.
+
+    How it is seen: the streams on the node's disk are neither in the state of the meta group on any disk nor
+    assigned by any server, and nats.config has a cluster block.
+
+    What else it could be: a directory of another cluster was given to --node.
+
+    By hand: stop the node. Start it alone, without its cluster block, and back up every account. Then start the cluster
+    with empty stores and restore the streams. A server that runs alone does not load streams with several replicas:
+    save their directories, create the streams again with one replica, and put the directories back while all nodes are
+    stopped. To turn a single instance into a cluster, use `symphony-doctor join`: it does all of this and keeps all
+    streams. If the nodes have different identities, choose the node whose data stays, and name it first. The data of
+    the others is moved aside.
+
+    Verify: `nats server report jetstream` lists the streams, and they have replicas on all nodes.
+    """
+    yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
+    at_risk = Prediction(cluster).unassigned
+    if not at_risk:
+        return
+    names = tuple(sorted(at_risk))
+    streams = distinct_streams(at_risk.values())
+    kept, foreign = kept_and_foreign(cluster)
+    has_mixed_identities = any(name in kept for name in names) and any(name in foreign for name in names)
+    detail = _deletion_warning(cluster, names, streams)
+    if has_mixed_identities:
+        detail += " These nodes have different identities, so their data cannot be merged."
+    evidence: list[EvidenceEntry] = []
+    for name in names:
+        evidence += stream_evidence(
+            name, node_of(cluster, name).store.where, "assigned by the meta group", at_risk[name]
+        )
+    finding = node_finding(
+        title=f"{plural(len(streams), 'stream')} on {listing(names)} will be deleted: the meta group does not know "
+        f"{verb(len(streams), 'it', 'them')}",
+        detail=detail,
+        subject=Subject("node", ", ".join(names)),
+        nodes=names,
+        evidence=evidence[:MAX_EVIDENCE],
+        remedies=_saving_remedies(cluster, names, streams, kept, foreign),
+        decision=choice_of_data(cluster, names) if has_mixed_identities else "",
+    )
+    nodes_to_read = _nodes_to_read(cluster, names, streams)
+    if nodes_to_read:
+        finding = replace(
+            finding,
+            title=f"{plural(len(streams), 'stream')} on {listing(names)} may be deleted at the next start",
+            detail=f"The state of the meta group that was read lacks {stream_names(streams)}. "
+            f"Do not start or restart {listing(names)} yet.",
+            remedies=(find_out(cluster, nodes_to_read, "whether the streams are at risk"),),
+        )
+    yield finding
+
+
+def _deletion_warning(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> str:
+    """Describe when some nodes will delete their unassigned streams, and how the operator prevents that."""
+    with_meta_leader = [name for name in names if meta_leader(node_of(cluster, name))]
+    if with_meta_leader:
+        when = "within 30 s after the start, or at the next restart"
+        advice = (
+            f"Stop {listing(with_meta_leader)} now. "
+            f"Do not start {verb(len(with_meta_leader), 'it', 'them')} before the streams are saved."
+        )
+    else:
+        when = "within 30 s after the next start, once there is a meta leader"
+        advice = f"Do not start {listing(names)} before the streams are saved."
+    return f"The {verb(len(names), 'server', 'servers')} will delete {stream_names(streams)} {when}. {advice}"
+
+
+def _nodes_to_read(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> tuple[str, ...]:
+    """Return the unread nodes whose files could show that the unassigned ``streams`` on ``names`` are safe."""
+    if any(meta_leader(node_of(cluster, name)) for name in names):
+        return ()
+    meta_states = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
+    has_assignments = any(isinstance(meta, Seen) and meta.value.assignments for meta in meta_states)
+    # only a meta group creates replicated streams, and the unread nodes may still have its state
+    if _is_any_replicated(cluster, streams) and not has_assignments:
+        return unread(cluster, Kind.STORE)
+    is_any_account_known = any(cluster.account(key.account) for key in streams)
+    if is_any_account_known:
+        return ()
+    # a server keeps the streams of an account that it does not know
+    return tuple(name for name in unread(cluster, Kind.ACCOUNTS) if name in names)
+
+
+def _is_any_replicated(cluster: Cluster, streams: tuple[StreamKey, ...]) -> bool:
+    """Tell whether any of these streams has several replicas, according to its configuration on a disk."""
+    replicated = stored_replicas(cluster.nodes)
+    return any(key in replicated for key in streams)
+
+
+def _saving_remedies(
+    cluster: Cluster,
+    names: tuple[str, ...],
+    streams: tuple[StreamKey, ...],
+    kept: tuple[str, ...],
+    foreign: tuple[str, ...],
+) -> tuple[Remedy, ...]:
+    """Choose the procedure that saves the unassigned ``streams`` on the nodes ``names``.
+
+    The cluster keeps the operator of the ``kept`` nodes. The ``foreign`` nodes have another one, so their accounts will
+    not exist in the cluster.
+    """
+    system_account_remedies = keep_system_account(cluster, names)
+    if system_account_remedies:
+        return system_account_remedies
+    is_new_cluster = not Prediction(cluster).assignments
+    kept_holders = tuple(name for name in names if name not in foreign)
+    foreign_holders = tuple(name for name in names if name in foreign)
+    if not kept_holders:
+        return (share_identity(cluster, kept, foreign),)
+    if foreign_holders:
+        primary = source_of(cluster, kept_holders)
+        # with a second node of its identity, a start of the primary would delete its streams
+        can_primary_run = len(kept) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
+        if len(kept_holders) == 1 and can_primary_run:
+            directories = join_arguments(cluster, primary)
+            if directories is not None:
+                return (keep_one(cluster, primary, foreign_holders, directories),)
+        if is_new_cluster:
+            # save only the streams of the identity that is kept
+            kept_streams = held_by(cluster, *kept_holders)
+            names = kept_holders
+            streams = tuple(key for key in streams if key in kept_streams)
+    if _is_any_replicated(cluster, streams):
+        # a server that runs alone does not load replicated streams, so it cannot back them up
+        return (adopt(cluster, names, streams),)
+    return (_backup_remedy(cluster, names, streams, is_new_cluster=is_new_cluster),)
+
+
+def _backup_remedy(
+    cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...], *, is_new_cluster: bool
+) -> Remedy:
+    """Return the remedy that backs up streams on the nodes that have them, and restores them into the cluster."""
+    streams_by_node = {}
+    for name in names:
+        on_disk = held_by(cluster, name)
+        node_streams = tuple(key for key in streams if key in on_disk)
+        if node_streams:
+            streams_by_node[name] = node_streams
+    # the node with the most streams comes first: of equally long copies, its copy is restored
+    holders = sorted(streams_by_node, key=lambda name: (-len(streams_by_node[name]), name))
+    remedy = back_up_and_restore(cluster, {name: streams_by_node[name] for name in holders}, is_new=is_new_cluster)
+    is_instance_becoming_cluster = is_new_cluster and len(holders) == 1 and cluster.size > 1
+    if is_instance_becoming_cluster:
+        # the doctor can do it without a backup, as `symphony-doctor join` does
+        return replace(remedy, action="cluster.join", parameters=(("primary", holders[0]),))
+    return remedy
+
+
+@check("DL006", name="streams-deleted", severity=Severity.ERROR, needs=(Kind.LOG,), protects_data=True)
+def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A server deleted streams or consumers that a new meta group did not know.
+
+    What it means: the node started with streams on its disk, but without their meta group. 30 seconds later the server
+    deleted them. See DL001 for the causes.
+
+    How it is seen: 'Detected orphaned stream' in the node's log, after 'JetStream cluster bootstrapping' or after the
+    server ran alone. From 2.15 on, a server can delete a stream without that line. So a stream also counts if the log
+    shows that it was created while the node ran alone, and the node no longer has it. Streams that exist again are not
+    reported, nor are those that were deleted on purpose while a node was down.
+
+    What else it could be: a test installation that was set up again over old directories.
+
+    By hand: `symphony-doctor backup restore`. Without a backup, look for a snapshot of the disk, or the storage/ of a
+    node that has not started since.
+
+    Verify: the streams are restored, and `nats stream ls -a` lists them.
+    """
+    logs = yield from require(cluster, lambda node: node.log)
+    existing = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
+    events: list[tuple[str, LogEvent]] = []
+    for name, node_logs in sorted(logs.items()):
+        for log in node_logs.value:
+            deletions = _deletions(node_of(cluster, name), log)
+            events += [(name, event) for event in deletions if logged_stream(event.about) not in existing]
+    if not events:
+        return
+    nodes = tuple(dict.fromkeys(name for name, _ in events))
+    deleted = {event.about for _, event in events}
+    names = stream_names(sorted(logged_stream(label) for label in deleted))
+    yield node_finding(
+        title=f"{listing(nodes)} deleted {_count_deleted(deleted)} that the new meta group did not know",
+        detail=f"{names} {verb(len(deleted), 'is', 'are')} lost there. Look for a copy before you create anything "
+        "again. It can be in a backup, in a disk snapshot, or on a node that has not started since.",
+        subject=Subject("cluster", "deleted streams"),
+        nodes=nodes,
+        evidence=logged_lines(events[:MAX_EVIDENCE], "the stream is kept"),
+        remedies=_deleted_remedies(cluster, deleted),
+    )
+
+
+def _count_deleted(deleted: set[str]) -> str:
+    """Return a text such as "2 streams and 1 durable consumer".
+
+    ``deleted`` are labels from a log: ``ACCOUNT > STREAM`` or ``ACCOUNT > STREAM > CONSUMER``.
+    """
+    consumers = {label for label in deleted if label.count(" > ") > 1}
+    streams = deleted - consumers
+    counts = []
+    if streams:
+        counts.append(plural(len(streams), "stream"))
+    if consumers:
+        counts.append(plural(len(consumers), "durable consumer"))
+    return " and ".join(counts)
+
+
+def _deletions(node: Node, log: Log) -> Iterator[LogEvent]:
+    """Yield the events of a log about streams and consumers that a new meta group may have deleted.
+
+    These are the logged deletions, and the streams created while the node ran alone, which a server can delete
+    silently. The caller drops those that still exist, so the latter count only if all stream directories were read.
+    """
+    logged_deletions = {}
+    for event in log.events:
+        if event.kind is LogKind.STREAM_DELETED and event.peer == NEW_META_GROUP:
+            logged_deletions[event.about] = event
+    yield from logged_deletions.values()
+    if isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None:
+        yield from (event for event in log.made_alone if event.about not in logged_deletions)
+
+
+def _deleted_remedies(cluster: Cluster, deleted: set[str]) -> tuple[Remedy, ...]:
+    """Return the remedies that search for copies and restore a backup. The restore comes first if a backup is known.
+
+    ``deleted`` are labels from a log: ``ACCOUNT > STREAM`` or ``ACCOUNT > STREAM > CONSUMER``.
+    """
+    search = _find_copies(cluster, {logged_stream(label).account for label in deleted})
+    streams = {logged_stream(label) for label in deleted if label.count(" > ") == 1}
+    if not streams:
+        return (search,)
+    restore = restore_from_backup(cluster, streams)
+    return (restore, search) if is_saved(cluster, streams) else (search, restore)
+
+
+def _find_copies(cluster: Cluster, accounts: Iterable[str]) -> Remedy:
+    """Return the remedy that searches all nodes for stream directories of some accounts. It changes nothing."""
+    searches = []
+    for account in sorted(accounts)[:_MAX_ACCOUNTS]:
+        command = ("find", "/", "-type", "d", "-path", f"*/{account}/streams/*", "-prune")
+        searches.append(Inspect(command, as_root=True, is_inside=True))
+    return Remedy(
+        "Find other copies of the streams on each node, such as a backup or an older store",
+        on_each((node.name for node in cluster.nodes), *searches),
+    )
+
+
+@check(
+    "DL007",
+    name="runs-alone",
+    severity=Severity.CRITICAL,
+    needs=(Kind.JETSTREAM, Kind.STREAM_DIRECTORIES),
+    explained_by=on_same_node("DL001"),
+    protects_data=True,
+)
+def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
+    """A node of a cluster runs without its cluster: it does not serve its replicated streams.
+
+    What it means: a server without a cluster block does not load streams with several replicas (error 10074). They are
+    still on its disk. Streams that clients create now are unknown to the meta group. The server deletes them within 30
+    seconds after it has joined the cluster again.
+
+    How it is seen: the server reports no meta group, and its store has streams with several replicas that it does not
+    list.
+
+    What else it could be: a cluster was reduced to one node before all streams were scaled to 1 replica. The repair is
+    the same: start the cluster again, and scale them.
+
+    By hand: restore the cluster block of the node. Run the doctor before you restart it: DL001 then names the
+    streams that were created meanwhile, and has the steps that keep them.
+
+    Verify: `nats server report jetstream` lists the node, and `nats stream ls -a` lists all streams.
+    """
+    yield from gaps_of(cluster, Kind.JETSTREAM, Kind.STREAM_DIRECTORIES)
+    for node in cluster.nodes:
+        jetstream = node.jetstream
+        directories = node.stream_directories
+        if isinstance(jetstream, Missing) or isinstance(directories, Missing) or jetstream.lacking is not None:
+            continue
+        is_standalone = jetstream.value.enabled and jetstream.value.meta is None
+        if not is_standalone or will_be_clustered(node, cluster):
+            continue
+        served = {StreamKey(state.account, state.config.name) for state in jetstream.value.streams}
+        unserved = tuple(sorted(stored_replicas((node,)).keys() - served))
+        if unserved:
+            yield node_finding(
+                title=f"{node.name} runs without its cluster, and does not serve "
+                f"{plural(len(unserved), 'replicated stream')}",
+                detail=f"{stream_names(unserved)} {verb(len(unserved), 'is', 'are')} still on its disk. "
+                f"Do not create streams on {node.name}: "
+                "the server deletes them within 30 s after it joins the cluster again.",
+                evidence=stream_evidence(node.name, directories.where, "served by the cluster", unserved),
+                remedies=rejoin(node),
+            )
