@@ -9,8 +9,8 @@ from msgspec.structs import astuple
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
-from symphony_doctor.model.jetstream import Assignment, MetaStore
-from symphony_doctor.model.lookup import is_healthy, meta_leader, meta_view, reported_streams
+from symphony_doctor.model.jetstream import Assignment, MetaStore, Stream, StreamState
+from symphony_doctor.model.lookup import is_healthy, items_of, meta_leader, meta_view, reported_streams
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
@@ -37,46 +37,53 @@ class Assignments:
 
         Nodes with different identities have separate meta groups, and all are included. ``None`` if unknown.
         """
-        newest: dict[str, MetaStore] = {}
+        newest_by_account: dict[str, MetaStore] = {}
         for _, store in meta_logs(self._cluster):
-            if store.index > newest.setdefault(store.system_account, store).index:
-                newest[store.system_account] = store
-        if not newest and not self._all_answer and not self._all_begin_anew:
+            newest = newest_by_account.get(store.system_account)
+            if newest is None or store.index > newest.index:
+                newest_by_account[store.system_account] = store
+        is_known = bool(newest_by_account) or self._all_report_streams or self._no_store_has_meta_group
+        if not is_known:
             return None
-        return assignments_in(*newest.values()) | self._live_assignments()
+        return assignments_in(*newest_by_account.values()) | self._live_assignments()
 
     @cached_property
-    def _all_answer(self) -> bool:
+    def _all_report_streams(self) -> bool:
         return all(isinstance(node.jetstream, Seen) for node in self._cluster.nodes)
 
     @cached_property
-    def _all_begin_anew(self) -> bool:
-        """Tell whether no store that was read has a meta group, so that the next start creates a new one."""
+    def _no_store_has_meta_group(self) -> bool:
+        """Tell whether every store is known to lack a meta group, so that the next start creates a new one."""
+        if not any(isinstance(node.store, Seen) for node in self._cluster.nodes):
+            return False
         metas = [meta_store(node) for node in self._cluster.nodes]
-        return any(isinstance(node.store, Seen) for node in self._cluster.nodes) and all(
-            isinstance(meta, Missing) and meta.is_absence for meta in metas
-        )
+        return all(isinstance(meta, Missing) and meta.is_absence for meta in metas)
 
     @cached_property
     def is_complete(self) -> bool:
         """Tell whether all assignments are known. A disk that may be behind the leader is not enough."""
-        return self._all_answer or any(node.is_up or not self._has_leader for node, _ in meta_logs(self._cluster))
+        if self._all_report_streams:
+            return True
+        # the log of a stopped node can only fall behind while the meta group has a leader
+        return any(node.is_up or not self._has_meta_leader for node, _ in meta_logs(self._cluster))
 
     @cached_property
-    def _disks_tell(self) -> bool:
-        """Tell whether the streams of the meta group were read from the disk of a node that follows its leader."""
+    def _has_current_meta_log(self) -> bool:
+        """Tell whether the assignments were read from the disk of a responding server, which follows its leader."""
         return any(isinstance(node.jetstream, Seen) for node, _ in meta_logs(self._cluster))
 
     @cached_property
     def unassigned(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """The streams on each node's disk that were never assigned. The next start with a leader deletes them."""
-        # a key without a name stands for the streams of an account that were not read in time
-        keys = {node.name: (key for key in self._unassigned_on(node) if key.name) for node in self._cluster.nodes}
-        found = {name: tuple(sorted(each, key=astuple)) for name, each in keys.items()}
-        return {name: streams for name, streams in found.items() if streams}
+        streams_by_node = {}
+        for node in self._cluster.nodes:
+            # a key without a name stands for the streams of an account that were not read in time
+            keys = [key for key in self._unassigned_on(node) if key.name]
+            streams_by_node[node.name] = tuple(sorted(keys, key=astuple))
+        return {name: streams for name, streams in streams_by_node.items() if streams}
 
     @cached_property
-    def _peers(self) -> Mapping[str, Node]:
+    def _nodes_by_peer(self) -> Mapping[str, Node]:
         return {self.peer(node.name): node for node in self._cluster.nodes}
 
     @cached_property
@@ -86,11 +93,15 @@ class Assignments:
 
     def peer_name(self, peer: str) -> str:
         """Return the server name of a peer id, from the meta group or guessed from other names; else the id."""
-        for view in filter(None, map(meta_view, self._cluster.nodes)):
+        for node in self._cluster.nodes:
+            view = meta_view(node)
+            if view is None:
+                continue
             for replica in view.replicas:
                 if replica.has_name and peer in {replica.peer, peer_id(replica.name)}:
                     return replica.name
-        return name_of_peer(peer, [node.peer_name for node in self._cluster.nodes]) or peer
+        guessed_name = name_of_peer(peer, [node.peer_name for node in self._cluster.nodes])
+        return guessed_name or peer
 
     def peer(self, name: str) -> str:
         """Return the peer id of a node or a former peer. Any other name is treated as a peer id."""
@@ -98,67 +109,83 @@ class Assignments:
         if node is not None:
             return peer_id(node.peer_name)
         # a server that restarted without its peers knows only their ids
-        metas = (meta.value for each in self._cluster.nodes if isinstance(meta := meta_store(each), Seen))
-        return peer_id(name) if any(peer_id(name) in meta.peers for meta in metas) else name
+        for member in self._cluster.nodes:
+            meta = meta_store(member)
+            if isinstance(meta, Seen) and peer_id(name) in meta.value.peers:
+                return peer_id(name)
+        return name
 
-    def _is_answering(self, name: str) -> bool:
+    def _reports_streams(self, name: str) -> bool:
         node = self._cluster.node(name)
         return node is not None and isinstance(node.jetstream, Seen)
 
     @cached_property
-    def _has_leader(self) -> bool:
+    def _has_meta_leader(self) -> bool:
         """Tell whether the meta group has a leader and a quorum. A leader outlasts its quorum by some seconds."""
         quorum = quorum_of(self._cluster)
-        up = [node for node in self._cluster.nodes if node.name in quorum.members and not node.is_down]
+        members_up = [node for node in self._cluster.nodes if node.name in quorum.members and not node.is_down]
+        if len(members_up) < quorum.needed:
+            return False
         # only the meta leader lists the streams of an account
-        is_listed = any(
-            state.replicas
-            for each in self._cluster.listings
-            if isinstance(each.streams, Seen)
-            for state in each.streams.value
-        )
-        return len(up) >= quorum.needed and (is_listed or any(map(meta_leader, self._cluster.nodes)))
+        for listing in self._cluster.listings:
+            if any(state.replicas for state in items_of(listing.streams)):
+                return True
+        return any(meta_leader(node) for node in self._cluster.nodes)
 
     def _live_assignments(self) -> dict[StreamKey, Assignment]:
-        found: dict[StreamKey, Assignment] = {}
+        """Return an assignment for each stream that a running server reports with a Raft group."""
+        assignments: dict[StreamKey, Assignment] = {}
         for stream in self._cluster.streams:
             state = stream.state
             if state is None or not state.raft_group:
                 continue
-            names = (state.leader, *(replica.name for replica in state.replicas if replica.has_name))
-            peers = {*map(peer_id, filter(None, names)), *(replica.peer for replica in state.replicas if replica.peer)}
-            if not stream.by_leader:
-                peers |= set(map(self.peer, stream.listed_by))  # a server omits itself from the list
-            found[StreamKey(stream.account, stream.name)] = Assignment(
-                stream.account,
-                stream.name,
-                stream.config.num_replicas,
-                stream.config.storage,
-                tuple(sorted(peers)),
+            assignments[StreamKey(stream.account, stream.name)] = Assignment(
+                account=stream.account,
+                stream=stream.name,
+                replicas=stream.config.num_replicas,
+                storage=stream.config.storage,
+                peers=tuple(sorted(self._reported_peers(stream, state))),
                 is_mirror=stream.config.mirror is not None,
             )
-        return found
+        return assignments
+
+    def _reported_peers(self, stream: Stream, state: StreamState) -> set[str]:
+        """Return the peer ids of a stream's leader and followers, as the servers report them."""
+        follower_names = [replica.name for replica in state.replicas if replica.has_name]
+        peers = {peer_id(name) for name in (state.leader, *follower_names) if name}
+        peers.update(replica.peer for replica in state.replicas if replica.peer)
+        if not stream.by_leader:
+            # a server omits itself from the list
+            peers.update(self.peer(name) for name in stream.listed_by)
+        return peers
 
     def _unassigned_on(self, node: Node) -> list[StreamKey]:
+        """Return the streams on a node's disk that the meta group will not know after the node's next start."""
         if not will_be_clustered(node, self._cluster):
             return []
-        if node.name in self._new_meta_groups:
-            return [] if self.assignments is None else [*held_streams(node)]
+        if node.name in self._nodes_with_new_meta_group:
+            return [] if self.assignments is None else list(held_streams(node))
         # during recovery no stream has a Raft group yet
-        is_settled = bool(meta_leader(node)) and is_healthy(node)
-        stored = self._unloaded_on(node) if is_settled else self._unlogged_on(node)
-        suspects = [key for key in stored if not self._is_unknown_account(key.account)]
-        suspects += self._without_raft_group(node) if is_settled else ()
+        has_recovered = bool(meta_leader(node)) and is_healthy(node)
+        stored = self._unloaded_on(node) if has_recovered else self._missing_from_meta_log(node)
+        candidates = [key for key in stored if not self._is_unknown_account(key.account)]
+        if has_recovered:
+            candidates.extend(self._without_raft_group(node))
         # if the state of the meta group is unreadable, that is unknown and not a loss
-        return [key for key in suspects if self.assignments is not None and key not in self.assignments]
+        if not candidates or self.assignments is None:
+            return []
+        return [key for key in candidates if key not in self.assignments]
 
     def _without_raft_group(self, node: Node) -> Iterator[StreamKey]:
-        for each in node.jetstream.get().streams:
+        """Yield the file streams that a server reports without a Raft group, which may therefore be unassigned."""
+        for state in node.jetstream.get().streams:
+            if state.raft_group or not state.config.is_file:
+                continue
             # servers report no Raft group for a stream with one replica, assigned or not, so only the disks can decide
-            if not each.raft_group and each.config.is_file and (each.config.num_replicas > 1 or self._disks_tell):
-                yield StreamKey(each.account, each.config.name)
+            if state.config.num_replicas > 1 or self._has_current_meta_log:
+                yield StreamKey(state.account, state.config.name)
 
-    def _unlogged_on(self, node: Node) -> frozenset[StreamKey]:
+    def _missing_from_meta_log(self, node: Node) -> frozenset[StreamKey]:
         """Return the streams on a disk that its own state of the meta group lacks; none if that is unknown.
 
         A stream in this state but not in the newest one was deleted on purpose while the node was down.
@@ -166,7 +193,8 @@ class Assignments:
         meta = meta_store(node)
         if isinstance(meta, Missing):
             return held_streams(node) if meta.is_absence else frozenset()
-        if meta.value.assignments is None and not meta.value.is_new and not self.is_complete:
+        is_unread = meta.value.assignments is None and not meta.value.is_new
+        if is_unread and not self.is_complete:
             return frozenset()
         return held_streams(node) - assignments_in(meta.value).keys()
 
@@ -175,37 +203,45 @@ class Assignments:
 
         The server loads them at its next start. In other accounts, an unloaded stream may just have been deleted.
         """
-        if not self._disks_tell:
+        if not self._has_current_meta_log:
             return frozenset()
         return frozenset(key for key in held_streams(node) if key.account not in self._served_accounts)
 
     @cached_property
     def _served_accounts(self) -> frozenset[str]:
-        return frozenset(each.account for node in self._cluster.nodes for each in reported_streams(node))
+        """The accounts of which at least one server reports a stream."""
+        accounts: set[str] = set()
+        for node in self._cluster.nodes:
+            accounts.update(state.account for state in reported_streams(node))
+        return frozenset(accounts)
 
     def _is_unknown_account(self, account: str) -> bool:
         """Tell whether no node has the JWT of an account: a server neither loads nor deletes its streams."""
-        known = self._known_accounts
-        return known is not None and account not in known and is_account_key(account)
+        if self._known_accounts is None:
+            return False
+        return account not in self._known_accounts and is_account_key(account)
 
     @cached_property
     def _known_accounts(self) -> frozenset[str] | None:
         """The accounts that any node has; ``None`` if they are unknown on a node whose files were read."""
-        found: set[str] = set()
+        accounts: set[str] = set()
         for node in self._cluster.nodes:
             if node.directory is None and isinstance(node.accounts, Missing):
                 continue
             if isinstance(node.accounts, Missing) or not node.accounts.value:
                 return None
-            found |= node.accounts.value
+            accounts |= node.accounts.value
             if isinstance(node.system_account, Seen):
-                found.add(node.system_account.value)
+                accounts.add(node.system_account.value)
             if isinstance(node.preload, Seen):
-                found.update(each.account for each in node.preload.value)
-        return frozenset(found)
+                accounts.update(entry.account for entry in node.preload.value)
+        return frozenset(accounts)
 
     @cached_property
-    def _new_meta_groups(self) -> frozenset[str]:
-        """Running nodes whose nats.config names another system account: a majority of them starts a new meta group."""
-        found = frozenset(node.name for node in self._cluster.nodes if changes_system_account(node))
-        return found if len(found) >= self._cluster.majority else frozenset()
+    def _nodes_with_new_meta_group(self) -> frozenset[str]:
+        """The running nodes whose nats.config names another system account; none unless they are a majority.
+
+        Such a majority starts a new meta group, which has no assignments.
+        """
+        names = frozenset(node.name for node in self._cluster.nodes if changes_system_account(node))
+        return names if len(names) >= self._cluster.majority else frozenset()

@@ -33,39 +33,44 @@ def configured_system_account(config: NatsConfig) -> str | None:
         return config.system_account.value
     if config.lacking("system_account") is not None:
         return None
-    return next((system for each in config.operators if (system := getattr(each.value, "system_account", None))), None)
+    for operator in config.operators:
+        if isinstance(operator.value, Token) and operator.value.system_account:
+            return operator.value.system_account
+    return None
 
 
 def first_problem(node: Node, config: NatsConfig) -> ConfigProblem | None:
     """Return the first setting with which the server of a node refuses to start."""
     version = node.version.value if isinstance(node.version, Seen) else None
-    return next((each for each in config.problems if each.concerns(version)), None)
+    for problem in config.problems:
+        if problem.concerns(version):
+            return problem
+    return None
 
 
 def cannot_start(node: Node) -> bool:
     """Return whether a server refuses to start with the configuration of its node."""
-    config = node.nats_config
-    if isinstance(config, Missing):
-        return config.state in {State.ABSENT, State.UNREADABLE} and isinstance(node.symphony_config, Seen)
-    is_nameless = config.value.server_name is None and config.value.cluster is not None
-    is_refused = first_problem(node, config.value) is not None or bool(missing_certificates(node))
-    return is_refused or (is_nameless and config.value.jetstream is not None)
+    if isinstance(node.nats_config, Missing):
+        is_unusable = node.nats_config.state in {State.ABSENT, State.UNREADABLE}
+        return is_unusable and isinstance(node.symphony_config, Seen)
+    config = node.nats_config.value
+    if first_problem(node, config) is not None or missing_certificates(node):
+        return True
+    needs_server_name = config.cluster is not None and config.jetstream is not None
+    return needs_server_name and config.server_name is None
 
 
 def missing_certificates(node: Node) -> tuple[str, ...]:
     """Return the certificate files in the node's directory that nats.config names but that do not exist."""
-    directory = node.nats_config.where.rpartition("/")[0]
-    entries = items_of(node.certificates)
-    return tuple(
-        dict.fromkeys(
-            entry.where
-            for entry in entries
-            if not entry.live
-            and isinstance(entry.certificate, Missing)
-            and entry.certificate.reason is Reason.NOT_FOUND
-            and entry.where.startswith(f"{directory}/")
-        )
-    )
+    directory, _, _ = node.nats_config.where.rpartition("/")
+    paths = []
+    for entry in items_of(node.certificates):
+        if entry.live:
+            continue
+        is_absent = isinstance(entry.certificate, Missing) and entry.certificate.reason is Reason.NOT_FOUND
+        if is_absent and entry.where.startswith(f"{directory}/"):
+            paths.append(entry.where)
+    return tuple(dict.fromkeys(paths))
 
 
 class SeparatingSetting(Struct, frozen=True):
@@ -94,7 +99,8 @@ def store_in_use(node: Node) -> str:
     if isinstance(node.jetstream, Seen):
         return node.jetstream.value.store_dir if node.jetstream.value.enabled else ""
     logged = [log.store_directories[-1] for log in items_of(node.log) if log.store_directories]
-    return logged[0] if node.is_up and len(set(logged)) == 1 else ""
+    logs_agree = len(set(logged)) == 1
+    return logged[0] if node.is_up and logs_agree else ""
 
 
 def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:
@@ -103,81 +109,103 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
     block = config.value.jetstream if isinstance(config, Seen) else None
     if block is None or not block.enabled or block.store_dir is not None:
         return
-    blocks = (each.nats_config.value.jetstream for each in cluster.nodes if isinstance(each.nats_config, Seen))
-    used = store_in_use(node)
-    if used and not used.endswith(_DEFAULT_STORE) and any(other and other.store_dir for other in blocks):
-        yield SeparatingSetting(STORE_DIR, used.removesuffix("/jetstream"), "not set", block.where)
+    store = store_in_use(node)
+    if not store or store.endswith(_DEFAULT_STORE):
+        return
+    configs = [other.nats_config.value for other in cluster.nodes if isinstance(other.nats_config, Seen)]
+    if any(other.jetstream and other.jetstream.store_dir for other in configs):
+        yield SeparatingSetting(
+            STORE_DIR, running=store.removesuffix("/jetstream"), written="not set", where=block.where
+        )
 
 
 def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, ...]:
-    """Return the names, the identity and the TLS of routes, if nats.config differs from the server in them."""
-    config = node.nats_config
-    server = node.server
-    if cluster.size == 1 or not node.is_up or not isinstance(config, Seen):
+    """Return the names, the identity and the route TLS in nats.config that differ from those of the running server."""
+    if cluster.size == 1 or not node.is_up or not isinstance(node.nats_config, Seen):
         return ()
-    if not isinstance(server, Seen):
-        # every client sees the name of a server
-        is_named = isinstance(node.greeting, Seen) and not _is_provisional(cluster, node, node.greeting.value)
-        return tuple(_separating(config.value, {SERVER_NAME: node.peer_name} if is_named else {}, []))
-    is_loaded = bool(config.value.digest) and config.value.digest == server.value.config_digest
-    if is_loaded or (config.value.written_at or 0.0) <= server.value.config_loaded_at:
+    config = node.nats_config.value
+    if not isinstance(node.server, Seen):
+        # only the server name can be compared, which every client sees in the greeting
+        if not isinstance(node.greeting, Seen) or _needs_new_name(cluster, node, node.greeting.value):
+            return ()
+        return tuple(_separating(config, running={SERVER_NAME: node.peer_name}, other_files=[]))
+    server = node.server.value
+    is_loaded = bool(config.digest) and config.digest == server.config_digest
+    if is_loaded or (config.written_at or 0.0) <= server.config_loaded_at:
         return ()
-    running = dict(_running(server.value))
-    if _is_provisional(cluster, node, server.value):
+    running = _settings_to_keep(cluster, node, server)
+    other_files = [
+        dict(_written_settings(other.nats_config.value))
+        for other in cluster.nodes
+        if other is not node and isinstance(other.nats_config, Seen)
+    ]
+    return tuple(_separating(config, running, other_files))
+
+
+def _settings_to_keep(cluster: Cluster, node: Node, server: Server) -> dict[str, str]:
+    """Return the running values that must not change: a usable server name, and those that all servers share."""
+    running = dict(_running_settings(server))
+    if _needs_new_name(cluster, node, server):
         del running[SERVER_NAME]
-    others = [each for each in cluster.nodes if each is not node]
-    for each in others:
-        if isinstance(each.server, Seen):
-            # if the servers already differ, the change in the file may be the repair
-            used = dict(_running(each.server.value))
-            running = {key: value for key, value in running.items() if key == SERVER_NAME or used.get(key) == value}
-    files = [dict(_written(each.nats_config.value)) for each in others if isinstance(each.nats_config, Seen)]
-    return tuple(_separating(config.value, running, files))
+    for other in cluster.nodes:
+        if other is node or not isinstance(other.server, Seen):
+            continue
+        # if the servers already differ, the change in the file may be the repair
+        other_values = dict(_running_settings(other.server.value))
+        running = {key: value for key, value in running.items() if key == SERVER_NAME or other_values.get(key) == value}
+    return running
 
 
-def _is_provisional(cluster: Cluster, node: Node, server: Server | Greeting) -> bool:
+def _needs_new_name(cluster: Cluster, node: Node, server: Server | Greeting) -> bool:
     """Tell whether a server needs a new name, because its name is its id or another node's name."""
-    return server.server_name == server.server_id or any(
-        each.server_name.value == server.server_name
-        for each in cluster.nodes
-        if each is not node and isinstance(each.server_name, Seen)
-    )
+    if server.server_name == server.server_id:
+        return True
+    other_names = [other.server_name for other in cluster.nodes if other is not node]
+    return any(isinstance(name, Seen) and name.value == server.server_name for name in other_names)
 
 
 def _separating(
-    config: NatsConfig, running: dict[str, str], others: list[dict[str, Located[str]]]
+    config: NatsConfig, running: dict[str, str], other_files: list[dict[str, Located[str]]]
 ) -> Iterator[SeparatingSetting]:
-    for key, written in _written(config):
-        used = running.get(key)
-        if not used or used == written.value:
+    """Yield the settings of a nats.config that differ from their ``running`` values, and so separate the node.
+
+    ``other_files`` are the settings in the files of the other nodes, as far as they were read. If none of those keeps
+    the running value, the change applies to the whole cluster. That is allowed, except for the names.
+    """
+    for key, written in _written_settings(config):
+        running_value = running.get(key)
+        if not running_value or running_value == written.value:
             continue
         # Symphony also encrypts routes if only the client port has TLS
-        is_certain = bool(others) or key != ROUTE_TLS or not config.has_client_tls
-        differs = key in _UNCHANGEABLE or not others or any(key in each and each[key].value == used for each in others)
-        if is_certain and differs:
-            yield SeparatingSetting(key, used, written.value, written.where)
+        if key == ROUTE_TLS and config.has_client_tls and not other_files:
+            continue
+        is_kept_elsewhere = any(key in file and file[key].value == running_value for file in other_files)
+        is_changed_everywhere = bool(other_files) and not is_kept_elsewhere
+        if key in _UNCHANGEABLE or not is_changed_everywhere:
+            yield SeparatingSetting(key, running=running_value, written=written.value, where=written.where)
 
 
-def _running(server: Server) -> Iterator[tuple[str, str]]:
+def _running_settings(server: Server) -> Iterator[tuple[str, str]]:
+    """Yield the key and the value in use of each setting that ties a running server to its cluster."""
     yield SERVER_NAME, server.server_name
     yield CLUSTER_NAME, server.cluster_name
     yield OPERATOR, ", ".join(sorted(server.operator_keys))
     yield SYSTEM_ACCOUNT, server.system_account or ""
     routes = server.listener(Port.ROUTE)
     if routes is not None:
-        yield ROUTE_TLS, _tls(is_on=routes.tls)
+        yield ROUTE_TLS, _describe_tls(is_on=routes.tls)
 
 
-def _written(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
-    """Yield the settings that nats.config sets, with their values. Missing and unknown ones are omitted."""
+def _written_settings(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
+    """Yield the settings in nats.config that tie a server to its cluster. Missing and unknown ones are omitted."""
     if config.server_name is not None:
         yield SERVER_NAME, config.server_name
     if config.cluster is not None:
         if config.cluster.name is not None:
             yield CLUSTER_NAME, config.cluster.name
         if config.lacking(ROUTE_TLS, "tls") is None:
-            yield ROUTE_TLS, Located(_tls(is_on=config.cluster.has_tls), config.cluster.where)
-    operators = [each.value.subject for each in config.operators if isinstance(each.value, Token)]
+            yield ROUTE_TLS, Located(_describe_tls(is_on=config.cluster.has_tls), config.cluster.where)
+    operators = [operator.value.subject for operator in config.operators if isinstance(operator.value, Token)]
     if operators and len(operators) == len(config.operators):
         yield OPERATOR, Located(", ".join(sorted(operators)), config.operators[0].where)
     account = configured_system_account(config)
@@ -186,5 +214,5 @@ def _written(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
         yield SYSTEM_ACCOUNT, Located(account, where)
 
 
-def _tls(*, is_on: bool) -> str:
+def _describe_tls(*, is_on: bool) -> str:
     return "TLS" if is_on else "no TLS"

@@ -15,13 +15,13 @@ from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.next_start import configured_system_account, store_in_use
 
-_CLUSTERED: Final = 2
+_MIN_CLUSTER_SIZE: Final = 2
 """The smallest number of nodes that has a meta group."""
 
-_SEVERAL: Final = 2
+_MIN_MISSING_STREAMS: Final = 2
 """The least number of missing streams that indicates a replaced store."""
 
-_READ_APART: Final = 10.0
+_MAX_READ_DELAY_SECONDS: Final = 10.0
 """Seconds of messages that a busy stream can get between the reading of its disk and the response of its server."""
 
 YOUNG: Final = timing.NEW_STREAM + timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
@@ -40,22 +40,31 @@ def held_streams(node: Node) -> frozenset[StreamKey]:
 
     The directories are ignored if the server uses another store than the one in nats.config.
     """
-    if isinstance(node.stream_directories, Seen) and store_change(node) is None and not is_elsewhere(node):
+    are_directories_in_use = (
+        isinstance(node.stream_directories, Seen) and store_change(node) is None and not is_elsewhere(node)
+    )
+    if are_directories_in_use:
         return stream_directories(node)
     return frozenset(
-        StreamKey(each.account, each.config.name) for each in reported_streams(node) if each.config.is_file
+        StreamKey(state.account, state.config.name) for state in reported_streams(node) if state.config.is_file
     )
 
 
 def held_by(cluster: Cluster, *names: str) -> frozenset[StreamKey]:
     """Return the streams on the disks of the nodes with these names."""
-    return frozenset(key for node in cluster.nodes if node.name in names for key in held_streams(node))
+    streams: list[StreamKey] = []
+    for node in cluster.nodes:
+        if node.name in names:
+            streams.extend(held_streams(node))
+    return frozenset(streams)
 
 
 def stream_directories(node: Node) -> frozenset[StreamKey]:
     """Return the streams that have a directory with files in the configured store."""
     directories = items_of(node.stream_directories)
-    return frozenset(StreamKey(each.account, each.name) for each in directories if not each.is_empty)
+    return frozenset(
+        StreamKey(directory.account, directory.name) for directory in directories if not directory.is_empty
+    )
 
 
 def denied_data(node: Node) -> tuple[DeniedData, ...]:
@@ -79,12 +88,12 @@ def is_elsewhere(node: Node) -> bool:
     if not node.jetstream.value.enabled or not is_healthy(node):
         return False
     # a key without a name stands for streams that were not listed in time
-    loaded = {key for key in stream_directories(node) if key.name and key.account in node.accounts.value}
-    served = {StreamKey(each.account, each.config.name) for each in node.jetstream.value.streams}
-    return len(loaded) >= _SEVERAL and not loaded & served
+    stored = {key for key in stream_directories(node) if key.name and key.account in node.accounts.value}
+    served = {StreamKey(state.account, state.config.name) for state in node.jetstream.value.streams}
+    return len(stored) >= _MIN_MISSING_STREAMS and stored.isdisjoint(served)
 
 
-def tells_streams(node: Node) -> bool:
+def are_stored_streams_known(node: Node) -> bool:
     """Tell whether it is known which streams a node has on its disk.
 
     A directory without a store may be a copy of the configuration alone, unless the node is known to be down.
@@ -100,7 +109,7 @@ def will_be_clustered(node: Node, cluster: Cluster) -> bool:
         return block is not None and bool(block.routes)
     if isinstance(node.jetstream, Seen):
         return node.jetstream.value.meta is not None
-    return cluster.size >= _CLUSTERED
+    return cluster.size >= _MIN_CLUSTER_SIZE
 
 
 def store_change(node: Node) -> tuple[str, str] | None:
@@ -112,30 +121,41 @@ def store_change(node: Node) -> tuple[str, str] | None:
     if not isinstance(node.nats_config, Seen):
         return None
     if not isinstance(node.jetstream, Seen):
+        is_running = node.is_up or node.has_process
         # a server creates its store at its start, so it does not run with one that does not exist
-        is_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
-        return None if (node.is_up or node.has_process) and not is_absent else _stopped_change(node)
+        is_store_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
+        if is_running and not is_store_absent:
+            return None
+        return _store_change_from_disk(node)
     used = node.jetstream.value.store_dir
     block = node.nats_config.value.jetstream
     if not used or block is None or block.store_dir is None:
         return None
     # the server appends its own folder (jetstream.go, EnableJetStream)
     configured = f"{block.store_dir.value.rstrip('/')}/jetstream"
-    is_same = _normal(used) == _normal(configured)
+    if _is_same_path(used, configured):
+        return _moved_store(node)
+    return used, configured
+
+
+def _is_same_path(used: str, configured: str) -> bool:
+    """Tell whether two paths can name the same store. A relative path must be a suffix of the other one."""
     if not configured.startswith("/"):
-        is_same = f"/{_normal(used)}".endswith(f"/{_normal(configured)}")
-    elif not used.startswith("/"):
-        is_same = f"/{_normal(configured)}".endswith(f"/{_normal(used)}")
-    return _replaced(node) if is_same else (used, configured)
+        return f"/{_normalize(used)}".endswith(f"/{_normalize(configured)}")
+    if not used.startswith("/"):
+        return f"/{_normalize(configured)}".endswith(f"/{_normalize(used)}")
+    return _normalize(used) == _normalize(configured)
 
 
-def _replaced(node: Node) -> tuple[str, str] | None:
-    """Return the former and the current store, if the store of a running server is now in another directory."""
+def _moved_store(node: Node) -> tuple[str, str] | None:
+    """Return the path of the data and that of the empty configured store, if a running server's store was moved."""
     if isinstance(node.store, Missing) or node.store.value.accounts:
         return None
-    served = _served_files(node)
-    moved = (unused.path for unused in node.store.value.unused if _is_current(unused, served))
-    return (path, node.store.value.path) if (path := next(moved, "")) else None
+    served = _served_file_streams(node)
+    for unused in node.store.value.unused:
+        if _is_current(unused, served):
+            return (unused.path, node.store.value.path) if unused.path else None
+    return None
 
 
 def _is_current(store: UnusedStore, served: dict[StreamKey, StreamState]) -> bool:
@@ -146,12 +166,12 @@ def _is_current(store: UnusedStore, served: dict[StreamKey, StreamState]) -> boo
     for key, state in served.items():
         position = positions[key]
         is_behind = 0 <= position.last_sequence < state.last_sequence and state.messages > 0
-        if is_behind and state.last_at - position.written_at > _READ_APART:
+        if is_behind and state.last_at - position.written_at > _MAX_READ_DELAY_SECONDS:
             return False
     return True
 
 
-def _served_files(node: Node) -> dict[StreamKey, StreamState]:
+def _served_file_streams(node: Node) -> dict[StreamKey, StreamState]:
     on_disk = (stream for stream in reported_streams(node) if stream.config.is_file)
     return {StreamKey(stream.account, stream.config.name): stream for stream in on_disk}
 
@@ -164,16 +184,24 @@ def has_vanished_store(node: Node) -> bool:
     if not store.where.endswith("/jetstream") or store_change(node) is not None:
         return False
     used = store_in_use(node)
-    if not used or _normal(used).split("/")[-2:] != _normal(store.where).split("/")[-2:]:
+    if not used or not have_same_ending(_normalize(used), _normalize(store.where)):
         return False
     # a copy of the node's directory can lack the store
-    is_original = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
+    is_original_directory = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
     if isinstance(node.jetstream, Seen):
-        has_data = node.jetstream.value.meta is not None or bool(_served_files(node))
-        return (is_original and has_data) or (isinstance(store, Seen) and len(_served_files(node)) >= _SEVERAL)
+        served_count = len(_served_file_streams(node))
+        should_have_files = node.jetstream.value.meta is not None or served_count > 0
+        if is_original_directory and should_have_files:
+            return True
+        return isinstance(store, Seen) and served_count >= _MIN_MISSING_STREAMS
     # a server in a cluster creates the directory of the meta group when it starts
-    config = node.nats_config
-    return is_original and isinstance(config, Seen) and config.value.cluster is not None
+    is_clustered = isinstance(node.nats_config, Seen) and node.nats_config.value.cluster is not None
+    return is_original_directory and is_clustered
+
+
+def have_same_ending(path: str, other_path: str) -> bool:
+    """Tell whether the last two components of two paths are equal, as in ``storage/jetstream``."""
+    return path.split("/")[-2:] == other_path.split("/")[-2:]
 
 
 def stopped_beside_vanished(cluster: Cluster) -> tuple[str, ...]:
@@ -182,33 +210,47 @@ def stopped_beside_vanished(cluster: Cluster) -> tuple[str, ...]:
     An interrupted repair of vanished stores leaves this state.
     """
     stopped = tuple(node.name for node in cluster.nodes if _is_stopped_without_store(node))
-    vanished = sum(map(has_vanished_store, cluster.nodes)) if stopped else 0
-    intact = len(cluster.nodes) - len(stopped) - vanished
-    return stopped if vanished and intact < cluster.majority else ()
+    if not stopped:
+        return ()
+    vanished = [node for node in cluster.nodes if has_vanished_store(node)]
+    intact_count = len(cluster.nodes) - len(stopped) - len(vanished)
+    if vanished and intact_count < cluster.majority:
+        return stopped
+    return ()
 
 
 def _is_stopped_without_store(node: Node) -> bool:
-    return node.is_down and isinstance(node.nats_config, Seen) and is_store_empty(node) and store_change(node) is None
+    """Tell whether a node is down, its configured store is missing or empty, and no other store has its data."""
+    if not node.is_down or not isinstance(node.nats_config, Seen):
+        return False
+    return is_store_empty(node) and store_change(node) is None
 
 
 def is_store_empty(node: Node) -> bool:
     """Tell whether the store of a node is known to be missing or empty."""
-    return not node.store.value.accounts if isinstance(node.store, Seen) else node.store.is_absence
+    if isinstance(node.store, Seen):
+        return not node.store.value.accounts
+    return node.store.is_absence
 
 
-def _stopped_change(node: Node) -> tuple[str, str] | None:
+def _store_change_from_disk(node: Node) -> tuple[str, str] | None:
+    """Return the paths of the largest unused store and of the configured one, if the latter has no streams."""
     if isinstance(node.store, Missing) or not node.store.value.unused:
         return None
     directories = node.stream_directories
     is_empty = not directories.value if isinstance(directories, Seen) else directories.is_absence
-    largest = max(node.store.value.unused, key=lambda each: len(each.streams))
-    return (largest.path, node.store.value.path) if is_empty else None
+    if not is_empty:
+        return None
+    largest = max(node.store.value.unused, key=lambda store: len(store.streams))
+    return largest.path, node.store.value.path
 
 
-def is_no_peer(node: Node) -> bool:
+def is_missing_from_peers(node: Node) -> bool:
     """Tell whether a node's server is missing from the peers in the meta group state on its own disk."""
     meta = meta_store(node)
-    return isinstance(meta, Seen) and bool(meta.value.peers) and peer_id(node.peer_name) not in meta.value.peers
+    if not isinstance(meta, Seen) or not meta.value.peers:
+        return False
+    return peer_id(node.peer_name) not in meta.value.peers
 
 
 def is_renamed(node: Node) -> bool:
@@ -219,7 +261,7 @@ def is_renamed(node: Node) -> bool:
     configured = node.nats_config.value.server_name
     running = server.value.server_name
     if configured is None and node.nats_config.value.lacking("server_name") is not None:
-        return False
+        return False  # the configured name is unknown
     if configured is None:
         # a server without a name uses its id, which changes at each start
         return running == server.value.server_id
@@ -239,14 +281,18 @@ def changes_system_account(node: Node) -> bool:
         return False
     configured = configured_system_account(node.nats_config.value)
     running = node.server.value.system_account
-    return bool(running and configured) and configured != running and configured not in node.store.value.accounts
+    if not running or not configured:
+        return False
+    return configured != running and configured not in node.store.value.accounts
 
 
-def _normal(path: str) -> str:
+def _normalize(path: str) -> str:
+    """Return a path with ``.`` and ``..`` resolved, and without leading, trailing or repeated slashes."""
     parts: list[str] = []
     for part in path.split("/"):
         if part == "..":
-            del parts[-1:]
+            if parts:
+                parts.pop()
         elif part not in {"", "."}:
             parts.append(part)
     return "/".join(parts)
@@ -261,10 +307,18 @@ def meta_store(node: Node) -> Seen[MetaStore] | Missing:
 
 def meta_logs(cluster: Cluster) -> list[tuple[Node, MetaStore]]:
     """Return the nodes from whose disk the assignments of the meta group were read, each with that state."""
-    metas = ((node, meta_store(node)) for node in cluster.nodes)
-    return [(node, meta.value) for node, meta in metas if isinstance(meta, Seen) and meta.value.assignments is not None]
+    logs = []
+    for node in cluster.nodes:
+        meta = meta_store(node)
+        if isinstance(meta, Seen) and meta.value.assignments is not None:
+            logs.append((node, meta.value))
+    return logs
 
 
 def assignments_in(*metas: MetaStore) -> dict[StreamKey, Assignment]:
     """Return the assignments in some states of the meta group."""
-    return {StreamKey(each.account, each.stream): each for meta in metas for each in meta.assignments or ()}
+    assignments = {}
+    for meta in metas:
+        for assignment in meta.assignments or ():
+            assignments[StreamKey(assignment.account, assignment.stream)] = assignment
+    return assignments

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 from functools import cached_property
+from typing import Final
 
 from msgspec import Struct
 
@@ -18,6 +19,9 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
 from symphony_doctor.safety.node_store import StreamKey, assignments_in, held_streams, meta_logs
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
+
+_MAX_REPLICAS_WITHOUT_FAILOVER: Final = 2
+"""A Raft group of up to this size loses its quorum when one replica stops."""
 
 
 class Content(StrEnum):
@@ -83,79 +87,102 @@ class Holdings:
         self._prediction = prediction or Prediction(cluster)
         self.origins = Origins(cluster)
         self.sync = ReplicaSync(cluster)
-        self._by_stop: dict[frozenset[str], tuple[OnlyCopy | PossibleLoss, ...]] = {}
+        self._losses_by_stopped_nodes: dict[frozenset[str], tuple[OnlyCopy | PossibleLoss, ...]] = {}
 
     def lost_with(self, operation: Operation, names: Iterable[str]) -> tuple[OnlyCopy | PossibleLoss, ...]:
         """Return the data that an operation on some nodes loses; see the function ``lost_with``."""
-        every = tuple(dict.fromkeys(names))
+        unique_names = tuple(dict.fromkeys(names))
         if operation in {Operation.REMOVE, Operation.REPLACE}:
-            found = [*self._with_disks(operation, every)]
-        else:
-            # the memory of a node that is down is gone already
-            running = [node for node in self._cluster.nodes if node.name in every and not node.is_down]
-            found = [*self._with_memory(running)] if running and operation is not Operation.START else []
-        return _in_order(found)
+            return _in_order(self._lost_with_disks(operation, unique_names))
+        # the memory of a node that is down is gone already
+        running = [node for node in self._cluster.nodes if node.name in unique_names and not node.is_down]
+        if not running or operation is Operation.START:
+            return ()
+        return _in_order(self._lost_with_memory(running))
 
     def lost_in_turn(self, steps: Iterable[tuple[Operation, str]]) -> tuple[OnlyCopy | PossibleLoss, ...]:
         """Return the data in memory that is lost when nodes are stopped, started and restarted in this order."""
-        stopped: frozenset[str] = frozenset()
-        together: dict[frozenset[str], None] = {}
-        for operation, name in steps:
-            if operation in {Operation.STOP, Operation.RESTART}:
-                together[stopped | {name}] = None
-            if operation is not Operation.REMOVE:
-                stopped = stopped | {name} if operation is Operation.STOP else stopped - {name}
-        for names in together.keys() - self._by_stop.keys():
-            self._by_stop[names] = self.lost_with(Operation.STOP, sorted(names))
-        return _in_order(each for names in together for each in self._by_stop[names])
+        risks: list[OnlyCopy | PossibleLoss] = []
+        for names in _down_together(steps):
+            if names not in self._losses_by_stopped_nodes:
+                self._losses_by_stopped_nodes[names] = self.lost_with(Operation.STOP, sorted(names))
+            risks.extend(self._losses_by_stopped_nodes[names])
+        return _in_order(risks)
 
-    def _with_memory(self, nodes: list[Node]) -> Iterator[OnlyCopy | PossibleLoss]:
-        gone = frozenset(peer_id(node.peer_name) for node in nodes)
+    def _lost_with_memory(self, nodes: list[Node]) -> Iterator[OnlyCopy | PossibleLoss]:
+        """Yield the streams and consumer positions in memory that are lost, or may be, if these nodes stop together."""
+        lost_peers = frozenset(peer_id(node.peer_name) for node in nodes)
         for stream, holders in self._memory_streams:
-            if holders & gone and holders - gone <= self._short(stream, holders - gone, nodes):
-                yield from self._messages(stream, gone, nodes[0].name)
-        for key, each in self._logged.items():
-            # memory streams of a running node that could not be queried
-            is_unlisted = each.storage != "file" and self._cluster.stream(key.account, key.name) is None
-            if is_unlisted and each.peers and gone.difference(self._answering).issuperset(each.peers):
-                yield from _assigned(each)
+            if holders.isdisjoint(lost_peers):
+                continue
+            staying = holders - lost_peers
+            staying_in_sync = staying - self._peers_behind(stream, staying, nodes)
+            if not staying_in_sync:
+                yield from self._lost_messages(stream, lost_peers, nodes[0].name)
+        yield from self._unreported_memory_streams(lost_peers)
         for consumer in self.consumers:
-            if consumer.is_in_memory and consumer.peers & gone and consumer.peers <= gone | self._down:
-                yield _position(consumer)
+            is_affected = consumer.is_in_memory and not consumer.peers.isdisjoint(lost_peers)
+            if is_affected and consumer.peers.issubset(lost_peers | self._peers_down):
+                yield _lost_position(consumer)
         for node in nodes:
-            yield from self._unknown(node.name)
+            yield from self._unknown_data(node.name)
 
-    def _short(self, stream: Stream, staying: frozenset[str], stopping: list[Node]) -> frozenset[str]:
+    def _unreported_memory_streams(self, lost_peers: frozenset[str]) -> Iterator[OnlyCopy]:
+        """Yield the memory streams in the meta log that only those ``lost_peers`` have which could not be queried."""
+        unqueried_peers = lost_peers - self._reporting_peers
+        for key, assignment in self._logged_assignments.items():
+            if assignment.storage == "file" or self._cluster.stream(key.account, key.name) is not None:
+                continue
+            if assignment.peers and unqueried_peers.issuperset(assignment.peers):
+                yield from _lost_assignment(assignment)
+
+    def _peers_behind(self, stream: Stream, staying: frozenset[str], stopping: list[Node]) -> frozenset[str]:
         """Return the peers that lack messages of a stream. This needs two samples, since a busy stream always lags."""
         if not staying or isinstance(self._cluster.earlier, Missing):
             return frozenset()
-        group = self.sync.group(stream, {each.peer_name for each in stopping})
-        return frozenset(peer_id(each.server) for each in (group.behind if group is not None else ()))
+        group = self.sync.group(stream, {node.peer_name for node in stopping})
+        if group is None:
+            return frozenset()
+        return frozenset(peer_id(shortfall.server) for shortfall in group.behind)
 
-    def _with_disks(self, operation: Operation, names: tuple[str, ...]) -> Iterator[OnlyCopy | PossibleLoss]:
-        gone = frozenset(map(self._prediction.peer, names))
+    def _lost_with_disks(self, operation: Operation, names: tuple[str, ...]) -> Iterator[OnlyCopy | PossibleLoss]:
+        """Yield the streams and consumer positions that are lost, or may be, if these nodes are removed or replaced."""
+        lost_peers = frozenset(map(self._prediction.peer, names))
         for risk in self._prediction.forecast(operation, names).risks:
             # possible losses are yielded below, together with the consumers
             if isinstance(risk, Loss):
-                yield from (OnlyCopy(Content.STREAM, key.account, key.name) for key in risk.streams)
-        for key, each in self._logged.items():
-            stream = self._cluster.stream(key.account, key.name)
-            if each.peers and gone.issuperset(each.peers) and (stream is None or stream.state is None):
-                yield from _assigned(each)
-        for stream in self._cluster.streams:
-            if stream.state is not None and self._holders(stream) <= gone:
-                yield from self._messages(stream, gone, names[0])
-        yield from (_position(each) for each in self.consumers if each.peers <= gone)
+                for key in risk.streams:
+                    yield OnlyCopy(Content.STREAM, key.account, key.name)
+        yield from self._streams_only_on(lost_peers, names)
+        for consumer in self.consumers:
+            if consumer.peers <= lost_peers:
+                yield _lost_position(consumer)
         for name in names:
-            unknown = tuple(self._unknown(name))
-            yield from unknown
-            if unknown:
-                yield from self._by_directories(name, names)
+            if possible_losses := tuple(self._unknown_data(name)):
+                yield from possible_losses
+                yield from self._only_directories(name, names)
 
-    def _messages(self, stream: Stream, gone: frozenset[str], node: str) -> Iterator[OnlyCopy | PossibleLoss]:
+    def _streams_only_on(self, lost_peers: frozenset[str], names: tuple[str, ...]) -> Iterator[OnlyCopy | PossibleLoss]:
+        """Yield the loss of each stream whose replicas are all on ``lost_peers``, the ids of the nodes ``names``.
+
+        The meta group's log decides for the streams that no server reports.
+        """
+        for key, assignment in self._logged_assignments.items():
+            stream = self._cluster.stream(key.account, key.name)
+            is_reported = stream is not None and stream.state is not None
+            if not is_reported and assignment.peers and lost_peers.issuperset(assignment.peers):
+                yield from _lost_assignment(assignment)
+        for stream in self._cluster.streams:
+            if stream.state is not None and self._holders(stream) <= lost_peers:
+                yield from self._lost_messages(stream, lost_peers, names[0])
+
+    def _lost_messages(
+        self, stream: Stream, lost_peers: frozenset[str], node: str
+    ) -> Iterator[OnlyCopy | PossibleLoss]:
         """Yield the loss that results if all copies of a stream are gone."""
         # an empty stream counts only on a standalone server, which also loses its definition
-        if stream.state is not None and not stream.state.messages and self._cluster.size > 1:
+        is_empty = stream.state is not None and not stream.state.messages
+        if is_empty and self._cluster.size > 1:
             return
         if stream.config.mirror is None:
             content = Content.STREAM if stream.config.is_file else Content.MEMORY_STREAM
@@ -164,24 +191,35 @@ class Holdings:
         refill = self.origins.refill(stream)
         if refill is Refill.UNKNOWN:
             yield unknown_origin(stream, node)
-        elif refill is Refill.PARTIAL or self._loses_origin(stream, gone):
+        elif refill is Refill.PARTIAL or self._loses_origin(stream, lost_peers):
             yield OnlyCopy(Content.MIRROR, stream.account, stream.name)
 
-    def _loses_origin(self, mirror: Stream, gone: frozenset[str]) -> bool:
+    def _loses_origin(self, mirror: Stream, lost_peers: frozenset[str]) -> bool:
+        """Tell whether the origin of a mirror is lost too, because only the memory of these peers has it."""
         if is_system_view(mirror.config.mirror or "", mirror.config.storage):
             return False
-        return any(not each.config.is_file and self._holders(each) <= gone for each in self.origins.of(mirror))
+        return any(
+            not origin.config.is_file and self._holders(origin) <= lost_peers for origin in self.origins.of(mirror)
+        )
 
-    def _by_directories(self, name: str, names: tuple[str, ...]) -> Iterator[OnlyCopy]:
-        """Yield the streams whose directories no other node has. This works for an encrypted store too."""
+    def _only_directories(self, name: str, lost_nodes: tuple[str, ...]) -> Iterator[OnlyCopy]:
+        """Yield the streams on a node's disk that no remaining node has; none if the streams of one are unknown.
+
+        This compares only directories, so it works for an encrypted store too.
+        """
         node = self._cluster.node(name)
-        others = [each for each in self._cluster.nodes if each.name not in names]
-        if node is None or not all(isinstance(each.jetstream, Seen) or _is_listed(each) for each in others):
+        if node is None:
             return
-        elsewhere = frozenset().union(*map(held_streams, others))
-        yield from (OnlyCopy(Content.STREAM, key.account, key.name) for key in held_streams(node) - elsewhere)
+        remaining = [other for other in self._cluster.nodes if other.name not in lost_nodes]
+        if not all(isinstance(other.jetstream, Seen) or _are_all_directories_listed(other) for other in remaining):
+            return
+        held_elsewhere: set[StreamKey] = set()
+        for other in remaining:
+            held_elsewhere.update(held_streams(other))
+        for key in held_streams(node) - held_elsewhere:
+            yield OnlyCopy(Content.STREAM, key.account, key.name)
 
-    def _unknown(self, name: str) -> Iterator[PossibleLoss]:
+    def _unknown_data(self, name: str) -> Iterator[PossibleLoss]:
         """Yield a possible loss if neither a node's server nor a current meta log lists all its data."""
         node = self._cluster.node(name)
         if node is not None and isinstance(node.jetstream, Seen):
@@ -189,85 +227,124 @@ class Holdings:
             if lacking is not None:
                 yield PossibleLoss(name, lacking)
         elif not self._prediction.is_complete or not meta_logs(self._cluster):
-            what = f"whether {name} has the only copy of a stream or a consumer"
-            yield PossibleLoss(name, Missing.of(Reason.UNKNOWN, detail=what))
+            question = f"whether {name} has the only copy of a stream or a consumer"
+            yield PossibleLoss(name, Missing.of(Reason.UNKNOWN, detail=question))
 
     @cached_property
     def consumers(self) -> tuple[PlacedConsumer, ...]:
         """The durable consumers with one or two replicas, from their servers or else from the meta group's log."""
-        found: dict[tuple[StreamKey, str], PlacedConsumer] = {}
-        for key, assignment in self._logged.items():
-            for logged in assignment.narrow_consumers:
-                if self._answering.isdisjoint(logged.peers):
-                    in_memory = logged.is_in_memory or assignment.storage != "file"
-                    found[key, logged.name] = PlacedConsumer(key, logged.name, frozenset(logged.peers), in_memory)
+        consumers: dict[tuple[StreamKey, str], PlacedConsumer] = {}
+        # the report of a server comes later, and so replaces the entry from the log
+        for consumer in (*self._logged_consumers(), *self._reported_consumers()):
+            consumers[consumer.stream, consumer.name] = consumer
+        return tuple(consumers[key] for key in sorted(consumers))
+
+    def _logged_consumers(self) -> Iterator[PlacedConsumer]:
+        """Yield the durable consumers with one or two replicas in the meta log, if none of their servers responded."""
+        for key, assignment in self._logged_assignments.items():
+            for consumer in assignment.narrow_consumers:
+                if self._reporting_peers.isdisjoint(consumer.peers):
+                    yield PlacedConsumer(
+                        stream=key,
+                        name=consumer.name,
+                        peers=frozenset(consumer.peers),
+                        is_in_memory=consumer.is_in_memory or assignment.storage != "file",
+                    )
+
+    def _reported_consumers(self) -> Iterator[PlacedConsumer]:
+        """Yield the durable consumers with one or two replicas that the servers report."""
         for node in self._cluster.nodes:
-            for each in reported_consumers(node):
-                stream = self._cluster.stream(each.account, each.stream) if each.is_durable else None
-                # a server that has just started reports no followers, even if there are some
-                if stream is None or (each.num_replicas or stream.config.num_replicas) > 2:  # noqa: PLR2004
+            for consumer in reported_consumers(node):
+                if not consumer.is_durable:
                     continue
-                key = StreamKey(each.account, each.stream)
-                peers = frozenset(map(peer_id, (node.peer_name, *each.followers)))
-                in_memory = each.is_in_memory or not stream.config.is_file
-                found[key, each.name] = PlacedConsumer(key, each.name, peers, in_memory)
-        return tuple(found[key] for key in sorted(found))
+                stream = self._cluster.stream(consumer.account, consumer.stream)
+                if stream is None:
+                    continue
+                # a server that has just started reports no followers, even if there are some
+                configured_replicas = consumer.num_replicas or stream.config.num_replicas
+                if configured_replicas <= _MAX_REPLICAS_WITHOUT_FAILOVER:
+                    yield PlacedConsumer(
+                        stream=StreamKey(consumer.account, consumer.stream),
+                        name=consumer.name,
+                        peers=frozenset(peer_id(server) for server in (node.peer_name, *consumer.followers)),
+                        is_in_memory=consumer.is_in_memory or not stream.config.is_file,
+                    )
 
     @cached_property
     def _memory_streams(self) -> tuple[tuple[Stream, frozenset[str]], ...]:
-        return tuple((each, self._holders(each)) for each in self._cluster.streams if not each.config.is_file)
+        """The streams in memory, each with the peers that have a copy of it."""
+        return tuple((stream, self._holders(stream)) for stream in self._cluster.streams if not stream.config.is_file)
 
     def _holders(self, stream: Stream) -> frozenset[str]:
         """Return the peers that have a copy of a stream. A copy in memory counts only while its server runs."""
         state = stream.state
         peers = {self._peer_ids[name] for name in stream.listed_by | stream.assigned}
         if state is not None:
-            peers.update(each.peer or peer_id(each.name) for each in state.replicas if not each.offline)
-        return frozenset(peers if stream.config.is_file else peers - self._down)
+            peers.update(replica.peer or peer_id(replica.name) for replica in state.replicas if not replica.offline)
+        return frozenset(peers if stream.config.is_file else peers - self._peers_down)
 
     @cached_property
     def _peer_ids(self) -> Mapping[str, str]:
         return {node.name: peer_id(node.peer_name) for node in self._cluster.nodes}
 
     @cached_property
-    def _down(self) -> frozenset[str]:
+    def _peers_down(self) -> frozenset[str]:
         return frozenset(self._peer_ids[node.name] for node in self._cluster.nodes if node.is_down)
 
     @cached_property
-    def _answering(self) -> frozenset[str]:
+    def _reporting_peers(self) -> frozenset[str]:
         return frozenset(self._peer_ids[node.name] for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
 
     @cached_property
-    def _logged(self) -> Mapping[StreamKey, Assignment]:
+    def _logged_assignments(self) -> Mapping[StreamKey, Assignment]:
         """The streams in the newest log of the meta group that could be read."""
-        read = [meta for _, meta in meta_logs(self._cluster)]
-        return assignments_in(max(read, key=lambda each: each.index)) if read else {}
+        metas = [meta for _, meta in meta_logs(self._cluster)]
+        if not metas:
+            return {}
+        newest = max(metas, key=lambda meta: meta.index)
+        return assignments_in(newest)
 
 
 def unknown_origin(mirror: Stream, node: str) -> PossibleLoss:
     """Return the risk of a mirror whose origin could not be compared with it."""
-    what = f"whether the origin of mirror {mirror.name} still has all its messages"
-    return PossibleLoss(node, Missing.of(Reason.UNKNOWN, detail=what))
+    question = f"whether the origin of mirror {mirror.name} still has all its messages"
+    return PossibleLoss(node, Missing.of(Reason.UNKNOWN, detail=question))
 
 
-def _in_order(found: Iterable[OnlyCopy | PossibleLoss]) -> tuple[OnlyCopy | PossibleLoss, ...]:
-    every = dict.fromkeys(found)
-    known = sorted(each for each in every if isinstance(each, OnlyCopy))
-    return (*known, *(each for each in every if isinstance(each, PossibleLoss)))
+def _down_together(steps: Iterable[tuple[Operation, str]]) -> list[frozenset[str]]:
+    """Return the sets of nodes that are down at the same time, at each stop or restart of some steps; each set once."""
+    stopped: set[str] = set()
+    node_sets = []
+    for operation, name in steps:
+        if operation in {Operation.STOP, Operation.RESTART}:
+            node_sets.append(frozenset(stopped | {name}))
+        if operation is Operation.STOP:
+            stopped.add(name)
+        elif operation is not Operation.REMOVE:
+            stopped.discard(name)
+    return list(dict.fromkeys(node_sets))
 
 
-def _assigned(stream: Assignment) -> Iterator[OnlyCopy]:
+def _in_order(risks: Iterable[OnlyCopy | PossibleLoss]) -> tuple[OnlyCopy | PossibleLoss, ...]:
+    """Return each risk once: first the certain losses, sorted, and then the possible ones."""
+    unique_risks = dict.fromkeys(risks)
+    certain = sorted(risk for risk in unique_risks if isinstance(risk, OnlyCopy))
+    possible = [risk for risk in unique_risks if isinstance(risk, PossibleLoss)]
+    return (*certain, *possible)
+
+
+def _lost_assignment(assignment: Assignment) -> Iterator[OnlyCopy]:
     """Yield the loss of a stream that is known only from the meta group's log."""
-    if not stream.is_mirror:
-        content = Content.STREAM if stream.storage == "file" else Content.MEMORY_STREAM
-        yield OnlyCopy(content, stream.account, stream.stream)
-    elif not is_system_view(stream.stream, stream.storage):
-        yield OnlyCopy(Content.MIRROR, stream.account, stream.stream)
+    if not assignment.is_mirror:
+        content = Content.STREAM if assignment.storage == "file" else Content.MEMORY_STREAM
+        yield OnlyCopy(content, assignment.account, assignment.stream)
+    elif not is_system_view(assignment.stream, assignment.storage):
+        yield OnlyCopy(Content.MIRROR, assignment.account, assignment.stream)
 
 
-def _position(consumer: PlacedConsumer) -> OnlyCopy:
+def _lost_position(consumer: PlacedConsumer) -> OnlyCopy:
     return OnlyCopy(Content.CONSUMER, consumer.stream.account, consumer.stream.name, consumer.name)
 
 
-def _is_listed(node: Node) -> bool:
+def _are_all_directories_listed(node: Node) -> bool:
     return isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None

@@ -23,7 +23,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import Position, UnusedStore, unlisted_accounts
-from symphony_doctor.model.lookup import leader_views
+from symphony_doctor.model.lookup import items_of, leader_views
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.next_start import separating_settings
@@ -34,7 +34,7 @@ from symphony_doctor.safety.node_store import (
     held_by,
     held_streams,
     is_elsewhere,
-    is_no_peer,
+    is_missing_from_peers,
     is_renamed,
     meta_store,
     stopped_beside_vanished,
@@ -96,7 +96,8 @@ class Forecast(Struct, frozen=True):
     @property
     def risks(self) -> tuple[Loss | PossibleLoss, ...]:
         """Return the known losses, then those that cannot be excluded."""
-        return (*self.losses, *(PossibleLoss(node, missing) for node, missing in self.unknown))
+        possible_losses = [PossibleLoss(node, missing) for node, missing in self.unknown]
+        return (*self.losses, *possible_losses)
 
     @property
     def is_safe(self) -> bool:
@@ -119,29 +120,37 @@ class Prediction(WholeCopies):
             self._forecasts[step] = self._forecast(*step)
         return self._forecasts[step]
 
-    def _forecast(self, operation: Operation, every: tuple[str, ...]) -> Forecast:
+    def _forecast(self, operation: Operation, names: tuple[str, ...]) -> Forecast:
+        """Compute the losses of an operation on some nodes, without the cache. A stop destroys nothing on disk."""
+        if operation in {Operation.REMOVE, Operation.REPLACE}:
+            return self._removal_forecast(names)
         losses: list[Loss] = []
         unknown: list[tuple[str, Missing]] = []
         if operation in {Operation.START, Operation.RESTART}:
-            for name in every:
-                losses += self._start_losses(name)
-        if operation is Operation.START and not self._has_leader:
-            for name in (each for each in every if each in self.empty_majority):
-                losses.append(Loss(name, Danger.EMPTY_MAJORITY, tuple(sorted(held_by(self._cluster, *self.holders)))))
-            unknown += self._unknown_majority(every)
-        if operation in {Operation.REMOVE, Operation.REPLACE}:
-            last = self.last_copies(every)
-            losses += (
-                Loss(name, Danger.LAST_COPY, mine)
-                for name in every
-                if (mine := tuple(key for key in last if self.peer(name) in self.copies[key]))
-            )
-            if not self.is_complete:
-                unknown += (
-                    (name, Missing.of(Reason.UNKNOWN, detail=f"whether {name} has the only copy of a stream"))
-                    for name in every
-                    if not self._is_answering(name)
-                )
+            for name in names:
+                losses.extend(self._start_losses(name))
+        if operation is Operation.START and not self._has_meta_leader:
+            for name in names:
+                if name in self.empty_majority:
+                    streams = held_by(self._cluster, *self.holders)
+                    losses.append(Loss(name, Danger.EMPTY_MAJORITY, tuple(sorted(streams))))
+            unknown.extend(self._unknown_majority(names))
+        return Forecast(tuple(losses), tuple(unknown))
+
+    def _removal_forecast(self, names: tuple[str, ...]) -> Forecast:
+        """Return the streams that lose their last whole copy with these nodes, and the nodes that may have more."""
+        lost_streams = self.last_copies(names)
+        losses = []
+        for name in names:
+            streams_on_node = tuple(key for key in lost_streams if self.peer(name) in self.copies[key])
+            if streams_on_node:
+                losses.append(Loss(name, Danger.LAST_COPY, streams_on_node))
+        unknown = []
+        if not self.is_complete:
+            for name in names:
+                if not self._reports_streams(name):
+                    missing = Missing.of(Reason.UNKNOWN, detail=f"whether {name} has the only copy of a stream")
+                    unknown.append((name, missing))
         return Forecast(tuple(losses), tuple(unknown))
 
     def obstacle(self, *, needs_quorum: bool, repairs_identity: bool = False) -> str:
@@ -149,34 +158,34 @@ class Prediction(WholeCopies):
 
         Set ``needs_quorum`` for a change of streams or peers.
         """
-        differing = "" if repairs_identity else self._differing_identity
-        if differing:
-            return f"{differing} differ between the nodes. Repair the identity first"
+        if not repairs_identity and self._differing_identity:
+            return f"{self._differing_identity} differ between the nodes. Repair the identity first"
+        if not needs_quorum:
+            return ""
         size = self._cluster.size
         majority = self._cluster.majority
-        running = sum(node.is_up for node in self._cluster.nodes) - len(absent_members(self._cluster))
-        if needs_quorum and running < majority:
+        nodes_up = [node for node in self._cluster.nodes if node.is_up]
+        running = len(nodes_up) - len(absent_members(self._cluster))
+        if running < majority:
             return f"the quorum is lost or unknown: {running} of {size} nodes are known to be up and connected"
-        if needs_quorum and running == majority and running < size:
+        if running == majority and running < size:
             return f"the quorum is at risk: {running} of {size} nodes are up and connected, the minimum for a quorum"
         return ""
 
     @cached_property
     def _differing_identity(self) -> str:
+        """The first part of the identity that differs between the nodes, as a plural noun; empty if none does."""
         nodes = self._cluster.nodes
-        if len({frozenset(node.operator.value.keys) for node in nodes if isinstance(node.operator, Seen)}) > 1:
+        operators = {frozenset(node.operator.value.keys) for node in nodes if isinstance(node.operator, Seen)}
+        if len(operators) > 1:
             return "operators"
-        if len({node.system_account.value for node in nodes if isinstance(node.system_account, Seen)}) > 1:
+        system_accounts = {node.system_account.value for node in nodes if isinstance(node.system_account, Seen)}
+        if len(system_accounts) > 1:
             return "system accounts"
-        preloads = {
-            frozenset(
-                (entry.account, entry.token.digest if isinstance(entry.token, Token) else entry.token.detail)
-                for entry in node.preload.value
-            )
-            for node in nodes
-            if isinstance(node.preload, Seen)
-        }
-        return "preloaded accounts" if len(preloads) > 1 else ""
+        preloads = {_preloaded_jwts(node) for node in nodes if isinstance(node.preload, Seen)}
+        if len(preloads) > 1:
+            return "preloaded accounts"
+        return ""
 
     def affected(self, operation: Operation, names: Iterable[str]) -> tuple[StreamKey, ...]:
         """Return the streams that a step on some nodes affects, even if it loses no data.
@@ -184,14 +193,16 @@ class Prediction(WholeCopies):
         A removal or a replacement affects all streams with a copy on these nodes. Any other step affects the streams
         that are unavailable without them.
         """
-        if operation not in {Operation.REMOVE, Operation.REPLACE}:
-            # beside a vanished store, the replicas of a busy stream that count as whole change with each sample
-            is_unsteady = any(map(has_vanished_store, self._cluster.nodes))
-            return self.unavailable_without(names) if is_unsteady else self.last_copies(names)
-        gone = {self.peer(name) for name in names}
-        return tuple(sorted(key for key, copies in self.copies.items() if copies & gone))
+        if operation in {Operation.REMOVE, Operation.REPLACE}:
+            removed_peers = {self.peer(name) for name in names}
+            return tuple(sorted(key for key, holders in self.copies.items() if holders & removed_peers))
+        if any(has_vanished_store(node) for node in self._cluster.nodes):
+            # the replicas of a busy stream that count as whole then change with each sample, so use the assignments
+            return self.unavailable_without(names)
+        return self.last_copies(names)
 
     def _start_losses(self, name: str) -> Iterator[Loss]:
+        """Yield a loss for each danger of the next start of a node."""
         if name in self.unassigned:
             yield Loss(name, Danger.UNASSIGNED, self.unassigned[name])
         if name in self.store_changes:
@@ -201,19 +212,24 @@ class Prediction(WholeCopies):
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
         node = self._cluster.node(name)
-        if (node is not None and has_vanished_store(node)) or name in stopped_beside_vanished(self._cluster):
+        has_vanished = node is not None and has_vanished_store(node)
+        if has_vanished or name in stopped_beside_vanished(self._cluster):
             yield Loss(name, Danger.STORE_GONE, ())
         elif name in self.files_gone:
             yield Loss(name, Danger.FILES_GONE, self.files_gone[name])
-        contested = tuple(
-            StreamKey(vote.stream.account, vote.stream.name)
-            for vote in self._votes
-            if name == vote.leader or [name] == [copy.node for copy in vote.kept]
-        )
-        if contested:
+        if contested := self._contested_streams(name):
             yield Loss(name, Danger.OTHER_HISTORY, contested)
         if name in self.separated:
             yield Loss(name, Danger.SEPARATION, ())
+
+    def _contested_streams(self, name: str) -> tuple[StreamKey, ...]:
+        """Return the streams with differing copies that a node leads, or of which it has the only copy to keep."""
+        streams = []
+        for vote in self._votes:
+            nodes_to_keep = [copy.node for copy in vote.kept]
+            if name == vote.leader or nodes_to_keep == [name]:
+                streams.append(StreamKey(vote.stream.account, vote.stream.name))
+        return tuple(streams)
 
     @cached_property
     def separated(self) -> frozenset[str]:
@@ -223,145 +239,155 @@ class Prediction(WholeCopies):
     @cached_property
     def empty_majority(self) -> tuple[str, ...]:
         """The nodes with empty stores, if they are a majority while others hold data and no meta leader exists."""
-        empty = tuple(node.name for node in self._cluster.nodes if self._is_empty(node))
-        if len(empty) < self._cluster.majority or self._has_leader or not self.holders:
+        empty_nodes = tuple(node.name for node in self._cluster.nodes if self._is_empty(node))
+        if len(empty_nodes) < self._cluster.majority or self._has_meta_leader or not self.holders:
             return ()
-        return empty
+        return empty_nodes
 
     @cached_property
     def holders(self) -> tuple[str, ...]:
         """Nodes whose stores hold streams that a meta group knows."""
-        return tuple(
-            node.name
-            for node in self._cluster.nodes
-            if isinstance(meta := meta_store(node), Seen)
-            and not meta.value.is_new
-            and (meta.value.assignments or held_streams(node))
-        )
+        names = []
+        for node in self._cluster.nodes:
+            meta = meta_store(node)
+            if not isinstance(meta, Seen) or meta.value.is_new:
+                continue
+            if meta.value.assignments or held_streams(node):
+                names.append(node.name)
+        return tuple(names)
 
     @cached_property
     def store_changes(self) -> Mapping[str, tuple[str, str]]:
         """Nodes that will start with another store than the one with their streams: (in use, configured)."""
-        found = {node.name: store_change(node) for node in self._cluster.nodes}
-        return {name: change for name, change in found.items() if change is not None}
+        changes = {node.name: store_change(node) for node in self._cluster.nodes}
+        return {name: change for name, change in changes.items() if change is not None}
 
     @cached_property
     def unused(self) -> Mapping[str, tuple[UnusedStore, tuple[StreamKey, ...]]]:
         """Each node's largest unused store, with its streams that exist nowhere else or only with fewer messages."""
-        found: dict[str, tuple[UnusedStore, tuple[StreamKey, ...]]] = {}
         stores = {node.name: (*unused_stores(node), *self._configured_and_unused(node)) for node in self._cluster.nodes}
         if not any(stores.values()):
-            return found
-        last = {
+            return {}
+        last_sequences = {
             StreamKey(stream.account, stream.name): stream.state.last_sequence
             for stream in self._cluster.streams
             if stream.state is not None
         }
-        held = {key for node in self._cluster.nodes for key in held_streams(node)} | last.keys()
+        streams_in_use = set(last_sequences)
         for node in self._cluster.nodes:
-            for store in stores[node.name]:
-                lost = tuple(
-                    sorted(
-                        key
-                        for each in store.streams
-                        if (key := StreamKey(each.account, each.stream)) not in held
-                        or each.last_sequence > last.get(key, each.last_sequence)
-                    )
-                )
-                if lost and len(lost) > len(found.get(node.name, (store, ()))[1]):
-                    found[node.name] = store, lost
-        return found
+            streams_in_use.update(held_streams(node))
+
+        largest_by_node = {}
+        for name, stores_of_node in stores.items():
+            largest_count = 0
+            for store in stores_of_node:
+                stranded = _stranded_streams(store, streams_in_use, last_sequences)
+                if len(stranded) > largest_count:
+                    largest_count = len(stranded)
+                    largest_by_node[name] = (store, stranded)
+        return largest_by_node
 
     def _configured_and_unused(self, node: Node) -> Iterator[UnusedStore]:
         """Yield the store in nats.config if the running server uses another directory."""
         if isinstance(node.store, Seen) and is_elsewhere(node):
             streams = sorted(key for key in stream_directories(node) if not self._is_unknown_account(key.account))
-            yield UnusedStore(node.store.value.path, tuple(Position(key.account, key.name, -1, 0.0) for key in streams))
+            # only the directories were read, so the last messages are unknown
+            positions = tuple(Position(key.account, key.name, last_sequence=-1, written_at=0.0) for key in streams)
+            yield UnusedStore(node.store.value.path, positions)
 
     @cached_property
     def renamed(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """Nodes whose server starts under another name, with the streams that have no whole copy elsewhere."""
-        renamed = {node.name for node in self._cluster.nodes if is_renamed(node)}
-        last = self.last_copies(renamed) if renamed else ()
-        elsewhere = {name: self._held_by_namesake(name) for name in sorted(renamed)}
-        found = {
-            name: tuple(key for key in last if self.peer(name) in self.copies[key] and key not in held)
-            for name, held in elsewhere.items()
-        }
+        renamed_nodes = {node.name for node in self._cluster.nodes if is_renamed(node)}
+        last_copies = self.last_copies(renamed_nodes) if renamed_nodes else ()
+        lost_by_node = {}
+        for name in sorted(renamed_nodes):
+            held_elsewhere = self._held_by_namesake(name)
+            held_here = [key for key in last_copies if self.peer(name) in self.copies[key]]
+            if lost := tuple(key for key in held_here if key not in held_elsewhere):
+                lost_by_node[name] = lost
+
         # a node that is known only by its address may be any peer
-        is_certain = all(isinstance(node.server_name, Seen) for node in self._cluster.nodes)
-        for node in self._cluster.nodes if is_certain else ():
-            if not node.is_up and node.name not in renamed:
-                strange = self._held_for_another(node)
-                if strange:
-                    found[node.name] = strange
-        return {name: streams for name, streams in found.items() if streams}
+        if not all(isinstance(node.server_name, Seen) for node in self._cluster.nodes):
+            return lost_by_node
+        # a stopped server reports no name, so only its streams reveal that it had another one
+        for node in self._cluster.nodes:
+            if node.is_up or node.name in renamed_nodes:
+                continue
+            if lost := self._held_for_stale_peers(node):
+                lost_by_node[node.name] = lost
+        return lost_by_node
 
     def _held_by_namesake(self, name: str) -> frozenset[StreamKey]:
-        """Return the streams on the disks of other nodes whose server runs under the same name."""
-        others = (node for node in self._cluster.nodes if node.name != name and self.peer(node.name) == self.peer(name))
-        return frozenset(key for node in others if not is_renamed(node) for key in held_streams(node))
+        """Return the streams on the disks of other nodes whose server has the same name, and keeps it."""
+        streams: set[StreamKey] = set()
+        for node in self._cluster.nodes:
+            is_namesake = node.name != name and self.peer(node.name) == self.peer(name)
+            if is_namesake and not is_renamed(node):
+                streams.update(held_streams(node))
+        return frozenset(streams)
 
-    def _held_for_another(self, node: Node) -> tuple[StreamKey, ...]:
+    def _held_for_stale_peers(self, node: Node) -> tuple[StreamKey, ...]:
         """Return the streams on a node's disk that are assigned only to stale peers, as after a rename of the node."""
-        held = held_streams(node)
-        return tuple(
-            sorted(
-                key
-                for key, each in (self.assignments or {}).items()
-                if key in held and each.peers and not any(peer in self._peers for peer in each.peers)
-            )
-        )
+        on_disk = held_streams(node)
+        streams = []
+        for key, assignment in (self.assignments or {}).items():
+            if key not in on_disk or not assignment.peers:
+                continue
+            if not any(peer in self._nodes_by_peer for peer in assignment.peers):
+                streams.append(key)
+        return tuple(sorted(streams))
 
     @cached_property
     def files_gone(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """Streams that a running server leads and whose directory is gone: their next leader may have no messages."""
-        found: dict[str, tuple[StreamKey, ...]] = {}
+        streams_by_node = {}
         for node in self._cluster.nodes:
-            if not isinstance(node.jetstream, Seen) or not isinstance(node.stream_directories, Seen):
+            if streams := self._led_without_files(node):
+                streams_by_node[node.name] = streams
+        return streams_by_node
+
+    def _led_without_files(self, node: Node) -> tuple[StreamKey, ...]:
+        """Return the file streams that a node leads and is known to have no directory for. New streams are skipped."""
+        if not isinstance(node.jetstream, Seen) or not isinstance(node.stream_directories, Seen):
+            return ()
+        if store_change(node) is not None:
+            return ()  # the directories are those of another store
+        server_name = node.peer_name
+        on_disk = {StreamKey(directory.account, directory.name) for directory in node.stream_directories.value}
+        unlisted = unlisted_accounts(node.stream_directories)
+        streams = []
+        for state in node.jetstream.value.streams:
+            leads_file_stream = state.config.is_file and state.leader == server_name
+            if not leads_file_stream or state.account in unlisted:
                 continue
-            if store_change(node) is not None:
-                continue  # the directories are those of another store
-            name = node.peer_name
-            there = {StreamKey(each.account, each.name) for each in node.stream_directories.value}
-            unlisted = unlisted_accounts(node.stream_directories)
-            gone = tuple(
-                sorted(
-                    key
-                    for each in node.jetstream.value.streams
-                    if each.config.is_file
-                    and each.account not in unlisted
-                    and each.leader == name
-                    and self._cluster.observed_at - each.created_at > YOUNG
-                    and (key := StreamKey(each.account, each.config.name)) not in there
-                )
-            )
-            if gone:
-                found[node.name] = gone
-        return found
+            key = StreamKey(state.account, state.config.name)
+            age = self._cluster.observed_at - state.created_at
+            if age > YOUNG and key not in on_disk:
+                streams.append(key)
+        return tuple(sorted(streams))
 
     @cached_property
     def is_whole(self) -> bool:
         """Tell whether every copy is reachable: all nodes run under their names, and the nodes are the only peers."""
         quorum = quorum_of(self._cluster)
-        return (
-            self._all_answer
-            # just after an election no server lists the peers, so only their number reveals a stale one
-            and quorum.size <= len(quorum.members)
-            and not quorum.removed
-            and not any(node.is_down or is_renamed(node) or is_no_peer(node) for node in self._cluster.nodes)
-        )
+        # just after an election no server lists the peers, so only their number reveals a stale one
+        has_stale_peers = quorum.size > len(quorum.members) or bool(quorum.removed)
+        if not self._all_report_streams or has_stale_peers:
+            return False
+        return not any(node.is_down or is_renamed(node) or is_missing_from_peers(node) for node in self._cluster.nodes)
 
     @cached_property
     def emptied(self) -> Mapping[str, tuple[StreamKey, ...]]:
         """The nodes that are down and lost their disk, with the streams that only they had. These come back empty."""
-        found: dict[str, list[StreamKey]] = {}
-        for key, each in (self.assignments or {}).items():
-            nodes = [self._peers[peer] for peer in each.peers if peer in self._peers]
-            if key in self.copies and not self.copies[key] and nodes and all(node.is_down for node in nodes):
+        streams_by_node: dict[str, list[StreamKey]] = {}
+        for key, assignment in (self.assignments or {}).items():
+            nodes = [self._nodes_by_peer[peer] for peer in assignment.peers if peer in self._nodes_by_peer]
+            has_no_copy = key in self.copies and not self.copies[key]
+            if has_no_copy and all(node.is_down for node in nodes):
                 for node in nodes:
-                    found.setdefault(node.name, []).append(key)
-        return {name: tuple(sorted(streams)) for name, streams in found.items()}
+                    streams_by_node.setdefault(node.name, []).append(key)
+        return {name: tuple(sorted(streams)) for name, streams in streams_by_node.items()}
 
     def is_restarting(self, name: str, seconds: float) -> bool:
         """Tell whether a node went down less than ``seconds`` ago, and its disk still has streams.
@@ -371,12 +397,16 @@ class Prediction(WholeCopies):
         node = self._cluster.node(name)
         if node is None or not isinstance(node.stream_directories, Seen) or not held_streams(node):
             return False
-        ended = max((log.last_at or 0.0 for log in node.log.value), default=0.0) if isinstance(node.log, Seen) else 0.0
-        if ended:
-            return self._cluster.observed_at - ended < seconds
-        replicas = (each for view in leader_views(self._cluster) for each in view.replicas)
-        unreachable = (each.active for each in replicas if self.peer(name) in {each.peer, peer_id(each.name)})
-        return max(unreachable, default=0.0) < seconds
+        log_ended_at = max((log.last_at or 0.0 for log in items_of(node.log)), default=0.0)
+        if log_ended_at:
+            return self._cluster.observed_at - log_ended_at < seconds
+        peer = self.peer(name)
+        seconds_since_contact: list[float] = []
+        for view in leader_views(self._cluster):
+            seconds_since_contact.extend(
+                replica.active for replica in view.replicas if peer in {replica.peer, peer_id(replica.name)}
+            )
+        return max(seconds_since_contact, default=0.0) < seconds
 
     def _is_empty(self, node: Node) -> bool:
         """Tell whether a clustered node has a store without streams and without meta group state."""
@@ -388,12 +418,40 @@ class Prediction(WholeCopies):
 
     def _unknown_majority(self, starting: Iterable[str]) -> Iterator[tuple[str, Missing]]:
         """Yield the starting nodes whose stores may be empty, if empty nodes could be a majority."""
-        stores = {node.name: meta_store(node) for node in self._cluster.nodes}
-        unknown = {
-            name: meta
-            for name, meta in stores.items()
-            if isinstance(meta, Missing) and not meta.is_absence and not self._is_answering(name)
-        }
-        empty = sum(isinstance(meta, Missing) and meta.is_absence for meta in stores.values())
-        if empty + len(unknown) >= self._cluster.majority:
-            yield from ((name, unknown[name]) for name in starting if name in unknown)
+        metas = {node.name: meta_store(node) for node in self._cluster.nodes}
+        empty_count = 0
+        unread: dict[str, Missing] = {}
+        for name, meta in metas.items():
+            if not isinstance(meta, Missing):
+                continue
+            if meta.is_absence:
+                empty_count += 1
+            elif not self._reports_streams(name):
+                unread[name] = meta
+        if empty_count + len(unread) < self._cluster.majority:
+            return
+        for name in starting:
+            if name in unread:
+                yield name, unread[name]
+
+
+def _preloaded_jwts(node: Node) -> frozenset[tuple[str, str]]:
+    """Return each preloaded account of a node with the digest of its JWT, or with the error if that is unreadable."""
+    jwts = set()
+    for entry in items_of(node.preload):
+        fingerprint = entry.token.digest if isinstance(entry.token, Token) else entry.token.detail
+        jwts.add((entry.account, fingerprint))
+    return frozenset(jwts)
+
+
+def _stranded_streams(
+    store: UnusedStore, streams_in_use: set[StreamKey], last_sequences: Mapping[StreamKey, int]
+) -> tuple[StreamKey, ...]:
+    """Return the streams of an unused store that the cluster lacks, or has only up to a lower sequence."""
+    stranded = []
+    for position in store.streams:
+        key = StreamKey(position.account, position.stream)
+        is_ahead = key in last_sequences and position.last_sequence > last_sequences[key]
+        if key not in streams_in_use or is_ahead:
+            stranded.append(key)
+    return tuple(sorted(stranded))

@@ -13,12 +13,13 @@ from functools import cached_property
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model import retention
 from symphony_doctor.model.ages import is_new, read_at
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
-from symphony_doctor.model.jetstream import StoreLayout, Stream, unlisted_accounts
+from symphony_doctor.model.jetstream import Assignment, StoreLayout, Stream, unlisted_accounts
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import FatalReason
 from symphony_doctor.model.lookup import items_of
@@ -28,6 +29,7 @@ from symphony_doctor.safety.node_store import (
     StreamKey,
     denied_data,
     has_vanished_store,
+    have_same_ending,
     held_streams,
     is_elsewhere,
     stream_directories,
@@ -75,18 +77,19 @@ class StoreDamages:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._prediction = Prediction(cluster)
-        self._system = system_account(cluster)
-        self._torn: dict[str, StoreDamage] = {}
+        self._system_account = system_account(cluster)
+        self._damage_by_node: dict[str, StoreDamage] = {}
 
     def of(self, node: Node) -> StoreDamage:
         """Return the damage of a node. If it is stopped, only that which a plain start would not repair safely."""
         damage = self._torn_parts(node)
         if not damage.exists:
             return damage
-        obstacle = self.replication_obstacle(node)
-        if not obstacle and (single := self.single_streams(node)):
-            obstacle = f"{node.name} has the only copy of {single[0].name}"
-        return StoreDamage(damage.store, damage.streams, damage.is_meta_torn, obstacle)
+        if obstacle := self.replication_obstacle(node):
+            return replace(damage, obstacle=obstacle)
+        if single_streams := self.single_streams(node):
+            return replace(damage, obstacle=f"{node.name} has the only copy of {single_streams[0].name}")
+        return damage
 
     def replication_obstacle(self, node: Node) -> str:
         """Return why the other nodes cannot refill the meta group and the replicated streams of a node."""
@@ -94,46 +97,73 @@ class StoreDamages:
 
     def single_streams(self, node: Node) -> list[StreamKey]:
         """Return the torn streams with one replica. Mirrors are omitted, because their origin refills them."""
-        streams = (self._cluster.stream(torn.key.account, torn.key.name) for torn in self._torn_parts(node).streams)
-        return [
-            StreamKey(stream.account, stream.name)
-            for stream in streams
-            if stream is not None and stream.config.num_replicas == 1 and stream.config.mirror is None
-        ]
+        keys = []
+        for torn in self._torn_parts(node).streams:
+            stream = self._cluster.stream(torn.key.account, torn.key.name)
+            if stream is not None and stream.config.num_replicas == 1 and stream.config.mirror is None:
+                keys.append(torn.key)
+        return keys
 
     def _torn_parts(self, node: Node) -> StoreDamage:
-        if node.name not in self._torn:
-            store = self._store_path(node)
-            found = StoreDamage(store, tuple(self._torn_streams(node)), _is_meta_torn(node)) if store else StoreDamage()
-            self._torn[node.name] = found
-        return self._torn[node.name]
+        """Return the missing parts of a node's store, without the obstacle to a refill. The result is cached."""
+        if node.name not in self._damage_by_node:
+            if store := self._store_path(node):
+                damage = StoreDamage(store, streams=tuple(self._torn_streams(node)), is_meta_torn=_is_meta_torn(node))
+            else:
+                damage = StoreDamage()
+            self._damage_by_node[node.name] = damage
+        return self._damage_by_node[node.name]
 
     def _store_path(self, node: Node) -> str:
         """Return the store that was read, if the server of the node uses it as a member of this cluster."""
-        store = node.store
-        path = store.value.path if isinstance(store, Seen) else store.where if store.is_absence else ""
-        is_off = isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
-        is_foreign = isinstance(node.system_account, Seen) and node.system_account.value != self._system
-        if not path.endswith("/jetstream") or self._system is None or is_off or is_foreign:
+        path = _inspected_store(node)
+        if not path.endswith("/jetstream"):
+            return ""
+        if self._system_account is None or self._is_outside_meta_group(node):
             return ""
         if not will_be_clustered(node, self._cluster) or is_elsewhere(node):
             return ""
-        if unused_stores(node) and not stream_directories(node) and not has_vanished_store(node):
+        has_data_in_other_store = bool(unused_stores(node)) and not stream_directories(node)
+        if has_data_in_other_store and not has_vanished_store(node):
             return ""
         used = store_in_use(node)
-        is_used = not used or used.split("/")[-2:] == path.split("/")[-2:] or used == "jetstream"
-        # an absent store proves nothing in a copy of the node's directory
-        is_original = isinstance(node.instance, Seen) or isinstance(node.pod, Seen) or isinstance(store, Seen)
-        return path if is_used and is_original else ""
+        may_be_in_use = not used or used == "jetstream" or have_same_ending(used, path)
+        return path if may_be_in_use else ""
+
+    def _is_outside_meta_group(self, node: Node) -> bool:
+        """Tell whether a node is known to have JetStream disabled, or another system account than the cluster."""
+        is_disabled = isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
+        is_foreign = isinstance(node.system_account, Seen) and node.system_account.value != self._system_account
+        return is_disabled or is_foreign
 
     def _torn_streams(self, node: Node) -> Iterator[TornStream]:
+        """Yield the file streams of a node whose messages or Raft log are missing from its disk.
+
+        On a stopped node only a Raft log without messages counts, because a plain start repairs the rest safely.
+        """
         directories = node.stream_directories
         if isinstance(directories, Missing) and not directories.is_absence:
             return
         layout = _layout(node)
-        unlisted = unlisted_accounts(directories)
-        listed_at = read_at(self._cluster, directories)
-        present = stream_directories(node) - self._without_blocks(node)
+        with_messages = stream_directories(node) - self._without_blocks(node)
+        for key, group in self._expected_streams(node):
+            has_messages = key in with_messages
+            needs_log = bool(group)
+            may_have_log = layout is None or group in layout.raft_groups
+            if _is_running(node):
+                is_torn = not has_messages or (needs_log and not may_have_log)
+            else:
+                is_torn = not has_messages and needs_log and may_have_log
+            if is_torn:
+                yield TornStream(key, group, has_messages)
+
+    def _expected_streams(self, node: Node) -> Iterator[tuple[StreamKey, str]]:
+        """Yield the file streams that a node reports or is assigned, each with the name of its Raft group.
+
+        Streams that the listing of the directories can have missed are skipped: new ones, and unlisted accounts.
+        """
+        unlisted = unlisted_accounts(node.stream_directories)
+        listed_at = read_at(self._cluster, node.stream_directories)
         peer = self._prediction.peer(node.name)
         assignments = self._prediction.assignments or {}
         for stream in self._cluster.streams:
@@ -141,40 +171,39 @@ class StoreDamages:
                 continue
             key = StreamKey(stream.account, stream.name)
             assignment = assignments.get(key)
-            if node.name not in stream.listed_by and (assignment is None or peer not in assignment.peers):
-                continue
-            group = stream.state.raft_group if stream.state is not None else ""
-            group = group or (assignment.raft_group if assignment is not None else "")
-            group = group if stream.config.num_replicas > 1 else ""
-            has_log = layout is None or group in layout.raft_groups
-            if _runs(node):
-                is_torn = key not in present or (bool(group) and not has_log)
-            else:
-                is_torn = key not in present and bool(group) and has_log
-            if is_torn:
-                yield TornStream(key, group, key in present)
+            is_assigned = assignment is not None and peer in assignment.peers
+            if node.name in stream.listed_by or is_assigned:
+                yield key, _raft_group(stream, assignment)
 
     def _without_blocks(self, node: Node) -> frozenset[StreamKey]:
+        """Return the streams whose directory on a node has no message blocks."""
         layout = _layout(node)
-        return frozenset(StreamKey(*names) for names in layout.without_blocks) if layout else frozenset()
+        if layout is None:
+            return frozenset()
+        return frozenset(StreamKey(account, name) for account, name in layout.without_blocks)
 
     def _obstacles(self, node: Node, damage: StoreDamage) -> Iterator[str]:
+        """Yield each reason why the other nodes cannot refill the meta group or a replicated stream of a node."""
         others = [other for other in self._cluster.nodes if other is not node]
-        if unread := [other.name for other in others if other.is_up and other.name not in self._held]:
+        if unread := [other.name for other in others if other.is_up and other.name not in self._streams_by_node]:
             yield f"the streams of {join_names(unread)} are unknown"
         voters = [other for other in others if self._is_sound(other) and not self._torn_parts(other).is_meta_torn]
         if damage.is_meta_torn and len(voters) < self._cluster.majority:
             yield f"the meta group has no quorum of intact nodes without {node.name}"
         # a server without a store still lists its streams
-        unseen = [voter.name for voter in voters if isinstance(voter.store, Missing)]
-        if damage.is_meta_torn and _runs(node) and len(voters) - len(unseen) < self._cluster.majority:
-            yield f"the store of {join_names(unseen)} was not read"
+        unverified = [voter.name for voter in voters if isinstance(voter.store, Missing)]
+        verified_count = len(voters) - len(unverified)
+        if damage.is_meta_torn and _is_running(node) and verified_count < self._cluster.majority:
+            yield f"the store of {join_names(unverified)} was not read"
         for torn in damage.streams:
             stream = self._cluster.stream(torn.key.account, torn.key.name)
-            if stream is not None and (obstacle := self._stream_obstacle(node, stream, torn)):
+            if stream is None:
+                continue
+            if obstacle := self._stream_obstacle(node, stream, torn):
                 yield obstacle
 
     def _stream_obstacle(self, node: Node, stream: Stream, torn: TornStream) -> str:
+        """Return why the other replicas cannot refill a node's copy of a stream; empty if they can, or none exist."""
         replicas = stream.config.num_replicas
         if replicas == 1:
             return ""
@@ -182,55 +211,83 @@ class StoreDamages:
             return f"the Raft group of {stream.name} is unknown"
         if retention.setting(stream.config, "retention") == "interest" and not torn.has_messages:
             return f"a new replica of the interest stream {stream.name} would drop messages"
-        holders = {name for name, keys in self._whole.items() if name != node.name and torn.key in keys}
-        if len(holders) < min(replicas // 2 + 1, replicas - 1):
+        holders = {
+            name for name, keys in self._intact_streams_by_node.items() if name != node.name and torn.key in keys
+        }
+        # a quorum, or the other one of two replicas
+        needed = min(replicas // 2 + 1, replicas - 1)
+        if len(holders) < needed:
             return f"too few other nodes are up with a whole copy of {stream.name}"
-        current = self._prediction.copies.get(torn.key)
-        if current is not None and current.isdisjoint(map(self._prediction.peer, holders)):
+        peers_in_sync = self._prediction.copies.get(torn.key)
+        if peers_in_sync is not None and peers_in_sync.isdisjoint(map(self._prediction.peer, holders)):
             return f"no other replica of {stream.name} is in sync"
         return ""
 
     @cached_property
-    def _held(self) -> dict[str, frozenset[StreamKey]]:
+    def _streams_by_node(self) -> dict[str, frozenset[StreamKey]]:
         """The streams of each node whose disk or server lists them."""
-        return {
-            node.name: held_streams(node)
-            for node in self._cluster.nodes
-            if isinstance(node.stream_directories, Seen)
-            or node.stream_directories.is_absence
-            or isinstance(node.jetstream, Seen)
-        }
+        streams_by_node = {}
+        for node in self._cluster.nodes:
+            was_disk_read = isinstance(node.stream_directories, Seen) or node.stream_directories.is_absence
+            if was_disk_read or isinstance(node.jetstream, Seen):
+                streams_by_node[node.name] = held_streams(node)
+        return streams_by_node
 
     @cached_property
-    def _whole(self) -> dict[str, frozenset[StreamKey]]:
+    def _intact_streams_by_node(self) -> dict[str, frozenset[StreamKey]]:
         """The streams that each running node has with their messages and their Raft log."""
-        return {
-            node.name: self._held[node.name] - {torn.key for torn in self._torn_parts(node).streams}
-            for node in self._cluster.nodes
-            if self._is_sound(node)
-        }
+        intact_by_node = {}
+        for node in self._cluster.nodes:
+            if self._is_sound(node):
+                torn_streams = {torn.key for torn in self._torn_parts(node).streams}
+                intact_by_node[node.name] = self._streams_by_node[node.name] - torn_streams
+        return intact_by_node
 
     def _is_sound(self, node: Node) -> bool:
         """Tell whether a node runs as a member, and can use its store."""
-        is_off = isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
-        is_foreign = isinstance(node.system_account, Seen) and node.system_account.value != self._system
-        return node.is_up and node.name in self._held and not (is_off or is_foreign or denied_data(node))
+        if not node.is_up or node.name not in self._streams_by_node:
+            return False
+        return not self._is_outside_meta_group(node) and not denied_data(node)
 
 
-def _runs(node: Node) -> bool:
+def _inspected_store(node: Node) -> str:
+    """Return the path of a node's store if it was read or is proven to be absent; else an empty string."""
+    if isinstance(node.store, Seen):
+        return node.store.value.path
+    # an absent store proves nothing in a copy of the node's directory
+    is_original_directory = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
+    if node.store.is_absence and is_original_directory:
+        return node.store.where
+    return ""
+
+
+def _raft_group(stream: Stream, assignment: Assignment | None) -> str:
+    """Return the name of a stream's Raft group; empty if it is unknown, or if the stream has one replica."""
+    if stream.config.num_replicas <= 1:
+        return ""
+    if stream.state is not None and stream.state.raft_group:
+        return stream.state.raft_group
+    return assignment.raft_group if assignment is not None else ""
+
+
+def _is_running(node: Node) -> bool:
     """Tell whether a node has a server that may still have deleted files open."""
-    return node.is_up or (node.has_process and isinstance(node.running, Seen) and node.running.value.hangs)
+    if node.is_up:
+        return True
+    return node.has_process and isinstance(node.running, Seen) and node.running.value.hangs
 
 
 def _layout(node: Node) -> StoreLayout | None:
+    """Return the layout of a node's store: an empty one if the store is absent or empty, ``None`` if it is unknown."""
     if isinstance(node.store, Missing):
         return StoreLayout(frozenset()) if node.store.is_absence else None
     return node.store.value.layout if node.store.value.accounts else StoreLayout(frozenset())
 
 
 def _is_meta_torn(node: Node) -> bool:
-    if _runs(node):
+    """Tell whether a running server lacks the meta group's directory, or a stopped one failed on its snapshot."""
+    if _is_running(node):
         layout = _layout(node)
         return layout is not None and META_GROUP not in layout.raft_groups
-    ends = (log.fatal for log in items_of(node.log) if log.fatal is not None)
-    return any(fatal.reason is FatalReason.SNAPSHOT and not fatal.is_corrected for fatal in ends)
+    fatal_errors = (log.fatal for log in items_of(node.log) if log.fatal is not None)
+    return any(fatal.reason is FatalReason.SNAPSHOT and not fatal.is_corrected for fatal in fatal_errors)

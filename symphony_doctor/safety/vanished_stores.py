@@ -28,11 +28,10 @@ class VanishedStores:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        stopped = stopped_beside_vanished(cluster)
-        self.nodes = (
-            *(node for node in cluster.nodes if node.name in stopped),
-            *(node for node in cluster.nodes if has_vanished_store(node)),
-        )
+        stopped_names = stopped_beside_vanished(cluster)
+        stopped = [node for node in cluster.nodes if node.name in stopped_names]
+        running = [node for node in cluster.nodes if has_vanished_store(node)]
+        self.nodes = (*stopped, *running)
         self.names = tuple(node.name for node in self.nodes)
         self.others = tuple(node for node in cluster.nodes if node.name not in self.names)
         self._prediction = Prediction(cluster)
@@ -45,57 +44,70 @@ class VanishedStores:
         return all(damages.of(node).exists and not damages.replication_obstacle(node) for node in self.nodes)
 
     def only_copies(self) -> tuple[OnlyCopy, ...]:
-        """Return the streams and the positions of consumers that only the vanished stores had."""
+        """Return the streams and the positions of consumers that only the vanished stores had; streams first."""
         risks = Holdings(self._cluster, self._prediction).lost_with(Operation.REPLACE, self.names)
-        found = {risk for risk in risks if isinstance(risk, OnlyCopy) and self._is_on_disk(risk)}
+        copies = {risk for risk in risks if isinstance(risk, OnlyCopy) and self._is_on_disk(risk)}
         for node in self.nodes:
             # an empty stream loses its sequence
             keys = self._damages.single_streams(node)
-            found.update(OnlyCopy(Content.STREAM, key.account, key.name) for key in keys)
-        return tuple(sorted(found, key=lambda copy: (copy.content is Content.CONSUMER, copy)))
+            copies.update(OnlyCopy(Content.STREAM, key.account, key.name) for key in keys)
+        return tuple(sorted(copies, key=lambda copy: (copy.content is Content.CONSUMER, copy)))
 
     def _is_on_disk(self, copy: OnlyCopy) -> bool:
+        """Tell whether lost data belongs to a stream with file storage."""
         stream = self._cluster.stream(copy.account, copy.stream)
-        return stream.config.is_file if stream is not None else copy.content is not Content.MEMORY_STREAM
+        if stream is None:
+            return copy.content is not Content.MEMORY_STREAM
+        return stream.config.is_file
 
     def source(self) -> Node | None:
-        """Return a running node whose store has all that the other nodes have of the vanished streams."""
+        """Return the running node that has every vanished stream that survives anywhere, and is least behind.
+
+        ``None`` if no node has them all, or if the store of one of the other nodes is damaged or was not read.
+        """
         intact = [node for node in self.others if isinstance(node.store, Seen) and not self._damages.of(node).exists]
         if len(intact) < len(self.others):
             return None
-        surviving = {key for key in self._replicated() if any(key in held_streams(node) for node in intact)}
+        surviving: set[StreamKey] = set()
+        for node in intact:
+            surviving.update(self._surviving_on(node))
         complete = [node for node in intact if node.is_up and surviving <= held_streams(node)]
         return min(complete, key=lambda node: len(self.behind(node)), default=None)
 
     def behind(self, source: Node) -> list[StreamKey]:
         """Return the streams of which a node is known to lack the newest messages."""
-        reported = _states(source)
-        return [key for key in self._surviving(source) if key in reported and self._lags(source, key, reported[key])]
+        reported = _reported_states(source)
+        return [key for key in self._surviving_on(source) if key in reported and self._lags(source, key, reported[key])]
 
     def unknown(self, source: Node) -> list[StreamKey]:
         """Return the streams whose copy on a node could not be compared with the vanished ones."""
         is_compared = all(isinstance(node.jetstream, Seen) for node in (source, *self.nodes))
-        reported = _states(source) if is_compared else {}
-        return [key for key in self._surviving(source) if key not in reported]
+        reported = _reported_states(source) if is_compared else {}
+        return [key for key in self._surviving_on(source) if key not in reported]
 
-    def _surviving(self, source: Node) -> list[StreamKey]:
-        return sorted(held_streams(source).intersection(self._replicated()))
+    def _surviving_on(self, source: Node) -> list[StreamKey]:
+        """Return the replicated streams of the vanished stores that ``source`` still has on its disk."""
+        return sorted(held_streams(source).intersection(self._vanished_replicated_streams()))
 
-    def _replicated(self) -> Iterator[StreamKey]:
+    def _vanished_replicated_streams(self) -> Iterator[StreamKey]:
+        """Yield the streams with a Raft group that the vanished stores had, once for each store."""
         for node in self.nodes:
-            yield from (torn.key for torn in self._damages.of(node).streams if torn.group)
+            for torn in self._damages.of(node).streams:
+                if torn.group:
+                    yield torn.key
 
-    def _lags(self, source: Node, key: StreamKey, own: StreamState) -> bool:
+    def _lags(self, source: Node, key: StreamKey, state: StreamState) -> bool:
+        """Tell whether the copy of a stream on ``source``, which has this ``state``, has diverged or is behind."""
         if key in self._prediction.diverged.get(source.peer_name, ()):
             return True
         stream = self._cluster.stream(key.account, key.name)
         if stream is not None and stream.by_leader and stream.state is not None:
             # a follower of a busy stream is always a moment behind, and catches up while the nodes stop in turn
-            is_older = own.last_sequence < stream.state.last_sequence
-            return is_older and stream.state.last_at - own.last_at > CATCH_UP / 2
+            is_older = state.last_sequence < stream.state.last_sequence
+            return is_older and stream.state.last_at - state.last_at > CATCH_UP / 2
         contents = self._prediction.contents(key.account, key.name)
-        return any(last_sequence > own.last_sequence for _, last_sequence in contents.values())
+        return any(last_sequence > state.last_sequence for _, last_sequence in contents.values())
 
 
-def _states(node: Node) -> dict[StreamKey, StreamState]:
+def _reported_states(node: Node) -> dict[StreamKey, StreamState]:
     return {StreamKey(state.account, state.config.name): state for state in reported_streams(node)}
