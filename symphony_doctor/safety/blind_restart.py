@@ -1,4 +1,7 @@
-"""Whether a node may restart to give the doctor the system account, judged without that account."""
+"""Whether a node may restart to give the doctor the system account, judged without that account.
+
+The restart loads a signing key, with which the doctor can then use the system account.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import unlisted_accounts
+from symphony_doctor.model.jetstream import Replica, unlisted_accounts
 from symphony_doctor.model.quorum import has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.gate import Consent, Gate, Ground
@@ -20,21 +23,31 @@ from symphony_doctor.safety.node_store import StreamKey, denied_data, meta_store
 
 def is_blind(cluster: Cluster) -> bool:
     """Tell whether servers are up, and the access does not show their streams."""
-    up = [node for node in cluster.nodes if node.is_up]
-    return bool(up) and not any(isinstance(node.jetstream, Seen) for node in up)
+    nodes_up = [node for node in cluster.nodes if node.is_up]
+    return bool(nodes_up) and not any(isinstance(node.jetstream, Seen) for node in nodes_up)
 
 
 def needs_pause(cluster: Cluster, lost: Collection[str]) -> bool:
-    """Tell whether only peers that never return are missing. No wait helps then, and their removal needs the key."""
-    is_short = any(each.is_down for each in cluster.nodes) or quorum_of(cluster).size > cluster.size
-    is_sound = all(each.is_up and not is_cut_off(cluster, each) for each in cluster.nodes if each.name not in lost)
+    """Tell whether the restart that loads the signing key may pause the cluster, because no wait would help.
+
+    That holds if the only missing peers never return: ``lost`` nodes, or stale peers. Their removal needs the key.
+    """
+    lacks_peers = any(node.is_down for node in cluster.nodes) or quorum_of(cluster).size > cluster.size
+    remaining = [node for node in cluster.nodes if node.name not in lost]
+    are_remaining_connected = all(node.is_up and not is_cut_off(cluster, node) for node in remaining)
+    if not lacks_peers or not are_remaining_connected:
+        return False
     # a replica in memory starts empty, and its group can then need every peer to elect a leader
-    is_durable = all(each.config.is_file or each.config.num_replicas == 1 for each in cluster.streams)
-    return is_short and is_sound and is_durable and not has_gateways(cluster)
+    if any(not stream.config.is_file and stream.config.num_replicas != 1 for stream in cluster.streams):
+        return False
+    return not has_gateways(cluster)
 
 
 def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent:
-    """Return the costs that the plan of the key names. What only the system account can see is among them."""
+    """Return the objections that a person accepts with the plan to restart a node for the signing key.
+
+    They include the risks that only the system account could see. With ``pauses``, the plan pauses the cluster.
+    """
     if cluster.size == 1:
         return Consent(planned=frozenset(Ground) - {Ground.QUORUM, Ground.VOLUME, Ground.NEXT_START})
     if pauses:
@@ -44,12 +57,10 @@ def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent
 
 
 def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bool = False) -> str:
-    """Return why a node must not start or restart for the key alone; empty if it may."""
+    """Return why a node must not start or restart just to load the signing key; empty if it may."""
     name = node.name
     cluster = gate.cluster
-    stores = (meta_store(each) for each in cluster.nodes if each.is_up and not node.is_up)
-    groups = [each.value.peers for each in stores if isinstance(each, Seen) and each.value.peers]
-    if groups and not any(peer_id(node.peer_name) in each for each in groups):
+    if not node.is_up and _is_outside_meta_group(cluster, node):
         return f"{name} is not a peer of the meta group"
     if cannot_start(node):
         return f"{name} cannot start with its present configuration"
@@ -57,18 +68,33 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
         return f"{name} cannot use a part of its data, because another user owns it"
     if is_cut_off(cluster, node):
         return f"{name} is cut off, so it could not pass the key on"
-    if streams := _only_files(cluster, node):
+    if streams := _streams_stored_only_on(cluster, node):
         return f"{name} must not {operation} now: no other node has the files of {streams[0]}"
-    found = gate.without_consent((name,), operation, consent_to_restart(cluster, node, pauses=pauses))
-    return f"{name} must not {operation} now. {replace(found[0], advice='').sentence}" if found else ""
+    consent = consent_to_restart(cluster, node, pauses=pauses)
+    if objections := gate.without_consent((name,), operation, consent):
+        reason = replace(objections[0], advice="").sentence
+        return f"{name} must not {operation} now. {reason}"
+    return ""
 
 
-def _only_files(cluster: Cluster, node: Node) -> list[str]:
+def _is_outside_meta_group(cluster: Cluster, node: Node) -> bool:
+    """Tell whether the disks of running nodes list peers of the meta group, and none of them lists this node."""
+    peers: set[str] = set()
+    for other in cluster.nodes:
+        meta = meta_store(other)
+        if other.is_up and isinstance(meta, Seen):
+            peers.update(meta.value.peers)
+    return bool(peers) and peer_id(node.peer_name) not in peers
+
+
+def _streams_stored_only_on(cluster: Cluster, node: Node) -> list[str]:
     """Return the replicated streams whose files all other nodes have lost. These could elect a leader without them."""
     others = [other for other in cluster.nodes if other is not node]
     if not node.is_up or not all(isinstance(other.stream_directories, Seen) for other in others):
         return []
-    unlisted = {account for other in others for account in unlisted_accounts(other.stream_directories)}
+    unlisted: set[str] = set()
+    for other in others:
+        unlisted.update(unlisted_accounts(other.stream_directories))
     replicated = (stream for stream in cluster.streams if stream.config.num_replicas > 1)
     return [
         stream.name for stream in replicated if stream.directories == {node.name} and stream.account not in unlisted
@@ -77,24 +103,41 @@ def _only_files(cluster: Cluster, node: Node) -> list[str]:
 
 def is_cut_off(cluster: Cluster, node: Node) -> bool:
     """Tell whether a node is up, leads no stream, and responds to none of the leaders that report its replicas."""
-    states = [each.state for each in cluster.streams if each.by_leader and each.state and each.state.replicas]
-    replicas = [each for state in states for each in state.replicas if each.name == node.peer_name]
-    if not node.is_up or not replicas or any(each.leader == node.peer_name for each in states):
+    if not node.is_up:
         return False
-    return all(
-        each.offline or each.active > timing.LOST_QUORUM or not (each.current or each.active) for each in replicas
-    )
+    replicas: list[Replica] = []
+    for stream in cluster.streams:
+        state = stream.state
+        if not stream.by_leader or state is None or not state.replicas:
+            continue
+        if state.leader == node.peer_name:
+            return False
+        replicas.extend(replica for replica in state.replicas if replica.name == node.peer_name)
+    return bool(replicas) and all(_is_unreachable(replica) for replica in replicas)
+
+
+def _is_unreachable(replica: Replica) -> bool:
+    """Tell whether a leader has no contact with a replica. ``active`` is the seconds since the last one, or 0."""
+    has_never_responded = not replica.current and not replica.active
+    return replica.offline or replica.active > timing.LOST_QUORUM or has_never_responded
 
 
 def lacking_files(cluster: Cluster, node: Node) -> list[str]:
     """Return the streams that a running node may lead, and whose directory it lacks. A restart can truncate them."""
     if not node.is_up or not isinstance(node.stream_directories, Seen):
         return []
-    there = stream_directories(node)
+    on_disk = stream_directories(node)
     unlisted = unlisted_accounts(node.stream_directories)
-    return [
-        each.name
-        for each in cluster.streams
-        if each.config.is_file and each.account not in unlisted and StreamKey(each.account, each.name) not in there
-        if (each.state.leader == node.peer_name if each.by_leader and each.state else node.name in each.assigned)
-    ]
+    names = []
+    for stream in cluster.streams:
+        if not stream.config.is_file or stream.account in unlisted:
+            continue
+        if StreamKey(stream.account, stream.name) in on_disk:
+            continue
+        if stream.by_leader and stream.state is not None:
+            may_lead = stream.state.leader == node.peer_name
+        else:
+            may_lead = node.name in stream.assigned
+        if may_lead:
+            names.append(stream.name)
+    return names

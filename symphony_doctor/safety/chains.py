@@ -6,7 +6,7 @@ issuer is known to be an intermediate CA, or if CA certificates that are known t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
 
@@ -33,43 +33,61 @@ class IncompleteChain(Struct, frozen=True):
 def incomplete_chains(cluster: Cluster) -> tuple[IncompleteChain, ...]:
     """Return the incomplete chains that the ports of the nodes present, and those in their files."""
     evidence = _Evidence(cluster)
-    return tuple(
-        IncompleteChain(node.name, entry, chain, on_routes, evidence.is_intermediate(chain))
-        for node in cluster.nodes
-        for on_routes in (True, False)
-        for entry, chain in _chains(node, on_routes=on_routes)
-        if evidence.may_be_incomplete(chain)
-        and (evidence.routes_refuse(node, chain) if on_routes else evidence.clients_refuse(node, entry.port, chain))
-    )
+    incomplete = []
+    for node in cluster.nodes:
+        for entry, chain in _chains(route_certificates(node)):
+            if evidence.may_be_incomplete(chain) and evidence.routes_refuse(node, chain):
+                is_certain = evidence.is_intermediate(chain)
+                incomplete.append(IncompleteChain(node.name, entry, chain, on_routes=True, is_certain=is_certain))
+        for entry, chain in _chains(_non_route_certificates(node)):
+            if evidence.may_be_incomplete(chain) and evidence.clients_refuse(node, entry.port, chain):
+                is_certain = evidence.is_intermediate(chain)
+                incomplete.append(IncompleteChain(node.name, entry, chain, on_routes=False, is_certain=is_certain))
+    return tuple(incomplete)
 
 
 def route_certificates(node: Node) -> tuple[PortCertificate, ...]:
     """Return the certificates of a node's routes. Symphony uses that of the client port if routes have none."""
-    if not (isinstance(node.route_tls, Seen) and node.route_tls.value and isinstance(node.certificates, Seen)):
+    if not _has_route_tls(node):
         return ()
-    seen = [each for each in node.certificates.value if isinstance(each.certificate, Seen)]
-    own = [each for each in seen if each.port is Port.ROUTE]
-    named = node.nats_config.value.certificate_files if isinstance(node.nats_config, Seen) else ()
-    if {each.port for each in named} & {Port.CLIENT, Port.ROUTE} == {Port.CLIENT}:
-        own += (each for each in seen if each.port is Port.CLIENT)
-    return tuple(own)
+    readable = [entry for entry in items_of(node.certificates) if isinstance(entry.certificate, Seen)]
+    certificates = [entry for entry in readable if entry.port is Port.ROUTE]
+    if isinstance(node.nats_config, Seen):
+        configured_ports = {file.port for file in node.nats_config.value.certificate_files}
+        if Port.CLIENT in configured_ports and Port.ROUTE not in configured_ports:
+            certificates.extend(entry for entry in readable if entry.port is Port.CLIENT)
+    return tuple(certificates)
 
 
 def route_trust(node: Node) -> RouteTrust | None:
     """Return the CA certificates of a node's routes; ``None`` without TLS, or if its files were not read."""
-    has_tls = isinstance(node.route_tls, Seen) and node.route_tls.value
-    return node.nats_config.value.route_trust if has_tls and isinstance(node.nats_config, Seen) else None
+    if _has_route_tls(node) and isinstance(node.nats_config, Seen):
+        return node.nats_config.value.route_trust
+    return None
 
 
-def _chains(node: Node, *, on_routes: bool) -> Iterator[tuple[PortCertificate, Chain]]:
-    every = items_of(node.certificates)
-    for entry in route_certificates(node) if on_routes else (each for each in every if each.port is not Port.ROUTE):
+def _has_route_tls(node: Node) -> bool:
+    return isinstance(node.route_tls, Seen) and node.route_tls.value
+
+
+def _non_route_certificates(node: Node) -> list[PortCertificate]:
+    return [entry for entry in items_of(node.certificates) if entry.port is not Port.ROUTE]
+
+
+def _chains(entries: Iterable[PortCertificate]) -> Iterator[tuple[PortCertificate, Chain]]:
+    """Yield each certificate whose chain is known, with that chain."""
+    for entry in entries:
         if isinstance(entry.certificate, Seen) and entry.certificate.value.chain is not None:
             yield entry, entry.certificate.value.chain
 
 
-def _accepts(trust: RouteTrust, chain: Chain) -> bool:
-    return any(each.matches(signer) for each in trust.accepted for signer in chain.signers)
+def _any_accepts(ca_files: Iterable[RouteTrust], chain: Chain) -> bool:
+    """Tell whether one of some CA files contains a signer of a chain."""
+    for ca_file in ca_files:
+        for ca_certificate in ca_file.accepted:
+            if any(ca_certificate.matches(signer) for signer in chain.signers):
+                return True
+    return False
 
 
 class _Evidence:
@@ -77,52 +95,82 @@ class _Evidence:
 
     def __init__(self, cluster: Cluster) -> None:
         self._majority = cluster.majority
-        self._files = {node.name: trust for node in cluster.nodes if (trust := route_trust(node)) is not None}
-        self._routes = [(node.name, chain) for node in cluster.nodes for _, chain in _chains(node, on_routes=True)]
-        self._ports = [(entry.port, chain) for node in cluster.nodes for entry, chain in _chains(node, on_routes=False)]
-        chains = [chain for _, chain in (*self._routes, *self._ports)]
-        self._signers: set[Signer] = {each for trust in self._files.values() for each in trust.accepted}
-        self._signers.update(each for chain in chains for each in (*chain.signers, chain.trusted) if each)
+        self._ca_files: dict[str, RouteTrust] = {}
+        self._route_chains: list[tuple[str, Chain]] = []
+        self._port_chains: list[tuple[Port, Chain]] = []
+        for node in cluster.nodes:
+            ca_file = route_trust(node)
+            if ca_file is not None:
+                self._ca_files[node.name] = ca_file
+            for _, chain in _chains(route_certificates(node)):
+                self._route_chains.append((node.name, chain))
+            for entry, chain in _chains(_non_route_certificates(node)):
+                self._port_chains.append((entry.port, chain))
+        self._signers = self._collect_signers()
+
+    def _collect_signers(self) -> set[Signer]:
+        """Return every CA that occurs in a CA file or in a chain, or through which the doctor trusts a chain."""
+        signers: set[Signer] = set()
+        for ca_file in self._ca_files.values():
+            signers.update(ca_file.accepted)
+        for _, chain in (*self._route_chains, *self._port_chains):
+            signers.update(chain.signers)
+            if chain.trusted is not None:
+                signers.add(chain.trusted)
+        return signers
 
     def may_be_incomplete(self, chain: Chain) -> bool:
         """Tell whether the issuer's certificate is missing, and may be that of an intermediate CA."""
-        if any(each.is_root and each.matches(chain.signers[-1]) for each in self._signers):
+        ends_at_root = any(signer.is_root and signer.matches(chain.signers[-1]) for signer in self._signers)
+        if ends_at_root:
             return False
         return len(chain.signers) == 1 or self.is_intermediate(chain)
 
     def is_intermediate(self, chain: Chain) -> bool:
         """Tell whether a chain is known to end at an intermediate CA."""
-        is_known = any(each.is_root is False and each.matches(chain.signers[-1]) for each in self._signers)
+        is_known = any(signer.is_root is False and signer.matches(chain.signers[-1]) for signer in self._signers)
         return is_known or _lacks_public_issuer(chain)
 
     def routes_refuse(self, node: Node, chain: Chain) -> bool:
         """Tell whether the other nodes refuse a chain, by their CA files, or else by the node's own."""
-        own = self._files.get(node.name)
-        files = [trust for name, trust in self._files.items() if name != node.name] or ([own] if own else [])
-        if not files:
-            return _doctor_refuses(chain, [each for _, each in self._routes])
-        if any(_accepts(trust, chain) for trust in files):
+        own_ca_file = self._ca_files.get(node.name)
+        ca_files = [ca_file for name, ca_file in self._ca_files.items() if name != node.name]
+        if not ca_files and own_ca_file is not None:
+            ca_files = [own_ca_file]
+        if not ca_files:
+            return _doctor_refuses(chain, [peer_chain for _, peer_chain in self._route_chains])
+        if _any_accepts(ca_files, chain):
             return False
+        if own_ca_file is not None:
+            return True
         # if the only CA file that was read rejects most nodes, that file may be the fault
-        accepted = {name for name, each in self._routes if any(_accepts(trust, each) for trust in files)}
-        return own is not None or len(accepted) >= self._majority or self.is_intermediate(chain)
+        accepted_nodes = {name for name, peer_chain in self._route_chains if _any_accepts(ca_files, peer_chain)}
+        return len(accepted_nodes) >= self._majority or self.is_intermediate(chain)
 
     def clients_refuse(self, node: Node, port: Port, chain: Chain) -> bool:
-        """Tell whether CA certificates that accept this port of other nodes refuse a chain."""
-        peers = [each for kind, each in self._ports if kind is port]
-        if _doctor_refuses(chain, peers):
+        """Tell whether clients refuse the chain of a port, judged by the CAs that accept this port of other nodes.
+
+        The CA files of clients are unknown, so those of the doctor and of the routes stand in for them.
+        """
+        peer_chains = [peer_chain for peer_port, peer_chain in self._port_chains if peer_port is port]
+        if _doctor_refuses(chain, peer_chains):
             return True
-        files = self._files.values()
-        if chain.trusted is not None or any(_accepts(trust, chain) for trust in files):
+        ca_files = self._ca_files.values()
+        if chain.trusted is not None or _any_accepts(ca_files, chain):
             return False
-        if (node.name, chain) in self._routes and self.routes_refuse(node, chain):
+        is_used_on_routes = (node.name, chain) in self._route_chains
+        if is_used_on_routes and self.routes_refuse(node, chain):
             return True
-        return self.is_intermediate(chain) and any(_accepts(trust, each) for trust in files for each in peers)
+        return self.is_intermediate(chain) and any(_any_accepts(ca_files, peer_chain) for peer_chain in peer_chains)
 
 
-def _doctor_refuses(chain: Chain, peers: list[Chain]) -> bool:
-    return chain.trusted is None and (_lacks_public_issuer(chain) or any(each.trusted for each in peers))
+def _doctor_refuses(chain: Chain, peer_chains: list[Chain]) -> bool:
+    """Tell whether the doctor distrusts a chain although it should have the CA: a public one, or that of a peer."""
+    if chain.trusted is not None:
+        return False
+    return _lacks_public_issuer(chain) or any(peer_chain.trusted for peer_chain in peer_chains)
 
 
 def _lacks_public_issuer(chain: Chain) -> bool:
+    """Tell whether a certificate of a public CA came without the intermediate certificate that it always needs."""
     return chain.is_public and len(chain.signers) == 1

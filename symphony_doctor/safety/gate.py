@@ -15,20 +15,21 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.words import cut_middle, first_few, plural
+from symphony_doctor.safety.only_copies import PlacedConsumer
 from symphony_doctor.safety.prediction import Danger, Loss, Prediction
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.stopping import StoppedStream, Stopping, stopping
 
-_SCALE: Final = "Scale them to more replicas first, or wait until their replicas are in sync"
+_SCALING_ADVICE: Final = "Scale them to more replicas first, or wait until their replicas are in sync"
 
-_DANGERS: Final = {
+_DANGER_TEXTS: Final = {
     Danger.UNASSIGNED: "The meta group does not know {streams} on {node}: the server deletes them after its next start",
     Danger.EMPTY_MAJORITY: "{node} has no data and would outvote the only copy of {streams}",
     Danger.LAST_COPY: "{node} has the only copy of {streams}",
     Danger.STORE_GONE: "The store of {node} has vanished, and a plain restart can lose messages",
     Danger.SEPARATION: "{node} would leave the cluster at its next start, because its nats.config was changed",
 }
-_DANGER: Final = "The next start of {node} would delete {streams}"
+_DEFAULT_DANGER_TEXT: Final = "The next start of {node} would delete {streams}"
 
 
 class Ground(Enum):
@@ -83,21 +84,26 @@ class Consent(Struct, frozen=True):
 
     @property
     def is_outage(self) -> bool:
-        """Tell whether no objection counts."""
+        """Tell whether every kind of objection is accepted, as for a planned outage."""
         return self.planned == frozenset(Ground)
 
-    def covers(self, objection: Objection, found: Stopping) -> bool:
-        """Tell whether an objection to the stop ``found`` is accepted."""
-        if objection.ground in self.planned or (self.down and {*found.down} == {*found.nodes}):
+    def covers(self, objection: Objection, effects: Stopping) -> bool:
+        """Tell whether this consent accepts an objection to a stop with these predicted ``effects``."""
+        if objection.ground in self.planned:
+            return True
+        are_all_down = set(effects.down) == set(effects.nodes)
+        if self.down and are_all_down:
             return True
         if objection.ground is Ground.MEMORY:
-            return self.losses.issuperset(found.nodes)
+            return self.losses.issuperset(effects.nodes)
         if objection.ground is Ground.UNKNOWN:
-            return self.unknown and found.keeps_quorum
+            return self.unknown and effects.keeps_quorum
         if objection.ground is Ground.REPLICAS:
-            # only for want of a third replica, and not because one is down or behind
-            is_narrow = all(each.left == each.stream.config.num_replicas - 1 for each in found.unavailable)
-            return self.pauses and is_narrow and not found.consumers
+            # a pause is accepted if a stream has no third replica, but not if one is down or behind
+            are_other_replicas_in_sync = all(
+                stopped.left == stopped.stream.config.num_replicas - 1 for stopped in effects.unavailable
+            )
+            return self.pauses and are_other_replicas_in_sync and not effects.consumers
         return self.pauses and objection.ground is Ground.SINGLE_COPY
 
 
@@ -118,8 +124,8 @@ class Gate:
         """Return whether the meta group has a majority now."""
         quorum = quorum_of(self.cluster)
         absent = absent_members(self.cluster)
-        up = {node.name for node in self.cluster.nodes if node.is_up}
-        return quorum.votes(up - absent) >= quorum.needed
+        nodes_up = {node.name for node in self.cluster.nodes if node.is_up}
+        return quorum.votes(nodes_up - absent) >= quorum.needed
 
     def serves(self, names: Iterable[str]) -> bool:
         """Return whether other nodes may rely on one of these nodes. False only if each is down or cut off."""
@@ -140,26 +146,29 @@ class Gate:
         """
         nodes = tuple(names)
         if operation is Operation.START:
-            risks = Prediction(self.cluster).forecast(operation, nodes).risks
-            return tuple(
-                Objection(Ground.NEXT_START if isinstance(each, Loss) else Ground.UNKNOWN, danger_words(each))
-                for each in risks
-            )
-        found = self.stopping(nodes)
+            return tuple(self._objections_to_start(nodes))
+        effects = self.stopping(nodes)
         if self.serves(nodes):
-            return tuple(objections(found))
-        # the other nodes work without these already, or there are no others
+            return tuple(objections(effects))
+        # the other nodes work without these already, or there are no others, so only lasting harm counts
         lasting = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
-        doubts = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
-        return (
-            *(each for each in objections(found) if each.ground in lasting),
-            *(Objection(Ground.UNKNOWN, danger_words(each)) for each in doubts if not isinstance(each, Loss)),
-        )
+        risks = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
+        harms = [objection for objection in objections(effects) if objection.ground in lasting]
+        doubts = [Objection(Ground.UNKNOWN, danger_words(risk)) for risk in risks if not isinstance(risk, Loss)]
+        return (*harms, *doubts)
+
+    def _objections_to_start(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
+        """Yield an objection for each certain or possible loss of data at the start of some nodes."""
+        for risk in Prediction(self.cluster).forecast(Operation.START, nodes).risks:
+            ground = Ground.NEXT_START if isinstance(risk, Loss) else Ground.UNKNOWN
+            yield Objection(ground, danger_words(risk))
 
     def without_consent(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
         """Return the objections that a consent does not cover."""
         return tuple(
-            each for each in self.objections(names, operation) if not consent.covers(each, self.stopping(names))
+            objection
+            for objection in self.objections(names, operation)
+            if not consent.covers(objection, self.stopping(names))
         )
 
     def consent_to_step(self, names: Sequence[str], *, is_gated: bool) -> Consent:
@@ -169,83 +178,95 @@ class Gate:
         """
         if len(names) >= self.cluster.majority or not self.has_quorum:
             return OUTAGE
-        foreseen = {each.ground for each in self.objections(names)} - (set() if is_gated else {Ground.QUORUM})
-        guarded = {Ground.QUORUM, Ground.MEMORY, Ground.CONFIGURATION} - foreseen
-        return Consent(planned=frozenset(Ground) - guarded, down=True)
+        foreseen = {objection.ground for objection in self.objections(names)}
+        if not is_gated:
+            foreseen.discard(Ground.QUORUM)
+        # these still block the step if they arise only after it was planned
+        not_accepted = {Ground.QUORUM, Ground.MEMORY, Ground.CONFIGURATION} - foreseen
+        return Consent(planned=frozenset(Ground) - not_accepted, down=True)
 
 
-def objections(found: Stopping) -> Iterator[Objection]:
+def objections(effects: Stopping) -> Iterator[Objection]:
     """Yield all reasons not to stop nodes, the worst first."""
-    if not found.keeps_quorum and not found.is_blind:
-        left = f"{plural(found.peers_left, 'node')} would remain up, {found.peers_needed} are needed"
+    if not effects.keeps_quorum and not effects.is_blind:
+        counts = f"{plural(effects.peers_left, 'node')} would remain up, {effects.peers_needed} are needed"
         yield Objection(
-            Ground.QUORUM, f"Quorum: {left}. All writes would stop", advice="Start the nodes that are down first"
+            Ground.QUORUM, f"Quorum: {counts}. All writes would stop", advice="Start the nodes that are down first"
         )
-    elif not found.keeps_quorum:
+    elif not effects.keeps_quorum:
         yield Objection(Ground.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
-    yield from _losses(found)
-    for node in found.unstartable:
+    yield from _losses(effects)
+    for node in effects.unstartable:
         text = f"{node} could not start again with its present configuration"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
-    for node in found.denied:
+    for node in effects.denied:
         text = f"{node} may not start again, because another user owns a part of its data"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
-    for node, flaw in found.refused:
+    for node, flaw in effects.refused:
         yield Objection(Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {flaw}", advice=repair_advice())
-    for node in found.loading:
+    for node in effects.loading:
         yield Objection(
             Ground.LOADING, f"{node} is still loading its streams. If you stop it, the next start begins again"
         )
-    yield from _outages(found)
-    for node, why in found.unknown:
-        yield Objection(Ground.UNKNOWN, f"Unknown{f' for {node}' if node else ''}: {why}")
+    yield from _outages(effects)
+    for node, reason in effects.unknown:
+        prefix = f"Unknown for {node}" if node else "Unknown"
+        yield Objection(Ground.UNKNOWN, f"{prefix}: {reason}")
 
 
-def _losses(found: Stopping) -> Iterator[Objection]:
-    if found.lost:
+def _losses(effects: Stopping) -> Iterator[Objection]:
+    """Yield the objections about lost data: in memory, on a volume that is not persistent, or at the next start."""
+    if effects.lost:
         yield Objection(
             Ground.MEMORY,
             "Data that is only in memory would be lost",
-            tuple(each.words for each in found.lost),
-            "Scale these to more replicas first, or back them up",
+            items=tuple(copy.words for copy in effects.lost),
+            advice="Scale these to more replicas first, or back them up",
         )
-    for node in found.volatile:
+    for node in effects.volatile:
         text = f"The data of {node} is not known to be on a persistent volume, and a new pod would start without it"
         yield Objection(Ground.VOLUME, text)
-    for loss in found.dangers:
-        text = _DANGERS.get(loss.danger, _DANGER).format(node=loss.node, streams=plural(len(loss.streams), "stream"))
+    for loss in effects.dangers:
+        template = _DANGER_TEXTS.get(loss.danger, _DEFAULT_DANGER_TEXT)
+        text = template.format(node=loss.node, streams=plural(len(loss.streams), "stream"))
         yield Objection(Ground.NEXT_START, text, advice=repair_advice())
 
 
-def _outages(found: Stopping) -> Iterator[Objection]:
-    if found.unavailable:
-        is_replicated = any(each.stream.config.num_replicas > 1 for each in found.unavailable)
+def _outages(effects: Stopping) -> Iterator[Objection]:
+    """Yield the objections about streams and consumers that are unavailable while the nodes are down."""
+    if effects.unavailable:
+        is_replicated = any(stopped.stream.config.num_replicas > 1 for stopped in effects.unavailable)
         yield Objection(
             Ground.REPLICAS if is_replicated else Ground.SINGLE_COPY,
-            f"{plural(len(found.unavailable), 'stream')} would be unavailable",
-            tuple(map(_stream_words, found.unavailable)),
-            _SCALE,
+            f"{plural(len(effects.unavailable), 'stream')} would be unavailable",
+            items=tuple(map(_describe_stream, effects.unavailable)),
+            advice=_SCALING_ADVICE,
         )
-    if found.stopped_consumers:
+    if effects.stopped_consumers:
         yield Objection(
             Ground.SINGLE_COPY,
-            f"{plural(len(found.stopped_consumers), 'consumer')} would deliver nothing",
-            tuple(
-                f"{cut_middle(each.stream.name, 40)} > {cut_middle(each.name, 40)} "
-                f"({plural(len(each.peers), 'replica')})"
-                for each in found.stopped_consumers
-            ),
-            "Scale them to 2 replicas and then to 3 first: nats consumer edit STREAM CONSUMER --replicas N",
+            f"{plural(len(effects.stopped_consumers), 'consumer')} would deliver nothing",
+            items=tuple(map(_describe_consumer, effects.stopped_consumers)),
+            advice="Scale them to 2 replicas and then to 3 first: nats consumer edit STREAM CONSUMER --replicas N",
         )
-    if found.consumers:
-        text = f"{plural(len(found.consumers), 'consumer')} could stop because a replica is already missing"
-        yield Objection(Ground.REPLICAS, f"{text}: {first_few(found.consumers, 5)}")
+    if effects.consumers:
+        text = f"{plural(len(effects.consumers), 'consumer')} could stop because a replica is already missing"
+        yield Objection(Ground.REPLICAS, f"{text}: {first_few(effects.consumers, 5)}")
 
 
-def _stream_words(stopped: StoppedStream) -> str:
+def _describe_consumer(consumer: PlacedConsumer) -> str:
+    """Return a text such as ``ORDERS > billing (1 replica)``."""
+    replicas = plural(len(consumer.peers), "replica")
+    return f"{cut_middle(consumer.stream.name, 40)} > {cut_middle(consumer.name, 40)} ({replicas})"
+
+
+def _describe_stream(stopped: StoppedStream) -> str:
+    """Return a text such as ``ORDERS of account alice (3 replicas; node2 is behind by 5 messages)``."""
     stream = stopped.stream
     notes = [plural(stream.config.num_replicas, "replica")]
-    notes += (f"{cut_middle(each.server)} is behind by {plural(each.messages, 'message')}" for each in stopped.behind)
+    for shortfall in stopped.behind:
+        messages = plural(shortfall.messages, "message")
+        notes.append(f"{cut_middle(shortfall.server)} is behind by {messages}")
     if stream.config.mirror is not None:
         notes.append("a mirror that keeps more than its origin")
     account = cut_middle(stream.account_name or stream.account)

@@ -13,11 +13,11 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.stopping import Stopping
 
-_CATCH_UP: Final = 60.0
+_CATCH_UP_SECONDS: Final = 60.0
 """Seconds for which a stop waits for replicas on the other nodes that are behind."""
 
-_ELECTIONS: Final = frozenset({Reason.STREAM_LEADER_CHANGED, Reason.META_LEADER_CHANGED})
-_PASSING: Final = frozenset({Ground.REPLICAS, Ground.UNKNOWN})
+_LEADER_CHANGES: Final = frozenset({Reason.STREAM_LEADER_CHANGED, Reason.META_LEADER_CHANGED})
+_TRANSIENT_GROUNDS: Final = frozenset({Ground.REPLICAS, Ground.UNKNOWN})
 
 
 def seconds_to_wait(
@@ -33,34 +33,41 @@ def seconds_to_wait(
     ``reporting`` are the nodes that have listed their streams before, and ``elections`` the seconds for an election.
     """
     cluster = gate.cluster
-    stop = gate.stopping(names)
+    effects = gate.stopping(names)
     is_stop = operation is not Operation.START
+    has_one_sample = isinstance(cluster.earlier, Missing)
     # a restart can give the lead to a copy that lacks messages
-    if is_stop and isinstance(cluster.earlier, Missing) and Copies(cluster).doubtful:
+    if is_stop and has_one_sample and Copies(cluster).doubtful:
         return math.inf
-    # consent to the unknown does not cover what a moment later is known
-    if not (consent.unknown or gate.without_consent(names, operation, consent)):
+    # with consent to unknown risks, a permission is not final: the next sample can turn them into known ones
+    if not consent.unknown and not gate.without_consent(names, operation, consent):
         return 0.0
-    if stop.needs_second_sample:
+    if effects.needs_second_sample:
         return math.inf
-    if is_stop and any(each.behind for each in stop.unavailable):
-        return _CATCH_UP
+    if is_stop and any(stream.behind for stream in effects.unavailable):
+        return _CATCH_UP_SECONDS
     # one request to a server that has responded before can fail
-    is_missed = any(
-        each.is_up and each.name in reporting and isinstance(each.jetstream, Missing) for each in cluster.nodes
+    has_missed_response = any(
+        node.is_up and node.name in reporting and isinstance(node.jetstream, Missing) for node in cluster.nodes
     )
-    return elections if is_missed or _is_electing(cluster, gate.objections(names, operation), stop) else 0.0
+    if has_missed_response or _is_electing(cluster, gate.objections(names, operation), effects):
+        return elections
+    return 0.0
 
 
-def _is_electing(cluster: Cluster, found: Iterable[Objection], stop: Stopping) -> bool:
+def _is_electing(cluster: Cluster, objections: Iterable[Objection], effects: Stopping) -> bool:
     """Return whether a leader changed while the servers were asked, or the objections can end with an election."""
-    if any(isinstance(each.jetstream, Missing) and each.jetstream.reason in _ELECTIONS for each in cluster.nodes):
+    if any(isinstance(node.jetstream, Missing) and node.jetstream.reason in _LEADER_CHANGES for node in cluster.nodes):
         return True
-    grounds = {each.ground for each in found}
-    is_whole = all(each.is_up and isinstance(each.jetstream, Seen) for each in cluster.nodes)
-    if not is_whole or grounds.isdisjoint(_PASSING):
+    grounds = {objection.ground for objection in objections}
+    all_nodes_report = all(node.is_up and isinstance(node.jetstream, Seen) for node in cluster.nodes)
+    if not all_nodes_report or grounds.isdisjoint(_TRANSIENT_GROUNDS):
         return False
-    states = (each.state if each.by_leader else None for each in cluster.streams)
-    return bool(stop.consumers) or any(
-        state is None or not all(each.current for each in state.replicas) for state in states
-    )
+    if effects.consumers:
+        return True  # these consumers lack a replica, although all nodes are up
+    for stream in cluster.streams:
+        if not stream.by_leader or stream.state is None:
+            return True
+        if not all(replica.current for replica in stream.state.replicas):
+            return True
+    return False

@@ -20,8 +20,12 @@ StreamName = tuple[str, str]
 def server_id(cluster: Cluster, name: str) -> str:
     """Return the id of a node's server, which is new after each start; empty if it is down or unknown."""
     node = cluster.node(name)
-    sources = (node.server, node.greeting, node.ping) if node is not None and node.is_up else ()
-    return next((each.value.server_id for each in sources if isinstance(each, Seen)), "")
+    if node is None or not node.is_up:
+        return ""
+    for evidence in (node.server, node.greeting, node.ping):
+        if isinstance(evidence, Seen):
+            return evidence.value.server_id
+    return ""
 
 
 def still_runs(cluster: Cluster, name: str, former: str) -> bool:
@@ -36,9 +40,11 @@ def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
         return False
     if isinstance(node.jetstream, Seen):
         return True
-    was = before.node(name)
-    witnesses = [was] if was is not None and was.is_up else before.nodes
-    return not any(isinstance(each.jetstream, Seen) for each in witnesses)
+    # the node reports no streams, which is enough if the access did not show them before either
+    node_before = before.node(name)
+    if node_before is not None and node_before.is_up:
+        return not isinstance(node_before.jetstream, Seen)
+    return not any(isinstance(other.jetstream, Seen) for other in before.nodes)
 
 
 def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
@@ -48,20 +54,22 @@ def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
     """
     node = now.node(name)
     sync = ReplicaSync(now)
-    found = {}
+    missing_messages = {}
     server = node.peer_name if node is not None else name
     for stream in now.streams:
         key = stream.account, stream.name
         group = sync.group(stream, ())
         if group is None:
-            if name in stream.listed_by | stream.assigned and led_state(before.stream(*key)) is not None:
-                found[key] = 0
-        elif server in group.members - group.in_sync:
-            found[key] = sum(each.messages for each in group.behind if each.server == server)
+            is_on_node = name in stream.listed_by or name in stream.assigned
+            had_leader = led_state(before.stream(*key)) is not None
+            if is_on_node and had_leader:
+                missing_messages[key] = 0
+        elif server in group.members and server not in group.in_sync:
+            missing_messages[key] = sum(shortfall.messages for shortfall in group.behind if shortfall.server == server)
         elif group.members == {server} and stream.config.num_replicas > 1 and _has_followers(before.stream(*key)):
             # a server that has just started calls itself the leader, without followers
-            found[key] = 0
-    return found
+            missing_messages[key] = 0
+    return missing_messages
 
 
 def losses(before: Cluster, now: Cluster) -> Iterator[str]:
@@ -72,10 +80,14 @@ def losses(before: Cluster, now: Cluster) -> Iterator[str]:
     for stream in before.streams:
         old = led_state(stream)
         new = led_state(now.stream(stream.account, stream.name))
-        if old is None or new is None or not (stream.config.is_file or old.replicas):
+        if old is None or new is None:
+            continue
+        is_single_copy_in_memory = not stream.config.is_file and not old.replicas
+        if is_single_copy_in_memory:
             continue
         # a mirror takes its sequences from its origin, and only a client creates a stream again
-        if stream.config.mirror is not None or 0 < old.created_at < new.created_at - timing.CLOCK_TOLERANCE:
+        is_recreated = 0 < old.created_at < new.created_at - timing.CLOCK_TOLERANCE
+        if stream.config.mirror is not None or is_recreated:
             continue
         if text := lost_messages(stream.name, copy_of(old.leader, old), copy_of(new.leader, new)):
             yield text

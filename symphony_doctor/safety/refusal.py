@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
 from typing import Final
 
 from symphony_doctor.model.command import Operation
@@ -12,47 +13,57 @@ from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
 
-_MAX_NAMED: Final = 3
+_MAX_NAMED_STREAMS: Final = 3
 """Streams whose numbers a title shows."""
 
 
 def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
     """Return the nodes of each operation in some steps. Steps with ``is_prepared`` are skipped."""
-    found: dict[Operation, dict[str, None]] = {}
+    nodes_by_operation: dict[Operation, list[str]] = {}
     for step in steps:
         if step.operation is not None and step.subject is not None and not step.is_prepared:
-            found.setdefault(step.operation, {})[step.subject] = None
-    return {operation: tuple(names) for operation, names in found.items()}
+            nodes_by_operation.setdefault(step.operation, []).append(step.subject)
+    return {operation: tuple(dict.fromkeys(names)) for operation, names in nodes_by_operation.items()}
 
 
 def refusal(operation: Operation, loss: Loss, code: str | None = None) -> str:
     """Return the message that refuses a step, with the ``code`` of the check that has the safe procedure."""
-    return f"Do not {operation} {loss.node} yet: {danger_words(loss)}" + (
-        f". See {code} for the safe procedure" if code else ""
-    )
+    message = f"Do not {operation} {loss.node} yet: {danger_words(loss)}"
+    if code:
+        message += f". See {code} for the safe procedure"
+    return message
 
 
 def objection(operation: Operation, forecast: Forecast) -> str:
     """Return the reason why a step must not be taken yet; empty only if it is known to be safe."""
-    for risk in forecast.risks:
-        return refusal(operation, risk) if isinstance(risk, Loss) else condition(operation, forecast)
-    return ""
+    risks = forecast.risks
+    if not risks:
+        return ""
+    first_risk = risks[0]
+    if isinstance(first_risk, Loss):
+        return refusal(operation, first_risk)
+    return condition(operation, forecast)
 
 
 def danger_words(loss: Loss | PossibleLoss) -> str:
     """Describe the loss that a step would cause, or the missing evidence for a possible loss."""
     if isinstance(loss, PossibleLoss):
         return f"a loss of data cannot be excluded ({loss.missing.why})"
-    what = f"{len(loss.streams)} streams" if len(loss.streams) != 1 else f"stream {loss.streams[0].name}"
+    if len(loss.streams) == 1:
+        streams = f"stream {loss.streams[0].name}"
+        pronoun = "it"
+    else:
+        streams = f"{len(loss.streams)} streams"
+        pronoun = "them"
     return {
-        Danger.UNASSIGNED: f"the server would delete {what}",
+        Danger.UNASSIGNED: f"the server would delete {streams}",
         Danger.EMPTY_MAJORITY: "nodes with empty stores would outvote the only copy of the data",
-        Danger.LAST_COPY: f"{what} would be lost",
+        Danger.LAST_COPY: f"{streams} would be lost",
         Danger.STORE_CHANGE: "the server would start with a different store",
         Danger.STORE_GONE: "its store has vanished, and a plain restart can lose messages",
-        Danger.RENAME: f"the server would start under a different name, and {what} would be lost",
-        Danger.FILES_GONE: f"it leads {what} but has no files for {'them' if len(loss.streams) != 1 else 'it'}",
-        Danger.OTHER_HISTORY: f"a replica with different messages could replace {what}",
+        Danger.RENAME: f"the server would start under a different name, and {streams} would be lost",
+        Danger.FILES_GONE: f"it leads {streams} but has no files for {pronoun}",
+        Danger.OTHER_HISTORY: f"a replica with different messages could replace {streams}",
         Danger.SEPARATION: "it would leave the cluster, because its nats.config was changed",
     }[loss.danger]
 
@@ -70,19 +81,21 @@ def condition(operation: Operation, forecast: Forecast) -> str:
 
 def copy_refusal(cost: Cost) -> str:
     """Return the message that refuses to discard copies whose replacements lack messages."""
-    nodes = join_names(dict.fromkeys(each.node for each in cost.conflicts))
-    return f"Keep the data of {nodes}. It has messages that would be lost. {_numbers(cost.conflicts)}"
+    nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
+    return f"Keep the data of {nodes}. It has messages that would be lost. {_describe_conflicts(cost.conflicts)}"
 
 
 def copy_condition(cost: Cost) -> str:
     """Return the instruction to decide or verify before copies are discarded, with their message counts."""
     sentences = []
     if cost.conflicts:
-        nodes = join_names(dict.fromkeys(each.node for each in cost.conflicts))
-        sentences.append(f"First decide whether to give up messages of {nodes}. {_numbers(cost.conflicts)}.")
+        nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
+        sentences.append(f"First decide whether to give up messages of {nodes}. {_describe_conflicts(cost.conflicts)}.")
     if cost.unknown:
-        names = [*dict.fromkeys(each.name for each in cost.unknown)]
-        shown = names if len(names) <= _MAX_NAMED else [*names[:_MAX_NAMED], f"{len(names) - _MAX_NAMED} more"]
+        names = list(dict.fromkeys(stream.name for stream in cost.unknown))
+        shown = names[:_MAX_NAMED_STREAMS]
+        if len(names) > _MAX_NAMED_STREAMS:
+            shown.append(f"{len(names) - _MAX_NAMED_STREAMS} more")
         sentences.append(
             f"First make sure that the copies that stay have all messages of {join_names(shown)}. The doctor could "
             "not compare them."
@@ -90,15 +103,20 @@ def copy_condition(cost: Cost) -> str:
     return " ".join(sentences)
 
 
-def _numbers(conflicts: Iterable[Conflict]) -> str:
-    by_stream: dict[tuple[str, str], dict[str, None]] = {}
+def _describe_conflicts(conflicts: Iterable[Conflict]) -> str:
+    """Return sentences with the message counts of the discarded and the kept copies, for the first few streams."""
+    copies_by_stream: dict[tuple[str, str], list[str]] = {}
     # system buckets last: they help least with the decision
-    for each in sorted(conflicts, key=lambda each: each.stream.name in SYSTEM_BUCKETS):
-        copies = by_stream.setdefault((each.stream.account, each.stream.name), {})
-        copies[f"{each.discarded.numbers if each.discarded else 'an unknown number of messages'} on {each.node}"] = None
-        if each.kept is not None:
-            copies[f"{each.kept.numbers} on {each.kept.node}"] = None
-    sentences = [f"{name} has {join_names(copies)}" for (_, name), copies in [*by_stream.items()][:_MAX_NAMED]]
-    if len(by_stream) > _MAX_NAMED:
-        sentences.append(f"Other streams with such messages: {len(by_stream) - _MAX_NAMED}")
+    for conflict in sorted(conflicts, key=lambda conflict: conflict.stream.name in SYSTEM_BUCKETS):
+        copies = copies_by_stream.setdefault((conflict.stream.account, conflict.stream.name), [])
+        discarded = conflict.discarded.numbers if conflict.discarded else "an unknown number of messages"
+        copies.append(f"{discarded} on {conflict.node}")
+        if conflict.kept is not None:
+            copies.append(f"{conflict.kept.numbers} on {conflict.kept.node}")
+    sentences = []
+    for (_, name), copies in islice(copies_by_stream.items(), _MAX_NAMED_STREAMS):
+        unique_copies = dict.fromkeys(copies)
+        sentences.append(f"{name} has {join_names(unique_copies)}")
+    if len(copies_by_stream) > _MAX_NAMED_STREAMS:
+        sentences.append(f"Other streams with such messages: {len(copies_by_stream) - _MAX_NAMED_STREAMS}")
     return ". ".join(sentences)

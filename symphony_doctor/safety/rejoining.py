@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from symphony_doctor.model.certificate import PortCertificate
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.chains import incomplete_chains, route_certificates, route_trust
@@ -12,43 +13,65 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
     if cluster.size == 1:
         return ""
     entries = route_certificates(node)
-    files = [each for each in entries if each.file or not each.live]
+    files = [entry for entry in entries if entry.file or not entry.live]
     for entry in files:
-        certificate = entry.certificate.get()
-        if not (certificate.not_before or 0.0) <= cluster.observed_at < certificate.not_after:
-            return f"its certificate {entry.file or entry.where} has expired or is not valid yet"
-        issuer = certificate.chain.signers[0] if certificate.chain is not None else None
-        own = route_trust(node)
-        is_replaced = own is not None and issuer is not None and any(map(issuer.matches, own.accepted))
-        if issuer and issuer.is_root is False and (issuer.not_after or 0.0) < cluster.observed_at and not is_replaced:
-            return f"the intermediate certificate in {entry.file or entry.where} has expired"
-    for each in incomplete_chains(cluster):
-        if each.node == node.name and each.on_routes and each.entry in (files or entries):
-            if files:
-                return f"the certificate chain in {each.entry.file or each.entry.where} is incomplete"
+        if flaw := _expiry_flaw(node, entry, now=cluster.observed_at):
+            return flaw
+    # the next start loads the files, so the certificates on the port count only if no file was read
+    for incomplete in incomplete_chains(cluster):
+        if incomplete.node != node.name or not incomplete.on_routes:
+            continue
+        if incomplete.entry in files:
+            return f"the certificate chain in {incomplete.entry.file or incomplete.entry.where} is incomplete"
+        if not files and incomplete.entry in entries:
             return "its certificate chain is incomplete, unless its file was corrected (use --node or --ssh to read it)"
-    return _other_authority(cluster, node)
+    return _ca_mismatch(cluster, node)
 
 
-def _other_authority(cluster: Cluster, node: Node) -> str:
-    own = route_trust(node)
-    others = {
-        each.name: trust for each in cluster.nodes if each is not node and (trust := route_trust(each)) is not None
-    }
-    if own is None:
+def _expiry_flaw(node: Node, entry: PortCertificate, now: float) -> str:
+    """Return a clause if a certificate or its intermediate certificate is out of date; else an empty string."""
+    path = entry.file or entry.where
+    certificate = entry.certificate.get()
+    valid_from = certificate.not_before or 0.0
+    if not valid_from <= now < certificate.not_after:
+        return f"its certificate {path} has expired or is not valid yet"
+    if certificate.chain is None:
         return ""
-    rejecting = [name for name, trust in others.items() if not trust.accepts(own)]
-    rejected = [name for name, trust in others.items() if not own.accepts(trust)]
-    if cluster.size - len({*rejecting, *rejected}) >= cluster.majority:
+    issuer = certificate.chain.signers[0]
+    trust = route_trust(node)
+    if trust is not None and any(map(issuer.matches, trust.accepted)):
+        return ""  # the issuer's certificate in the CA file replaces the one in the chain
+    if issuer.is_root is False and (issuer.not_after or 0.0) < now:
+        return f"the intermediate certificate in {path} has expired"
+    return ""
+
+
+def _ca_mismatch(cluster: Cluster, node: Node) -> str:
+    """Return a clause if the CA files keep a node from connecting to a majority; else an empty string."""
+    trust = route_trust(node)
+    if trust is None:
+        return ""
+    other_trusts = {}
+    for other in cluster.nodes:
+        other_trust = route_trust(other)
+        if other is not node and other_trust is not None:
+            other_trusts[other.name] = other_trust
+    rejecting = [name for name, other_trust in other_trusts.items() if not other_trust.accepts(trust)]
+    rejected = [name for name, other_trust in other_trusts.items() if not trust.accepts(other_trust)]
+    connected_count = cluster.size - len({*rejecting, *rejected})
+    if connected_count >= cluster.majority:
         return ""
     if rejecting:
-        return f"{join_names(rejecting)} would reject its certificate {own.certificate}"
-    return f"its CA file {own.authorities} would reject the certificates of {join_names(rejected)}"
+        return f"{join_names(rejecting)} would reject its certificate {trust.certificate}"
+    return f"its CA file {trust.authorities} would reject the certificates of {join_names(rejected)}"
 
 
 def route_certificate_doubt(cluster: Cluster, node: Node) -> str:
     """Return a doubt if a node's CA file rejects its own certificate, and the others' CA files were not read."""
-    own = route_trust(node)
-    if cluster.size == 1 or own is None or own.accepts(own) or all(map(route_trust, cluster.nodes)):
+    trust = route_trust(node)
+    if cluster.size == 1 or trust is None or trust.accepts(trust):
         return ""
-    return f"whether the other nodes accept {own.certificate}, which its own CA file rejects. Use --ssh"
+    are_all_ca_files_read = all(route_trust(member) is not None for member in cluster.nodes)
+    if are_all_ca_files_read:
+        return ""
+    return f"whether the other nodes accept {trust.certificate}, which its own CA file rejects. Use --ssh"

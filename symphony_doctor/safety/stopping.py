@@ -107,70 +107,84 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     nodes = tuple(dict.fromkeys(names))
     prediction = Prediction(cluster)
     holdings = Holdings(cluster, prediction)
-    streams = _Streams(cluster, nodes, holdings, is_preview=is_preview)
-    risks = (*prediction.forecast(Operation.RESTART, nodes).risks, *holdings.lost_with(Operation.RESTART, nodes))
+    streams = _StreamEffects(cluster, nodes, holdings, is_preview=is_preview)
+    next_start_risks = prediction.forecast(Operation.RESTART, nodes).risks
+    memory_risks = holdings.lost_with(Operation.RESTART, nodes)
+    risks = (*next_start_risks, *memory_risks)
     running = [node for node in cluster.nodes if node.name in nodes and not node.is_down]
-    gone = {prediction.peer(node.name) for node in running}
+    stopping_peers = {prediction.peer(node.name) for node in running}
     quorum = quorum_of(cluster)
-    left, at_best = _peers_left(cluster, quorum, nodes)
-    found = Stopping(
+    certainly_up, possibly_up = _peers_left(cluster, quorum, nodes)
+    effects = Stopping(
         nodes=nodes,
-        peers_left=left,
+        peers_left=certainly_up,
         peers_needed=quorum.needed,
         remote_peers=len(quorum.remote),
-        is_blind=left < quorum.needed <= at_best,
+        is_blind=certainly_up < quorum.needed <= possibly_up,
         unavailable=tuple(streams.unavailable),
         weakened=streams.weakened,
         mirrors=streams.mirrors,
         consumers=tuple(sorted(_weak_consumers(cluster, streams.staying))),
-        dangers=tuple(each for each in risks if isinstance(each, Loss)),
+        dangers=tuple(risk for risk in risks if isinstance(risk, Loss)),
         unknown=tuple(dict.fromkeys(_doubts(cluster, running, streams, risks))),
-        lost=tuple(each for each in risks if isinstance(each, OnlyCopy)),
-        stopped_consumers=tuple(each for each in holdings.consumers if each.peers & gone),
+        lost=tuple(risk for risk in risks if isinstance(risk, OnlyCopy)),
+        stopped_consumers=tuple(consumer for consumer in holdings.consumers if consumer.peers & stopping_peers),
         needs_second_sample=streams.may_catch_up and isinstance(cluster.earlier, Missing),
     )
-    return _with_next_start(found, cluster, running)
+    return _with_next_start(effects, cluster, running)
 
 
 def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tuple[int, int]:
     """Return how many peers of the meta group are known to stay up, and how many may."""
-    misnamed = misnamed_nodes(cluster)
-    members = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members} - misnamed
-    lost = len(quorum.removed) + len(quorum.remote) - len(quorum.remote_up)
-    absent = lost + sum(node.name in {*nodes, *misnamed} or node.is_down for node in cluster.nodes)
-    return quorum.votes(members.difference(nodes), proven=True), quorum.size - absent
+    # a node that runs under another node's name has no vote
+    not_voting = misnamed_nodes(cluster).union(nodes)
+    members_up = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members}
+    certainly_up = quorum.votes(members_up - not_voting, proven=True)
+
+    absent_nodes = [node for node in cluster.nodes if node.name in not_voting or node.is_down]
+    remote_down = len(quorum.remote) - len(quorum.remote_up)
+    possibly_up = quorum.size - len(absent_nodes) - len(quorum.removed) - remote_down
+    return certainly_up, possibly_up
 
 
-def _with_next_start(found: Stopping, cluster: Cluster, running: list[Node]) -> Stopping:
+def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -> Stopping:
     """Add the nodes that are down already, and those that would not come back as they are."""
-    named = [node for node in cluster.nodes if node.name in found.nodes]
+    named = [node for node in cluster.nodes if node.name in effects.nodes]
+    certificate_flaws = [(node.name, route_certificate_flaw(cluster, node)) for node in running]
     return replace(
-        found,
+        effects,
         down=tuple(node.name for node in named if node.is_down),
         loading=tuple(node.name for node in named if node.loading),
         unstartable=tuple(node.name for node in running if cannot_start(node)),
         denied=tuple(node.name for node in running if denied_data(node)),
-        refused=tuple((node.name, flaw) for node in running if (flaw := route_certificate_flaw(cluster, node))),
+        refused=tuple((name, flaw) for name, flaw in certificate_flaws if flaw),
         volatile=tuple(node.name for node in running if loses_data(node)),
     )
 
 
 def _doubts(
-    cluster: Cluster, running: list[Node], streams: _Streams, risks: Iterable[Loss | OnlyCopy | PossibleLoss]
+    cluster: Cluster, running: list[Node], streams: _StreamEffects, risks: Iterable[Loss | OnlyCopy | PossibleLoss]
 ) -> Iterator[tuple[str, str]]:
     """Yield each reason why the prediction could be wrong, with the node concerned if there is one."""
-    explained = dict(_unknown(cluster, streams.nodes))
-    yield from explained.items()
-    for each in (*risks, *streams.possible_losses):
-        if isinstance(each, PossibleLoss) and each.node not in explained:
-            yield each.node, each.missing.why
+    reason_by_node = dict(_doubts_about_streams(cluster, streams.nodes))
+    yield from reason_by_node.items()
+    for risk in (*risks, *streams.possible_losses):
+        if isinstance(risk, PossibleLoss) and risk.node not in reason_by_node:
+            yield risk.node, risk.missing.why
     if streams.doubtful:
         yield "", f"whether the replicas of {streams.doubtful} streams are in sync. Use --samples 2"
-    yield from ((node.name, doubt) for node in running if (doubt := route_certificate_doubt(cluster, node)))
+    for node in running:
+        if doubt := route_certificate_doubt(cluster, node):
+            yield node.name, doubt
 
 
-class _Streams:
-    """The streams of a cluster, sorted by what the stop of some nodes does to them."""
+class _StreamEffects:
+    """The streams of a cluster, sorted by what the stop of some nodes does to them.
+
+    ``weakened`` counts those that keep their quorum with fewer replicas, and ``mirrors`` the mirrors that pause.
+    ``doubtful`` counts those whose quorum only a second sample can confirm. With ``may_catch_up``, a stream has enough
+    replicas that stay up, but too few of them are in sync.
+    """
 
     def __init__(self, cluster: Cluster, nodes: tuple[str, ...], holdings: Holdings, *, is_preview: bool) -> None:
         self.nodes = nodes
@@ -179,82 +193,99 @@ class _Streams:
         self.staying = {node.peer_name for node in cluster.nodes if node.is_up and node.name not in nodes}
         self.unavailable: list[StoppedStream] = []
         self.possible_losses: list[PossibleLoss] = []
-        self.weakened = self.mirrors = self.doubtful = 0
+        self.weakened = 0
+        self.mirrors = 0
+        self.doubtful = 0
         self.may_catch_up = False
         for stream in cluster.streams:
-            if (group := holdings.sync.group(stream, self._stopping)) is not None:
+            group = holdings.sync.group(stream, self._stopping)
+            if group is not None:
                 self._add_group(stream, group, is_preview=is_preview)
             elif stream.assigned:
-                # the best case, in which all of its replicas are in sync
-                self._add(stream, len(stream.assigned.difference(nodes)), stream.config.num_replicas)
+                # no leader reports the replicas, so assume the best case, in which all are in sync
+                self._add(stream, remaining=len(stream.assigned.difference(nodes)), size=stream.config.num_replicas)
 
     def _add_group(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
-        up = group.members & self.staying
+        """Record the effect on a stream whose leader reports its replicas, and any doubt that they are in sync."""
         needed = group.size // 2 + 1
-        left = len(up & group.in_sync)
-        at_best = len(up & (group.in_sync | group.doubtful))
-        self.may_catch_up |= left < needed <= len(up)
-        self.doubtful += not is_preview and left < needed <= at_best
-        # a replica in memory refetches all messages after every start, and is reported as current meanwhile
-        is_held = not stream.config.is_file and not group.members.isdisjoint(self._stopping)
-        if is_held and len(up & group.in_sync - group.unseen) < needed <= left:
-            what = f"without the system account, whether the replicas of memory stream {stream.name} are in sync"
-            self.possible_losses.append(PossibleLoss(self.nodes[0], Missing.of(Reason.UNKNOWN, detail=what)))
-        self._add(stream, at_best, group.size, tuple(each for each in group.behind if each.server in up))
+        staying = group.members & self.staying
+        in_sync = staying & group.in_sync
+        possibly_in_sync = staying & (group.in_sync | group.doubtful)
+        if len(in_sync) < needed <= len(staying):
+            self.may_catch_up = True
+        if not is_preview and len(in_sync) < needed <= len(possibly_in_sync):
+            self.doubtful += 1
 
-    def _add(self, stream: Stream, left: int, size: int, behind: tuple[Shortfall, ...] = ()) -> None:
+        # a replica in memory refetches all messages after every start, and is reported as current meanwhile
+        loses_memory_replica = not stream.config.is_file and not group.members.isdisjoint(self._stopping)
+        verified = in_sync - group.unseen
+        if loses_memory_replica and len(verified) < needed <= len(in_sync):
+            question = f"without the system account, whether the replicas of memory stream {stream.name} are in sync"
+            self.possible_losses.append(PossibleLoss(self.nodes[0], Missing.of(Reason.UNKNOWN, detail=question)))
+
+        behind = tuple(shortfall for shortfall in group.behind if shortfall.server in staying)
+        self._add(stream, remaining=len(possibly_in_sync), size=group.size, behind=behind)
+
+    def _add(self, stream: Stream, remaining: int, size: int, behind: tuple[Shortfall, ...] = ()) -> None:
+        """Record a stream that keeps ``remaining`` of ``size`` replicas as weakened, unavailable or a paused mirror."""
         needed = size // 2 + 1
-        if left >= needed:
-            self.weakened += left < size
+        if remaining >= needed:
+            if remaining < size:
+                self.weakened += 1
             return
-        refill = self._origins.refill(stream) if stream.config.mirror is not None else Refill.PARTIAL
-        if refill is Refill.PARTIAL:
-            self.unavailable.append(StoppedStream(stream, left, needed, behind))
+        refill = self._origins.refill(stream) if stream.config.mirror is not None else None
+        # it is not a mirror, or it has messages that its origin cannot restore
+        if refill is None or refill is Refill.PARTIAL:
+            self.unavailable.append(StoppedStream(stream, left=remaining, needed=needed, behind=behind))
             return
         self.mirrors += 1
-        if refill is Refill.UNKNOWN and (holders := (stream.listed_by | stream.assigned).intersection(self.nodes)):
-            self.possible_losses.append(unknown_origin(stream, min(holders)))
+        if refill is Refill.UNKNOWN:
+            stopping_holders = (stream.listed_by | stream.assigned).intersection(self.nodes)
+            if stopping_holders:
+                self.possible_losses.append(unknown_origin(stream, min(stopping_holders)))
 
 
 def _is_listed(cluster: Cluster) -> bool:
     """Tell whether the meta leader has listed the streams of an account, so that the meta group is known to work."""
-    return any(isinstance(each.streams, Seen) for each in cluster.listings)
+    return any(isinstance(listing.streams, Seen) for listing in cluster.listings)
 
 
 def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
     """Yield the consumers that have an unreachable replica on a server other than those that would stop."""
     stopping_servers = {node.peer_name for node in cluster.nodes if node.is_up} - staying
-    for each in reported_consumers(*cluster.nodes):
-        if set(each.unheard) - stopping_servers:
-            yield f"{each.stream} > {each.name}"
+    for consumer in reported_consumers(*cluster.nodes):
+        if set(consumer.unheard) - stopping_servers:
+            yield f"{consumer.stream} > {consumer.name}"
 
 
-def _unknown(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
     """Yield each reason why the streams or their leaders are unknown, with the node concerned if there is one."""
-    if any(each.means is Means.META_LOG for each in cluster.access) and _is_listed(cluster):
+    has_read_meta_log = any(access.means is Means.META_LOG for access in cluster.access)
+    if has_read_meta_log and _is_listed(cluster):
         # all streams are known, but the replicas only of those whose owner has listed them
-        unseen = sum(
-            not each.by_leader and each.config.mirror is None and not each.assigned.isdisjoint(names)
-            for each in cluster.streams
-        )
-        if unseen:
-            what = f"whether the replicas of {unseen} of {len(cluster.streams)} streams are in sync"
-            yield "", f"{what}. Only the system account and their owners can see that"
+        on_nodes = [stream for stream in cluster.streams if not stream.assigned.isdisjoint(names)]
+        unreported = [stream for stream in on_nodes if not stream.by_leader and stream.config.mirror is None]
+        if unreported:
+            question = f"whether the replicas of {len(unreported)} of {len(cluster.streams)} streams are in sync"
+            yield "", f"{question}. Only the system account and their owners can see that"
         return
     for node in cluster.nodes:
         if not node.is_down and isinstance(node.jetstream, Missing):
             yield node.name, node.jetstream.why
     # the streams of a deleted account get a leader only through restarts
     deleted = frozenset(deleted_accounts(cluster))
-    served = (stream for stream in cluster.streams if stream.account not in deleted)
-    if leaderless := sum(stream.state is None or not stream.by_leader for stream in served):
-        yield "", f"no server leads {leaderless} of {len(cluster.streams)} streams"
+    served = [stream for stream in cluster.streams if stream.account not in deleted]
+    leaderless = [stream for stream in served if stream.state is None or not stream.by_leader]
+    if leaderless:
+        yield "", f"no server leads {len(leaderless)} of {len(cluster.streams)} streams"
 
 
 def deleted_accounts(cluster: Cluster) -> Iterator[str]:
     """Yield the accounts that a node has deleted, and does not serve again yet."""
     for node in cluster.nodes:
         if isinstance(node.server, Seen):
-            yield from (token.subject for token in node.server.value.deleted_accounts or ())
+            for token in node.server.value.deleted_accounts or ():
+                yield token.subject
         if isinstance(node.store, Seen) and isinstance(node.accounts, Seen):
-            yield from {token.subject for token in node.store.value.deleted_accounts} - node.accounts.value
+            deleted_on_disk = {token.subject for token in node.store.value.deleted_accounts}
+            yield from deleted_on_disk - node.accounts.value
