@@ -22,7 +22,7 @@ from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation
 from symphony_doctor.model.retention import SIZE_LIMITS
 from symphony_doctor.model.scaling_mark import unpinned, without_mark
 
-_EXPIRING: Final = ("max_age", "allow_msg_ttl", "allow_rollup_hdrs", "allow_msg_schedules", "mirror")
+_REMOVING_SETTINGS: Final = ("max_age", "allow_msg_ttl", "allow_rollup_hdrs", "allow_msg_schedules", "mirror")
 
 
 class Position(Struct, frozen=True):
@@ -66,8 +66,8 @@ class StreamCopy(Struct, frozen=True):
     consumers: tuple[ConsumerCopy, ...] = ()
 
     def on(self, server: str) -> Copy:
-        """Return its numbers as the copy of a member of its group."""
-        return Copy(server, self.last, 0.0, self.messages, self.first, is_current=True)
+        """Return the message count and the sequences as a ``Copy`` on ``server``, which counts as current."""
+        return Copy(node=server, last=self.last, last_at=0.0, messages=self.messages, first=self.first, is_current=True)
 
 
 class Record(Struct, frozen=True):
@@ -90,8 +90,8 @@ class Reading(Struct, frozen=True):
 
     def leader(self, stream: str) -> StreamCopy | None:
         """Return the leader's copy; ``None`` unless exactly one server reports itself as the leader."""
-        found = [copy for server, copy in self.copies.get(stream, {}).items() if copy.leader == server]
-        return found[0] if len(found) == 1 else None
+        leaders = [copy for server, copy in self.copies.get(stream, {}).items() if copy.leader == server]
+        return leaders[0] if len(leaders) == 1 else None
 
 
 class Kind(StrEnum):
@@ -130,7 +130,7 @@ def is_durable(config: Mapping[str, Any]) -> bool:
 def origin_key(origin: Mapping[str, Any]) -> str:
     """Return the key in ``StreamCopy.silent`` of a ``mirror`` or an entry of ``sources``."""
     parts = (origin.get(key) for key in ("name", "external", "filter_subject", "subject_transforms"))
-    return json.dumps([_plain(part) or None for part in parts], sort_keys=True)
+    return json.dumps([_without_defaults(part) or None for part in parts], sort_keys=True)
 
 
 def followed(silent: Mapping[str, float]) -> list[str]:
@@ -140,54 +140,76 @@ def followed(silent: Mapping[str, float]) -> list[str]:
 
 def has_limits(account_info: Mapping[str, Any]) -> bool:
     """Tell whether the storage of an account is limited, by the response to $JS.API.INFO."""
-    tiers = (account_info.get("tiers") or {"": account_info}).values()
-    return any((each.get("limits") or {}).get(key, -1) > 0 for each in tiers for key in ("max_storage", "max_memory"))
+    for tier in _tiers(account_info).values():
+        limits = tier.get("limits") or {}
+        if limits.get("max_storage", -1) > 0 or limits.get("max_memory", -1) > 0:
+            return True
+    return False
+
+
+def _tiers(account_info: Mapping[str, Any]) -> Mapping[str, Mapping[str, Any]]:
+    """Return the usage and limits of an account by tier, such as ``R3``. Without tiers, there is one with no name."""
+    return account_info.get("tiers") or {"": account_info}
 
 
 def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the storage limits that an account has reached, by the response to $JS.API.INFO."""
-    found = []
-    for name, tier in (account_info.get("tiers") or {"": account_info}).items():
-        # the limit of a tier is for one replica (jetstream.go, wouldExceedLimits)
+    reached = []
+    for name, tier in _tiers(account_info).items():
+        # the limit of a tier, such as R3, is for one replica (jetstream.go, wouldExceedLimits)
         replicas = int(name[1:]) if name[1:].isdigit() else 1
+        limits = tier.get("limits") or {}
+        in_tier = f" in tier {name}" if name else ""
         for kind in ("storage", "memory"):
             used = tier.get(kind, 0)
-            limit = (tier.get("limits") or {}).get(f"max_{kind}", -1)
-            if 0 <= limit * replicas <= used and used:
-                found.append(f"the {kind} limit of the account" + (f" in tier {name}" if name else ""))
-    return tuple(found)
+            limit = limits.get(f"max_{kind}", -1) * replicas
+            if 0 <= limit <= used and used > 0:
+                reached.append(f"the {kind} limit of the account{in_tier}")
+    return tuple(reached)
 
 
 def full_servers(jsz: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
     """Return the storage limits that servers have reached, by the JSZ of each."""
-    return tuple(
-        f"{option} of {server}"
-        for server, data in sorted(jsz.items())
-        for kind, option in (("storage", "max_file"), ("memory", "max_mem"))
-        if 0 < (data.get("config") or {}).get(f"max_{kind}", 0) <= data.get(kind, 0)
-    )
+    reached = []
+    for server, response in sorted(jsz.items()):
+        config = response.get("config") or {}
+        for kind, option in (("storage", "max_file"), ("memory", "max_mem")):
+            limit = config.get(f"max_{kind}", 0)
+            used = response.get(kind, 0)
+            if 0 < limit <= used:
+                reached.append(f"{option} of {server}")
+    return tuple(reached)
 
 
 def newly_full(record: Record, full: Iterable[str]) -> list[Difference]:
     """Return the limits that were not reached before."""
     return [
-        Difference(Kind.FULL, "", f"{each} is reached, so clients cannot write")
-        for each in full
-        if each not in record.full
+        Difference(Kind.FULL, "", f"{limit} is reached, so clients cannot write")
+        for limit in full
+        if limit not in record.full
     ]
 
 
 def settings_changed(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
     """Return the keys in which two configurations differ, ignoring defaults and the server's metadata."""
-    one = _plain(before)
-    other = _plain(after)
-    return sorted(key for key in {*one, *other} if one.get(key) != other.get(key))
+    old = _without_defaults(before)
+    new = _without_defaults(after)
+    return sorted(key for key in {*old, *new} if old.get(key) != new.get(key))
 
 
-def _plain(value: Any) -> Any:  # noqa: ANN401 - any JSON
-    if isinstance(value, Mapping):
-        return {key: plain for key, each in value.items() if not key.startswith("_nats.") and (plain := _plain(each))}
-    return [_plain(each) for each in value] if isinstance(value, list) else value
+def _without_defaults(value: Any) -> Any:  # noqa: ANN401 - any JSON
+    """Return a JSON value without the server's ``_nats.`` metadata and the keys that are empty, zero or false."""
+    if isinstance(value, list):
+        return [_without_defaults(element) for element in value]
+    if not isinstance(value, Mapping):
+        return value
+    kept = {}
+    for key, member in value.items():
+        if key.startswith("_nats."):
+            continue
+        if stripped := _without_defaults(member):
+            kept[key] = stripped
+    return kept
 
 
 def compare(
@@ -199,70 +221,81 @@ def compare(
     by stream. With ``allows_deletion``, a missing or recreated stream or consumer is attributed to a client, because
     the change cannot delete any.
     """
-    found: list[Difference] = []
-    for before in record.streams:
-        name = before.name
-        first = earlier.leader(name)
-        second = later.leader(name)
+    differences: list[Difference] = []
+    for recorded in record.streams:
+        name = recorded.name
         if name in later.absent:
-            found += [] if allows_deletion else [Difference(Kind.MISSING, name, f"stream {name} is missing")]
-        elif first is None or second is None or first.leader != second.leader:
-            found.append(Difference(Kind.UNKNOWN, name, f"stream {name} has no leader"))
-        else:
-            if not (allows_deletion and _is_new(before, second)):
-                found += _messages(before, second)
-                found += _configuration(before, second, replicas.get(name, before.config["num_replicas"]))
-                found += _origins(before, second)
-                found += _consumers(before, earlier, later, allows_deletion=allows_deletion)
-            if later.has_followers:
-                found += _followers(before, second, earlier.copies[name], later.copies[name])
-    return found
+            if not allows_deletion:
+                differences.append(Difference(Kind.MISSING, name, f"stream {name} is missing"))
+            continue
+        earlier_copy = earlier.leader(name)
+        leader_copy = later.leader(name)
+        if earlier_copy is None or leader_copy is None or earlier_copy.leader != leader_copy.leader:
+            differences.append(Difference(Kind.UNKNOWN, name, f"stream {name} has no leader"))
+            continue
+        is_recreated_by_client = allows_deletion and _is_recreated(recorded, leader_copy)
+        if not is_recreated_by_client:
+            differences += _compare_messages(recorded, leader_copy)
+            planned_replicas = replicas.get(name, recorded.config["num_replicas"])
+            differences += _compare_configuration(recorded, leader_copy, planned_replicas)
+            differences += _compare_origins(recorded, leader_copy)
+            differences += _compare_consumers(recorded, earlier, later, allows_deletion=allows_deletion)
+        if later.has_followers:
+            differences += _compare_followers(recorded, leader_copy, earlier.copies[name], later.copies[name])
+    return differences
 
 
-def _is_new(before: StreamCopy | ConsumerCopy, now: StreamCopy | ConsumerCopy) -> bool:
+def _is_recreated(before: StreamCopy | ConsumerCopy, now: StreamCopy | ConsumerCopy) -> bool:
     """Tell whether a stream or consumer was recreated. A server's and the meta group's times differ slightly."""
     if not (before.created and now.created):
         return False
-    later = datetime.fromisoformat(now.created) - datetime.fromisoformat(before.created)
-    return later.total_seconds() > timing.CLOCK_TOLERANCE
+    time_between = datetime.fromisoformat(now.created) - datetime.fromisoformat(before.created)
+    return time_between.total_seconds() > timing.CLOCK_TOLERANCE
 
 
 def _is_behind(copy: ConsumerCopy, other: ConsumerCopy) -> bool:
+    """Tell whether a copy of a consumer has acknowledged or delivered less than another one."""
     return copy.acknowledged.is_before(other.acknowledged) or copy.delivered.is_before(other.delivered)
 
 
-def _contents(copy: Copy) -> str:
+def _describe_contents(copy: Copy) -> str:
     return f"{copy.messages} messages up to sequence {copy.last}"
 
 
 def _may_remove(config: Mapping[str, Any]) -> bool:
     """Tell whether clients or limits can remove messages."""
-    if config.get("retention", "limits") != "limits" or any(config.get(key) for key in _EXPIRING):
+    if config.get("retention", "limits") != "limits":
         return True
-    return any(config.get(key, -1) > 0 for key in SIZE_LIMITS) or not (
-        config.get("deny_delete") and config.get("deny_purge")
-    )
+    if any(config.get(key) for key in _REMOVING_SETTINGS):
+        return True
+    if any(config.get(key, -1) > 0 for key in SIZE_LIMITS):
+        return True
+    return not config.get("deny_delete") or not config.get("deny_purge")
 
 
 def lost_messages(stream: str, before: Copy, now: Copy, *, is_mirror: bool = False, may_remove: bool = True) -> str:
     """Return a sentence if a stream has lost messages since ``before``; else an empty string."""
     # a stream that restarted empty can already have passed its former last sequence
     began_again = bool(before.messages and now.messages) and now.first < before.first and not is_mirror
-    if now.last < before.last or began_again or (now.removed > before.removed and not may_remove):
-        return f"stream {stream} had {_contents(before)}, but has {_contents(now)} on {now.node}"
+    has_forbidden_removals = now.removed > before.removed and not may_remove
+    if now.last < before.last or began_again or has_forbidden_removals:
+        return f"stream {stream} had {_describe_contents(before)}, but has {_describe_contents(now)} on {now.node}"
     return ""
 
 
-def _messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+def _compare_messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+    """Yield a difference if the leader of a stream has lost messages since ``before``."""
     old = before.on(before.leader)
     new = now.on(now.leader)
     is_mirror = bool(now.config.get("mirror"))
     if text := lost_messages(now.name, old, new, is_mirror=is_mirror, may_remove=_may_remove(before.config)):
-        yield Difference(Kind.MESSAGES, now.name, text, now.leader, leader_lacks=True)
+        yield Difference(Kind.MESSAGES, now.name, text, server=now.leader, leader_lacks=True)
 
 
-def _configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterator[Difference]:
-    if changed := settings_changed({**without_mark(before.config), "num_replicas": replicas}, now.config):
+def _compare_configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterator[Difference]:
+    """Yield a difference if a stream has other settings than before, or not the planned number of ``replicas``."""
+    expected = {**without_mark(before.config), "num_replicas": replicas}
+    if changed := settings_changed(expected, now.config):
         yield Difference(
             Kind.CONFIGURATION, now.name, f"the configuration of stream {now.name} differs in {', '.join(changed)}"
         )
@@ -270,87 +303,165 @@ def _configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterat
         yield Difference(Kind.UNKNOWN, now.name, f"stream {now.name} is on {len(now.members)} of {replicas} servers")
 
 
-def _origins(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
-    for key, seconds in before.silent.items():
-        if 0 <= seconds <= timing.SOURCE_STALLED and not 0 <= now.silent.get(key, -1) <= timing.SOURCE_CONTACT:
-            yield Difference(Kind.STALLED, now.name, f"stream {now.name} does not follow {json.loads(key)[0]}")
+def _compare_origins(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+    """Yield a difference for each origin that a stream followed before, and has no recent contact with."""
+    for key in followed(before.silent):
+        seconds_since_contact = now.silent.get(key, -1)
+        if not 0 <= seconds_since_contact <= timing.SOURCE_CONTACT:
+            origin_name = json.loads(key)[0]  # see origin_key
+            yield Difference(Kind.STALLED, now.name, f"stream {now.name} does not follow {origin_name}")
 
 
-def _followers(
-    recorded: StreamCopy, led: StreamCopy, earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
+def _compare_followers(
+    recorded: StreamCopy, current: StreamCopy, earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
 ) -> Iterator[Difference]:
-    name = led.name
-    for server in led.members:
+    """Compare each replica of a stream with the leader, and yield a difference for the side that lacks messages.
+
+    ``current`` is the leader's report. ``earlier`` and ``later`` are two readings of the copies, by server.
+    """
+    name = current.name
+    for server in current.members:
         if server not in earlier or server not in later:
             yield Difference(Kind.UNKNOWN, name, f"{server} does not report its replica of stream {name}", server)
             continue
-        now, before = ({each: copies[each].on(each) for each in (server, led.leader)} for copies in (later, earlier))
+        pair = (server, current.leader)
+        later_copies = {member: later[member].on(member) for member in pair}
+        earlier_copies = {member: earlier[member].on(member) for member in pair}
         # any removal is allowed, because a scaling can change the retention between two readings
-        comparison = Comparison(now, before)
-        copy = now[server]
-        leader = now[led.leader]
-        # a leader that is behind cannot confirm that later messages have replaced the removed ones
-        is_unconfirmed = comparison.lag(leader, copy) and copy.removed > leader.removed
-        short = [server] if is_unconfirmed or comparison.relation(copy, leader) is not Relation.SAME else []
-        # on 2.10, a new replica skips all older messages if a new one reaches it first (jetstream_cluster.go,
-        # applyStreamEntries). It then has fewer gaps than the former single copy, but nothing of its own
-        has_skipped = recorded.members == (led.leader,) and leader.first <= recorded.last < copy.first
-        has_skipped &= leader.removed < copy.removed and not comparison.lag(leader, copy)
-        # a follower that is behind still has messages that the leader has rightly removed
-        is_explained = has_skipped or comparison.lag(copy, leader)
-        if comparison.relation(leader, copy) is not Relation.SAME and not is_explained and copy != leader:
-            short.append(led.leader)
-        text = f"stream {name} has {_contents(copy)} on {server}, but {_contents(leader)} on its leader {led.leader}"
-        yield from (Difference(Kind.MESSAGES, name, text, each, leader_lacks=each == led.leader) for each in short)
+        comparison = Comparison(later_copies, earlier_copies)
+        follower = later_copies[server]
+        leader = later_copies[current.leader]
+        text = (
+            f"stream {name} has {_describe_contents(follower)} on {server}, "
+            f"but {_describe_contents(leader)} on its leader {current.leader}"
+        )
+        if _follower_lacks_messages(comparison, follower, leader):
+            yield Difference(Kind.MESSAGES, name, text, server=server, leader_lacks=server == current.leader)
+        if _leader_lacks_messages(comparison, follower, leader, recorded):
+            yield Difference(Kind.MESSAGES, name, text, server=current.leader, leader_lacks=True)
+
+
+def _follower_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy) -> bool:
+    """Tell whether a follower is not proven to have all messages of its leader."""
+    # a leader that is behind cannot confirm that later messages have replaced the removed ones
+    if comparison.lag(leader, follower) and follower.removed > leader.removed:
+        return True
+    return comparison.relation(follower, leader) is not Relation.SAME
+
+
+def _leader_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy, recorded: StreamCopy) -> bool:
+    """Tell whether a follower may have messages that its leader lacks. ``recorded`` is the stream before the change."""
+    # on 2.10, a new replica skips all older messages if a new one reaches it first (jetstream_cluster.go,
+    # applyStreamEntries). It then has fewer gaps than the former single copy, but no additional message
+    was_single_copy = recorded.members == (leader.node,)
+    has_skipped_old_messages = leader.first <= recorded.last < follower.first and leader.removed < follower.removed
+    if was_single_copy and has_skipped_old_messages and not comparison.lag(leader, follower):
+        return False
+    # a follower that is behind still has messages that the leader has rightly removed
+    if comparison.lag(follower, leader):
+        return False
+    return comparison.relation(leader, follower) is not Relation.SAME and follower != leader
 
 
 def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, ConsumerCopy]]:
     """Return the copies of a stream's consumers, by name and server."""
-    found: dict[str, dict[str, ConsumerCopy]] = {}
-    for server, copy in reading.copies[stream].items():
-        for each in copy.consumers:
-            found.setdefault(each.name, {})[server if reading.has_followers else each.leader] = each
-    return found
+    copies: dict[str, dict[str, ConsumerCopy]] = {}
+    for server, stream_copy in reading.copies[stream].items():
+        for consumer in stream_copy.consumers:
+            holder = server if reading.has_followers else consumer.leader
+            copies_by_server = copies.setdefault(consumer.name, {})
+            copies_by_server[holder] = consumer
+    return copies
 
 
-def _consumers(stream: StreamCopy, earlier: Reading, later: Reading, *, allows_deletion: bool) -> Iterator[Difference]:
-    old = _consumer_copies(earlier, stream.name)
-    new = _consumer_copies(later, stream.name)
-    most = max(each.config["num_replicas"] for each in later.copies[stream.name].values())
-    for before in stream.consumers:
-        copies = new.get(before.name, {})
-        title = f"consumer {before.name} of stream {stream.name}"
-        leader = next((each for server, each in copies.items() if server and each.leader == server), None)
+def _compare_consumers(
+    stream: StreamCopy, earlier: Reading, later: Reading, *, allows_deletion: bool
+) -> Iterator[Difference]:
+    """Yield a difference for each recorded consumer of a stream that is missing, leaderless, changed or set back."""
+    earlier_copies = _consumer_copies(earlier, stream.name)
+    later_copies = _consumer_copies(later, stream.name)
+    stream_replicas = max(copy.config["num_replicas"] for copy in later.copies[stream.name].values())
+    for recorded in stream.consumers:
+        copies = later_copies.get(recorded.name, {})
+        title = _describe_consumer(stream, recorded)
         if not copies:
-            if not (allows_deletion or before.config.get("inactive_threshold")):
-                yield Difference(Kind.MISSING, stream.name, f"{title} is missing", consumer=before.name)
+            may_be_deleted = allows_deletion or recorded.config.get("inactive_threshold")
+            if not may_be_deleted:
+                yield Difference(Kind.MISSING, stream.name, f"{title} is missing", consumer=recorded.name)
             continue
-        if leader is None:
-            yield Difference(Kind.UNKNOWN, stream.name, f"{title} has no leader", consumer=before.name)
+        leader_copy = _consumer_leader(copies)
+        if leader_copy is None:
+            yield Difference(Kind.UNKNOWN, stream.name, f"{title} has no leader", consumer=recorded.name)
             continue
-        if allows_deletion and _is_new(before, leader):
+        if allows_deletion and _is_recreated(recorded, leader_copy):
             continue
-        # a consumer has no more replicas than its stream, and as many where acknowledgements remove messages
-        owned = unpinned(before.config)
-        configured = owned.get("num_replicas", 0)
-        is_bound = configured and (configured > most or without_mark(stream.config).get("retention") != "limits")
-        expected = {**owned, "num_replicas": leader.config.get("num_replicas")} if is_bound else owned
-        # at an update, nats-server 2.10 adds the durable name as the name
-        if changed := settings_changed({"name": before.name, **expected}, {"name": before.name, **leader.config}):
+        if changed := _changed_consumer_settings(stream, recorded, leader_copy, stream_replicas):
             text = f"the configuration of {title} differs in {', '.join(changed)}"
-            yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=before.name)
-        led = old.get(before.name, {}).get(leader.leader, before)
-        for server in leader.members if later.has_followers else (leader.leader,):
-            copy = copies.get(server)
-            if copy is None:
-                yield Difference(Kind.UNKNOWN, stream.name, f"{server} does not report {title}", server, before.name)
-            elif _is_behind(copy, before) or copy.delivered.is_before(led.delivered):
-                known = before if _is_behind(copy, before) else led
-                text = f"{title} was at {_progress(known)}, but is at {_progress(copy)} on {server}"
-                yield Difference(Kind.POSITION, stream.name, text, server, before.name, server == leader.leader)
+            yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=recorded.name)
+        leader = leader_copy.leader
+        earlier_leader_copy = earlier_copies.get(recorded.name, {}).get(leader, recorded)
+        servers = leader_copy.members if later.has_followers else (leader,)
+        for server in servers:
+            yield from _compare_position(
+                stream, recorded, earlier_leader_copy, copies.get(server), server, is_leader=server == leader
+            )
 
 
-def _progress(copy: ConsumerCopy) -> str:
+def _consumer_leader(copies: Mapping[str, ConsumerCopy]) -> ConsumerCopy | None:
+    """Return the copy of the first server that reports itself as the leader of a consumer."""
+    for server, copy in copies.items():
+        if server and copy.leader == server:
+            return copy
+    return None
+
+
+def _changed_consumer_settings(
+    stream: StreamCopy, recorded: ConsumerCopy, current: ConsumerCopy, stream_replicas: int
+) -> list[str]:
+    """Return the keys of a consumer's settings that have changed, except a replica count that its stream dictates."""
+    expected = unpinned(recorded.config)
+    if replicas := expected.get("num_replicas", 0):
+        # a consumer has no more replicas than its stream, and as many where acknowledgements remove messages
+        is_dictated = replicas > stream_replicas or without_mark(stream.config).get("retention") != "limits"
+        if is_dictated:
+            expected = {**expected, "num_replicas": current.config.get("num_replicas")}
+    # at an update, nats-server 2.10 adds the durable name as the name
+    return settings_changed({"name": recorded.name, **expected}, {"name": recorded.name, **current.config})
+
+
+def _compare_position(
+    stream: StreamCopy,
+    recorded: ConsumerCopy,
+    earlier_leader_copy: ConsumerCopy,
+    copy: ConsumerCopy | None,
+    server: str,
+    *,
+    is_leader: bool,
+) -> Iterator[Difference]:
+    """Yield a difference if a server does not report its ``copy`` of a consumer, or if that copy is behind.
+
+    It must have reached the recorded position, and have delivered as much as the leader had at the earlier reading.
+    """
+    title = _describe_consumer(stream, recorded)
+    if copy is None:
+        text = f"{server} does not report {title}"
+        yield Difference(Kind.UNKNOWN, stream.name, text, server=server, consumer=recorded.name)
+        return
+    if _is_behind(copy, recorded):
+        expected = recorded
+    elif copy.delivered.is_before(earlier_leader_copy.delivered):
+        expected = earlier_leader_copy
+    else:
+        return
+    text = f"{title} was at {_describe_progress(expected)}, but is at {_describe_progress(copy)} on {server}"
+    yield Difference(Kind.POSITION, stream.name, text, server=server, consumer=recorded.name, leader_lacks=is_leader)
+
+
+def _describe_consumer(stream: StreamCopy, consumer: ConsumerCopy) -> str:
+    return f"consumer {consumer.name} of stream {stream.name}"
+
+
+def _describe_progress(copy: ConsumerCopy) -> str:
     return f"{copy.delivered.stream} delivered and {copy.acknowledged.stream} acknowledged"
 
 
@@ -360,6 +471,8 @@ def original_holder(before: StreamCopy, differences: Iterable[Difference]) -> st
     That is the server that had the only replica before the change, if it lacks nothing. With several older copies,
     counts are not enough: each may have messages that the others lack.
     """
-    own = [each for each in differences if each.stream == before.name]
-    is_doubtful = any(each.server == before.leader or each.kind is Kind.UNKNOWN for each in own)
-    return before.leader if len(before.members) == 1 and not is_doubtful else ""
+    of_stream = [difference for difference in differences if difference.stream == before.name]
+    for difference in of_stream:
+        if difference.server == before.leader or difference.kind is Kind.UNKNOWN:
+            return ""
+    return before.leader if len(before.members) == 1 else ""

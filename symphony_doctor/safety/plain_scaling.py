@@ -40,7 +40,8 @@ class PlainScaling:
         stream = self._cluster.stream(step.account, step.stream)
         if stream is None or step.replicas <= step.had:
             return ""
-        return stream_obstacle(stream, filter(None, self._versions))
+        known_versions = [version for version in self._versions if version != _UNKNOWN_VERSION]
+        return stream_obstacle(stream, known_versions)
 
     def hazard(self, step: ScaleStream) -> str:
         """Return what can go wrong with one plain request, as a clause; empty if that request is safe."""
@@ -53,7 +54,11 @@ class PlainScaling:
             return self._hazard_of_fewer(stream, step)
         if stream.state is None or not step.is_room_proven:
             return "nothing checks that the replicas fit"
-        return self.obstacle(step) or _hazard_of_kind(stream) or self._hazard_of_more(stream, stream.state, step)
+        if obstacle := self.obstacle(step):
+            return obstacle
+        if hazard := _hazard_of_kind(stream):
+            return hazard
+        return self._hazard_of_more(stream, stream.state, step)
 
     @cached_property
     def _versions(self) -> list[str]:
@@ -68,10 +73,12 @@ class PlainScaling:
 
     @cached_property
     def _consumers(self) -> dict[tuple[str, str], list[Consumer]]:
+        """The consumers that the servers report, by account and stream."""
         consumers = reported_consumers(*self._cluster.nodes)
         return by_key(((consumer.account, consumer.stream), consumer) for consumer in consumers)
 
     def _hazard_of_more(self, stream: Stream, state: StreamState, step: ScaleStream) -> str:
+        """Return what can go wrong if one plain request adds replicas to a stream; empty if nothing can."""
         for replica in state.replicas:
             # a stream that comes from one replica has given up those that are behind
             if replica.offline or (not replica.current and step.had > 1):
@@ -87,7 +94,9 @@ class PlainScaling:
         return ""
 
     def _hazard_of_fewer(self, stream: Stream, step: ScaleStream) -> str:
-        if stream.config.sources and step.replicas == 1 < step.had:
+        """Return what can go wrong if one plain request lowers or keeps the replica count; empty if nothing can."""
+        shrinks_to_one = step.replicas == 1 and step.had > 1
+        if stream.config.sources and shrinks_to_one:
             return "the stream can skip messages of its sources"
         can_move_consumers = step.replicas < step.had and not all(map(is_staged, self._versions))
         if not can_move_consumers and not step.is_temporary:

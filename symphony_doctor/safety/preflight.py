@@ -32,7 +32,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -49,7 +49,7 @@ HEADROOM_PERCENT: Final = 10
 SMALL: Final = 16 * 1024 * 1024
 """Bytes that all changes together may add to a node whose room is unknown, as it is without the system account."""
 
-_ASSUMED_SIZES: Final = (100 * 2**30, 10 * 2**30, 2**30, 100 * 2**20)
+_ASSUMED_SIZES_IN_BYTES: Final = (100 * 2**30, 10 * 2**30, 2**30, 100 * 2**20)
 
 NO_PLACEMENT_TAG: Final = "!jetstream"
 
@@ -104,12 +104,12 @@ class Verdict(Struct, frozen=True):
     @property
     def is_unknown(self) -> bool:
         """Tell whether the change is refused only for lack of evidence."""
-        return bool(self.needs) and all(each.shortage is Shortage.UNKNOWN for each in self.needs)
+        return bool(self.needs) and all(need.shortage is Shortage.UNKNOWN for need in self.needs)
 
     @property
     def reason(self) -> str:
         """Return the sentences of all needs, without a full stop at the end."""
-        return ". ".join(each.sentence for each in self.needs)
+        return ". ".join(need.sentence for need in self.needs)
 
 
 def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
@@ -121,11 +121,11 @@ def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
 
 def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
     """Return a verdict for each pair of a stream and its wanted replica count, in order."""
-    every = tuple(wanted)
-    if not every:
+    scalings = tuple(wanted)
+    if not scalings:
         return ()
     room = Room.of_cluster(cluster)
-    return preflight(room, (Change(room.streams[each.account, each.name], replicas) for each, replicas in every))
+    return preflight(room, _as_changes(room, scalings))
 
 
 def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
@@ -133,21 +133,30 @@ def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]])
 
     That size is in ``Verdict.change.stream``.
     """
-    every = tuple(wanted)
-    if all(each.state is not None for each, _ in every):
+    scalings = tuple(wanted)
+    if all(stream.state is not None for stream, _ in scalings):
         return ()
     room = Room.of_cluster(cluster)
-    for size in _ASSUMED_SIZES:
-        sized = {key: replace(each, size=size) for key, each in room.streams.items() if each.size is None}
-        assumed = replace(room, streams={**room.streams, **sized})
-        changes = (Change(assumed.streams[each.account, each.name], replicas) for each, replicas in every)
-        verdicts = preflight(assumed, changes)
-        if all(each.fits for each in verdicts):
+    # the largest size comes first
+    for size in _ASSUMED_SIZES_IN_BYTES:
+        assumed_streams = {
+            key: replace(stream, size=size) for key, stream in room.streams.items() if stream.size is None
+        }
+        assumed_room = replace(room, streams={**room.streams, **assumed_streams})
+        verdicts = preflight(assumed_room, _as_changes(assumed_room, scalings))
+        if all(verdict.fits for verdict in verdicts):
             return verdicts
     return ()
 
 
+def _as_changes(room: Room, scalings: Iterable[tuple[Stream, int]]) -> list[Change]:
+    """Return a change for each pair of a stream and its wanted replica count, with the stream's usage in ``room``."""
+    return [Change(room.streams[stream.account, stream.name], replicas) for stream, replicas in scalings]
+
+
 class _Measure(StrEnum):
+    """The quantity that a usage counter counts."""
+
     STORED = "stored"
     RESERVED = "reserved"
     MAX_BYTES = "max_bytes of each stream, once"
@@ -156,8 +165,16 @@ class _Measure(StrEnum):
     ASSETS = "HA assets"
 
 
-_Key: TypeAlias = tuple[str, int | None, bool | None, _Measure]
-"""A counter's key: account or node, tier (``None`` for a node), file or memory (``None`` for both), and measure."""
+class _Key(Struct, frozen=True, gc=False):
+    """The key of a usage counter."""
+
+    measure: _Measure
+    owner: str
+    """the public key of an account, or the name of a node"""
+    tier: int | None = None
+    """the replica count of an account's tier; 0 for an account without tiers, and ``None`` for a node"""
+    is_file: bool | None = None
+    """``None`` if files and memory are counted together"""
 
 
 class _Judge:
@@ -166,208 +183,295 @@ class _Judge:
     def __init__(self, room: Room, changes: tuple[Change, ...]) -> None:
         self._room = room
         self._has_old_server = any(node.version.startswith(("2.9.", "2.10.", "2.11.")) for node in room.nodes)
-        self._before = Counter[_Key]()
-        for node in room.nodes:
-            self._before[node.name, None, None, _Measure.ASSETS] = node.ha_assets
-            for is_file, space in ((True, node.file), (False, node.memory)):
-                self._before[node.name, None, is_file, _Measure.STORED] = space.used
-                self._before[node.name, None, is_file, _Measure.RESERVED] = space.reserved
-        changed = {change.stream.account for change in changes}
-        for stream in room.streams.values():
-            if stream.account in changed:
-                self._before.update(self._account_use(stream, stream.replicas))
-        self._now, self._all = self._before.copy(), self._before.copy()
+        self._before = self._present_usage({change.stream.account for change in changes})
+        self._accepted = self._before.copy()
+        self._requested = self._before.copy()
         for change in changes:
-            self._all.update(self._growth(change, self._new_nodes(change)))
+            self._requested.update(self._growth(change, self._candidate_nodes(change)))
+
+    def _present_usage(self, accounts: set[str]) -> Counter[_Key]:
+        """Return the usage of all nodes and of some accounts before any change."""
+        usage = Counter[_Key]()
+        for node in self._room.nodes:
+            usage[_Key(_Measure.ASSETS, node.name)] = node.ha_assets
+            for is_file, space in ((True, node.file), (False, node.memory)):
+                usage[_Key(_Measure.STORED, node.name, is_file=is_file)] = space.used
+                usage[_Key(_Measure.RESERVED, node.name, is_file=is_file)] = space.reserved
+        for stream in self._room.streams.values():
+            if stream.account in accounts:
+                usage.update(self._account_use(stream, stream.replicas))
+        return usage
 
     def verdict(self, change: Change) -> Verdict:
         """Judge the next change, and count it if it fits."""
-        nodes, lacking = self._place(change)
+        nodes, placement_needs = self._place(change)
         growth = self._growth(change, nodes)
-        needs = [*self._account_needs(change, growth), *lacking]
+        needs = [*self._account_needs(change, growth), *placement_needs]
         for node in nodes:
-            needs += self._data_needs(change.stream, node)
+            needs += self._replica_needs(change.stream, node)
         if not needs:
-            self._now.update(growth)
+            self._accepted.update(growth)
         return Verdict(change, tuple(dict.fromkeys(needs)))
 
     def _account_use(self, stream: StreamUse, replicas: int) -> dict[_Key, int]:
+        """Return the usage that a stream with this replica count charges to its account; none if no tier applies."""
         account = self._room.accounts.get(stream.account)
         tier = account.tier(replicas) if account else None
         if tier is None:
             return {}
+        # a tier counts each stream once, and a limit without tiers counts every replica
         copies = 1 if tier.replicas else replicas
         return {
-            (stream.account, tier.replicas, stream.is_file, _Measure.STORED): (stream.size or 0) * copies,
-            (stream.account, tier.replicas, stream.is_file, _Measure.RESERVED): stream.max_bytes * copies,
-            (stream.account, tier.replicas, stream.is_file, _Measure.MAX_BYTES): stream.max_bytes,
-            (stream.account, tier.replicas, stream.is_file, _Measure.UNMEASURED): stream.size is None,
-            (stream.account, tier.replicas, None, _Measure.STREAMS): 1,
+            _Key(_Measure.STORED, stream.account, tier.replicas, stream.is_file): (stream.size or 0) * copies,
+            _Key(_Measure.RESERVED, stream.account, tier.replicas, stream.is_file): stream.max_bytes * copies,
+            _Key(_Measure.MAX_BYTES, stream.account, tier.replicas, stream.is_file): stream.max_bytes,
+            _Key(_Measure.UNMEASURED, stream.account, tier.replicas, stream.is_file): 1 if stream.size is None else 0,
+            _Key(_Measure.STREAMS, stream.account, tier.replicas): 1,
         }
 
     def _growth(self, change: Change, nodes: Iterable[NodeRoom]) -> Counter[_Key]:
+        """Return how much a change adds to each usage counter, if all of ``nodes`` get a new replica."""
         stream = change.stream
         growth = Counter(self._account_use(stream, change.replicas))
         if (stream.account, stream.name) in self._room.streams:
             growth.subtract(self._account_use(stream, stream.replicas))
         for node in nodes:
-            growth[node.name, None, stream.is_file, _Measure.STORED] = stream.size or 0
-            growth[node.name, None, stream.is_file, _Measure.RESERVED] = stream.max_bytes
-            growth[node.name, None, None, _Measure.ASSETS] = _assets(change)
+            growth[_Key(_Measure.STORED, node.name, is_file=stream.is_file)] = stream.size or 0
+            growth[_Key(_Measure.RESERVED, node.name, is_file=stream.is_file)] = stream.max_bytes
+            growth[_Key(_Measure.ASSETS, node.name)] = _added_raft_groups(change)
+        # a single replica has no Raft group yet, so its node gets the groups too
         if stream.replicas == 1:
             for name in stream.nodes:
-                growth[name, None, None, _Measure.ASSETS] = _assets(change)
+                growth[_Key(_Measure.ASSETS, name)] = _added_raft_groups(change)
         return growth
 
-    def _leaves_headroom(self, key: _Key, more: int, limit: int) -> bool:
+    def _leaves_headroom(self, key: _Key, added_bytes: int, limit: int) -> bool:
+        """Tell whether a counter can grow by ``added_bytes`` and leave enough of its limit for clients.
+
+        Either ``HEADROOM_PERCENT`` of the limit stay free, or all changes use at most that part of the free space.
+        """
+        if added_bytes <= 0:
+            return True
         before = self._before[key]
-        after = self._now[key] + more
-        if more <= 0 or 100 * after <= (100 - HEADROOM_PERCENT) * limit:
+        after = self._accepted[key] + added_bytes
+        if 100 * after <= (100 - HEADROOM_PERCENT) * limit:
             return True
         return 100 * (after - before) <= HEADROOM_PERCENT * (limit - before)
 
-    def _enough(self, owner: str, tier: int | None, *, is_file: bool) -> int:
-        """Return a round limit with which all wanted changes fit."""
-        stored, reserved = (
-            max(self._all[owner, tier, is_file, each], self._now[owner, tier, is_file, each])
-            for each in (_Measure.STORED, _Measure.RESERVED)
-        )
-        least = _with_headroom(stored)
-        # a server adds a new stream's max_bytes to the larger of the stored and the reserved bytes
-        more = reserved - self._before[owner, tier, is_file, _Measure.RESERVED]
-        return _rounded_up(max(least, reserved, stored + more if tier is None else 0, 1))
+    def _sufficient_limit(self, owner: str, tier: int | None, *, is_file: bool) -> int:
+        """Return a round storage limit with which all requested changes fit. ``tier`` is ``None`` for a node."""
+        stored_key = _Key(_Measure.STORED, owner, tier, is_file)
+        reserved_key = _Key(_Measure.RESERVED, owner, tier, is_file)
+        stored = max(self._requested[stored_key], self._accepted[stored_key])
+        reserved = max(self._requested[reserved_key], self._accepted[reserved_key])
+        limit = max(_with_headroom(stored), reserved, 1)
+        if tier is None:
+            # a server adds a new stream's max_bytes to the larger of the stored and the reserved bytes
+            newly_reserved = reserved - self._before[reserved_key]
+            limit = max(limit, stored + newly_reserved)
+        return _rounded_up(limit)
 
     def _account_needs(self, change: Change, growth: Counter[_Key]) -> Iterator[Need]:
+        """Yield a need for each limit of the stream's account that a change exceeds, or that cannot be judged."""
         stream = change.stream
-        account = self._room.accounts.get(stream.account) or AccountRoom(stream.account, stream.account, None)
+        account = self._room.accounts.get(stream.account)
+        if account is None:
+            account = AccountRoom(key=stream.account, name=stream.account, tiers=None)
         if account.tiers is None:
             yield Need(Shortage.UNKNOWN, account.key, f"The limits of account {account.name} are unknown")
             return
         tier = account.tier(change.replicas)
         if tier is None:
-            has = ", ".join(f"R{each.replicas}" for each in account.tiers)
-            what = f"the tier R{change.replicas} in its JWT, which has only {has}" if has else "JetStream in its JWT"
-            yield Need(Shortage.TIER, account.key, f"Account {account.name} needs {what}")
+            yield _missing_tier(account, change.replicas)
             return
-        who = f"Tier R{tier.replicas} of account {account.name}" if tier.replicas else f"Account {account.name}"
-        yield from _stream_limits(stream, tier, who)
-        limit = tier.max_file if stream.is_file else tier.max_memory
-        stored, reserved, unmeasured = (
-            (account.key, tier.replicas, stream.is_file, each)
-            for each in (_Measure.STORED, _Measure.RESERVED, _Measure.UNMEASURED)
-        )
-        streams = (account.key, tier.replicas, None, _Measure.STREAMS)
-        if tier.max_streams > 0 and self._now[streams] + growth[streams] > tier.max_streams:
-            count = max(self._all[streams], self._now[streams] + growth[streams])
-            sentence = f"{who} needs a limit of {count} streams; it has {tier.max_streams}"
-            yield Need(Shortage.ACCOUNT_STREAMS, account.key, sentence, count)
-        reservations = self._now[reserved] + growth[reserved]
-        if self._has_old_server and not tier.replicas:
-            once = (account.key, 0, stream.is_file, _Measure.MAX_BYTES)
-            reservations = max(reservations, (self._now[once] + growth[once]) * change.replicas)
-        if limit >= 0 and (
-            limit == 0 or reservations > limit or not self._leaves_headroom(stored, growth[stored], limit)
-        ):
-            enough = max(self._enough(account.key, tier.replicas, is_file=stream.is_file), _rounded_up(reservations))
-            what = f"a {'disk' if stream.is_file else 'memory'} storage limit of {_exactly(enough)}"
-            yield Need(Shortage.ACCOUNT_STORAGE, account.key, f"{who} needs {what}; it has {size_words(limit)}", enough)
-        elif (limit >= 0 and self._now[unmeasured] + growth[unmeasured]) or (
-            not account.is_complete and (limit >= 0 or (tier.max_streams > 0 and growth[streams]))
-        ):
-            yield Need(Shortage.UNKNOWN, account.key, f"{who} has limits, and its usage is unknown")
+        label = _describe_tier(account, tier)
+        yield from _per_stream_needs(stream, tier, label)
+        if need := self._stream_count_need(account, tier, growth):
+            yield need
+        if need := self._account_storage_need(change, account, tier, growth):
+            yield need
+        elif self._is_usage_unknown(stream, account, tier, growth):
+            yield Need(Shortage.UNKNOWN, account.key, f"{label} has limits, and its usage is unknown")
 
-    def _new_nodes(self, change: Change) -> list[NodeRoom]:
+    def _stream_count_need(self, account: AccountRoom, tier: Tier, growth: Counter[_Key]) -> Need | None:
+        """Return a need if a tier would have more streams than its limit allows."""
+        key = _Key(_Measure.STREAMS, account.key, tier.replicas)
+        count = self._accepted[key] + growth[key]
+        if tier.max_streams <= 0 or count <= tier.max_streams:
+            return None
+        needed = max(self._requested[key], count)
+        sentence = f"{_describe_tier(account, tier)} needs a limit of {needed} streams; it has {tier.max_streams}"
+        return Need(Shortage.ACCOUNT_STREAMS, account.key, sentence, needed)
+
+    def _account_storage_need(
+        self, change: Change, account: AccountRoom, tier: Tier, growth: Counter[_Key]
+    ) -> Need | None:
+        """Return a need if the stored or the reserved bytes would not fit the storage limit of a tier."""
+        is_file = change.stream.is_file
+        limit = tier.max_file if is_file else tier.max_memory
+        if limit < 0:
+            return None  # unlimited
+        reserved_key = _Key(_Measure.RESERVED, account.key, tier.replicas, is_file)
+        reserved = self._accepted[reserved_key] + growth[reserved_key]
+        if self._has_old_server and not tier.replicas:
+            # before 2.12, a server multiplies max_bytes of all streams by the replicas of the changed one
+            max_bytes_key = _Key(_Measure.MAX_BYTES, account.key, tier.replicas, is_file)
+            total_max_bytes = self._accepted[max_bytes_key] + growth[max_bytes_key]
+            reserved = max(reserved, total_max_bytes * change.replicas)
+        stored_key = _Key(_Measure.STORED, account.key, tier.replicas, is_file)
+        fits = limit > 0 and reserved <= limit and self._leaves_headroom(stored_key, growth[stored_key], limit)
+        if fits:
+            return None
+        needed = max(self._sufficient_limit(account.key, tier.replicas, is_file=is_file), _rounded_up(reserved))
+        medium = "disk" if is_file else "memory"
+        requirement = f"a {medium} storage limit of {_describe_size(needed)}"
+        sentence = f"{_describe_tier(account, tier)} needs {requirement}; it has {size_words(limit)}"
+        return Need(Shortage.ACCOUNT_STORAGE, account.key, sentence, needed)
+
+    def _is_usage_unknown(self, stream: StreamUse, account: AccountRoom, tier: Tier, growth: Counter[_Key]) -> bool:
+        """Tell whether a tier's limit cannot be judged, because streams of the account or their sizes are unknown."""
+        storage_limit = tier.max_file if stream.is_file else tier.max_memory
+        if storage_limit >= 0:
+            key = _Key(_Measure.UNMEASURED, account.key, tier.replicas, stream.is_file)
+            unmeasured_streams = self._accepted[key] + growth[key]
+            return unmeasured_streams != 0 or not account.is_complete
+        changes_stream_count = growth[_Key(_Measure.STREAMS, account.key, tier.replicas)] != 0
+        return tier.max_streams > 0 and changes_stream_count and not account.is_complete
+
+    def _candidate_nodes(self, change: Change) -> list[NodeRoom]:
         """Return the nodes that could get a replica if they had room."""
         stream = change.stream
         if change.replicas <= len(stream.nodes):
             return []
-        return [each for each in self._room.nodes if each.name not in stream.nodes and not _mismatch(stream, each)]
+        return [node for node in self._room.nodes if node.name not in stream.nodes and not _mismatch(stream, node)]
 
     def _place(self, change: Change) -> tuple[list[NodeRoom], list[Need]]:
         """Return every node that the server may choose for a new replica, and the needs if they are too few."""
         stream = change.stream
-        holders = [each for each in self._room.nodes if each.name in stream.nodes]
+        holders = [node for node in self._room.nodes if node.name in stream.nodes]
         needs: list[Need] = []
+        # a single replica has no Raft group yet, so its node needs room for the groups too
         if stream.replicas == 1:
-            needs += filter(None, (self._asset_need(change, node) for node in holders))
-        missing = change.replicas - len(stream.nodes)
-        if missing <= 0:
+            asset_needs = [self._asset_need(change, node) for node in holders]
+            needs.extend(need for need in asset_needs if need is not None)
+        new_replicas = change.replicas - len(stream.nodes)
+        if new_replicas <= 0:
             return [], needs
-        obstacles = {
-            node.name: _mismatch(stream, node) or self._reservation(stream, node) or self._asset_need(change, node)
-            for node in self._room.nodes
-            if node.name not in stream.nodes
-        }
-        nodes = [each for each in self._room.nodes if each.name in obstacles and obstacles[each.name] is None]
-        if len(obstacles) < missing:
+
+        others = [node for node in self._room.nodes if node.name not in stream.nodes]
+        obstacle_by_node = {node.name: self._placement_obstacle(change, node) for node in others}
+        eligible = [node for node in others if obstacle_by_node[node.name] is None]
+        if len(obstacle_by_node) < new_replicas:
             sentence = f"{change.replicas} replicas need {change.replicas} nodes; there are {len(self._room.nodes)}"
             needs.append(Need(Shortage.NODES, "", sentence, change.replicas))
-        elif len(nodes) < missing:
-            needs += filter(None, obstacles.values())
+        elif len(eligible) < new_replicas:
+            needs.extend(need for need in obstacle_by_node.values() if need is not None)
         else:
-            for prefix in sorted({each.unique_tag for each in self._room.nodes} - {""}):
-                nodes, need = _with_unique_tags(change, prefix, holders, nodes)
-                needs += filter(None, [need])
-        return nodes, needs
+            for prefix in sorted({node.unique_tag for node in self._room.nodes if node.unique_tag}):
+                eligible, need = _with_unique_tags(change, prefix, holders, eligible)
+                if need is not None:
+                    needs.append(need)
+        return eligible, needs
 
-    def _reservation(self, stream: StreamUse, node: NodeRoom) -> Need | None:
+    def _placement_obstacle(self, change: Change, node: NodeRoom) -> Need | None:
+        """Return the first reason why the server would not choose a node for a new replica."""
+        if need := _mismatch(change.stream, node):
+            return need
+        if need := self._reservation_need(change.stream, node):
+            return need
+        return self._asset_need(change, node)
+
+    def _reservation_need(self, stream: StreamUse, node: NodeRoom) -> Need | None:
+        """Return a need if a node has no room to reserve the ``max_bytes`` of a stream."""
         limit = _space(stream, node).limit
         if not stream.max_bytes or limit is None or limit == UNLIMITED:
             return None
-        taken = max(self._now[node.name, None, stream.is_file, each] for each in (_Measure.STORED, _Measure.RESERVED))
-        if taken + stream.max_bytes <= limit:
+        stored = self._accepted[_Key(_Measure.STORED, node.name, is_file=stream.is_file)]
+        reserved = self._accepted[_Key(_Measure.RESERVED, node.name, is_file=stream.is_file)]
+        required = max(stored, reserved) + stream.max_bytes
+        if required <= limit:
             return None
-        return self._larger_node(stream, node, limit, taken + stream.max_bytes)
+        return self._node_storage_need(stream, node, limit, min_bytes=required)
 
-    def _larger_node(self, stream: StreamUse, node: NodeRoom, limit: int, least: int = 0) -> Need:
-        enough = max(self._enough(node.name, None, is_file=stream.is_file), _rounded_up(least))
+    def _node_storage_need(self, stream: StreamUse, node: NodeRoom, limit: int, min_bytes: int = 0) -> Need:
+        """Return the need to raise the storage ``limit`` of a node, for all changes and to at least ``min_bytes``."""
+        needed = max(self._sufficient_limit(node.name, tier=None, is_file=stream.is_file), _rounded_up(min_bytes))
         setting = "jetstream.max_file" if stream.is_file else "jetstream.max_mem"
-        sentence = f"{node.name} needs {setting} of {_exactly(enough)}; it has {size_words(limit)}"
-        return Need(Shortage.NODE_STORAGE, node.name, sentence, enough)
+        sentence = f"{node.name} needs {setting} of {_describe_size(needed)}; it has {size_words(limit)}"
+        return Need(Shortage.NODE_STORAGE, node.name, sentence, needed)
 
     def _asset_need(self, change: Change, node: NodeRoom) -> Need | None:
-        key = (node.name, None, None, _Measure.ASSETS)
-        after = self._now[key] + _assets(change)
-        if not node.max_ha_assets or not _assets(change) or after <= node.max_ha_assets:
+        """Return a need if a change would give a node more Raft groups than its ``max_ha_assets``."""
+        added = _added_raft_groups(change)
+        if not node.max_ha_assets or not added:
             return None
-        count = max(self._all[key], after)
-        sentence = f"{node.name} needs jetstream.limits.max_ha_assets of {count}; it has {node.max_ha_assets}"
-        return Need(Shortage.HA_ASSETS, node.name, sentence, count)
+        key = _Key(_Measure.ASSETS, node.name)
+        count = self._accepted[key] + added
+        if count <= node.max_ha_assets:
+            return None
+        needed = max(self._requested[key], count)
+        sentence = f"{node.name} needs jetstream.limits.max_ha_assets of {needed}; it has {node.max_ha_assets}"
+        return Need(Shortage.HA_ASSETS, node.name, sentence, needed)
 
-    def _data_needs(self, stream: StreamUse, node: NodeRoom) -> Iterator[Need]:
-        limit = _space(stream, node).limit
-        key = (node.name, None, stream.is_file, _Measure.STORED)
+    def _replica_needs(self, stream: StreamUse, node: NodeRoom) -> Iterator[Need]:
+        """Yield the reasons why a node that the server may choose is not proven to be fit for a new replica."""
         if node.api_level is not None and node.api_level < stream.api_level:
-            what = f"JetStream API level {stream.api_level}; it has {node.api_level}"
-            yield Need(Shortage.VERSION, node.name, f"{node.name} needs a server with {what}", stream.api_level)
+            levels = f"JetStream API level {stream.api_level}; it has {node.api_level}"
+            yield Need(Shortage.VERSION, node.name, f"{node.name} needs a server with {levels}", stream.api_level)
         if stream.tags and node.tags is None:
             yield Need(Shortage.UNKNOWN, node.name, f"The server tags of {node.name} are unknown")
-        if limit is None and (stream.size is None or self._now[key] + stream.size - self._before[key] > SMALL):
-            yield _unknown_room(stream, node)
+        yield from self._space_needs(stream, node)
+
+    def _space_needs(self, stream: StreamUse, node: NodeRoom) -> Iterator[Need]:
+        """Yield needs unless the messages of a stream are proven to fit the storage limit and the disk of a node."""
+        limit = _space(stream, node).limit
         if stream.size is None:
+            if limit is None:
+                yield _unknown_room(stream, node)
             yield Need(Shortage.UNKNOWN, stream.account, "The size of the stream is unknown")
             return
+        key = _Key(_Measure.STORED, node.name, is_file=stream.is_file)
+        # this change and those that were accepted before it
+        added_bytes = self._accepted[key] + stream.size - self._before[key]
+        if limit is None and added_bytes > SMALL:
+            yield _unknown_room(stream, node)
         if limit is not None and limit >= 0:
-            is_full = self._now[key] >= limit
+            is_full = self._accepted[key] >= limit
             if is_full or not self._leaves_headroom(key, stream.size, limit):
-                yield self._larger_node(stream, node, limit)
-        copied = self._now[key] + stream.size - self._before[key]
-        if stream.is_file and node.free_disk is not None and _with_headroom(copied) > node.free_disk:
-            enough = _rounded_up(_with_headroom(max(copied, self._all[key] - self._before[key])))
-            sentence = f"{node.name} needs {size_words(enough)} of free disk space; it has {size_words(node.free_disk)}"
-            yield Need(Shortage.DISK, node.name, sentence, enough)
+                yield self._node_storage_need(stream, node, limit)
+        if stream.is_file and node.free_disk is not None and _with_headroom(added_bytes) > node.free_disk:
+            requested_bytes = self._requested[key] - self._before[key]
+            needed = _rounded_up(_with_headroom(max(added_bytes, requested_bytes)))
+            sentence = f"{node.name} needs {size_words(needed)} of free disk space; it has {size_words(node.free_disk)}"
+            yield Need(Shortage.DISK, node.name, sentence, needed)
 
 
-def _stream_limits(stream: StreamUse, tier: Tier, who: str) -> Iterator[Need]:
+def _missing_tier(account: AccountRoom, replicas: int) -> Need:
+    """Return the need of an account whose JWT has no limits for this replica count, or no JetStream at all."""
+    if account.tiers:
+        tier_names = ", ".join(f"R{tier.replicas}" for tier in account.tiers)
+        requirement = f"the tier R{replicas} in its JWT, which has only {tier_names}"
+    else:
+        requirement = "JetStream in its JWT"
+    return Need(Shortage.TIER, account.key, f"Account {account.name} needs {requirement}")
+
+
+def _describe_tier(account: AccountRoom, tier: Tier) -> str:
+    """Return the subject of a sentence about limits: the tier, or the account if it has no tiers."""
+    return f"Tier R{tier.replicas} of account {account.name}" if tier.replicas else f"Account {account.name}"
+
+
+def _per_stream_needs(stream: StreamUse, tier: Tier, label: str) -> Iterator[Need]:
     """Yield a need for each per-stream limit of a tier that the stream exceeds."""
-    most = tier.max_stream_file if stream.is_file else tier.max_stream_memory
+    size_limit = tier.max_stream_file if stream.is_file else tier.max_stream_memory
     if tier.max_bytes_required and not stream.max_bytes:
-        yield Need(Shortage.MAX_BYTES, stream.account, f"{who} requires max_bytes, and the stream has none")
-    if 0 < most < stream.max_bytes:
-        sentence = f"{who} needs a limit of {_exactly(stream.max_bytes)} for one stream; it has {size_words(most)}"
+        yield Need(Shortage.MAX_BYTES, stream.account, f"{label} requires max_bytes, and the stream has none")
+    if 0 < size_limit < stream.max_bytes:
+        needed = _describe_size(stream.max_bytes)
+        sentence = f"{label} needs a limit of {needed} for one stream; it has {size_words(size_limit)}"
         yield Need(Shortage.MAX_BYTES, stream.account, sentence, stream.max_bytes)
     if 0 < tier.max_consumers < stream.consumers:
-        sentence = f"{who} needs a limit of {stream.consumers} consumers; it has {tier.max_consumers}"
+        sentence = f"{label} needs a limit of {stream.consumers} consumers; it has {tier.max_consumers}"
         yield Need(Shortage.ACCOUNT_CONSUMERS, stream.account, sentence, stream.consumers)
 
 
@@ -380,64 +484,88 @@ def _mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
         return Need(Shortage.PLACEMENT, "", sentence)
     if node.tags is None:
         return None
-    excluded = {NO_PLACEMENT_TAG, *(tag[1:].lower() for tag in stream.tags if tag.startswith("!"))}.intersection(
-        node.tags
-    )
-    if excluded:
+    forbidden_tags = {tag.removeprefix("!").lower() for tag in stream.tags if tag.startswith("!")}
+    forbidden_tags.add(NO_PLACEMENT_TAG)
+    if excluded := forbidden_tags.intersection(node.tags):
         return Need(Shortage.PLACEMENT, node.name, f"The server tag {min(excluded)} excludes {node.name}")
     lacking = [tag for tag in stream.tags if not tag.startswith("!") and tag.lower() not in node.tags]
     if lacking:
-        what = f"tag{'s' if len(lacking) > 1 else ''} {', '.join(lacking)}"
-        return Need(Shortage.PLACEMENT, node.name, f"{node.name} needs the server {what}")
+        noun = "tags" if len(lacking) > 1 else "tag"
+        return Need(Shortage.PLACEMENT, node.name, f"{node.name} needs the server {noun} {', '.join(lacking)}")
     return None
 
 
 def _with_unique_tags(
     change: Change, prefix: str, holders: list[NodeRoom], nodes: list[NodeRoom]
 ) -> tuple[list[NodeRoom], Need | None]:
-    """Return the nodes that ``jetstream.unique_tag`` allows, and a need if they have too few different tags."""
+    """Return the nodes that ``jetstream.unique_tag`` allows, and a need if they have too few different tags.
+
+    Each replica needs another server tag with this ``prefix``. The ``holders`` have a replica already.
+    """
+    # a placement that names such a tag overrides the rule
     if any(tag.removeprefix("!").startswith(prefix) for tag in change.stream.tags):
         return nodes, None
-    unknown = next((each for each in (*holders, *nodes) if each.tags is None), None)
-    if unknown is not None:
-        return nodes, Need(Shortage.UNKNOWN, unknown.name, f"The server tags of {unknown.name} are unknown")
-
-    def tag_of(node: NodeRoom) -> str:
-        return next((tag for tag in node.tags or () if tag.startswith(prefix)), "")
-
-    taken = {"", *map(tag_of, holders)}
-    left = [each for each in nodes if tag_of(each) not in taken]
-    if len(set(map(tag_of, left))) >= change.replicas - len(change.stream.nodes):
-        return left, None
+    for node in (*holders, *nodes):
+        if node.tags is None:
+            return nodes, Need(Shortage.UNKNOWN, node.name, f"The server tags of {node.name} are unknown")
+    used_tags = {_tag_with_prefix(holder, prefix) for holder in holders}
+    allowed = []
+    free_tags = set()
+    for node in nodes:
+        tag = _tag_with_prefix(node, prefix)
+        if tag and tag not in used_tags:
+            allowed.append(node)
+            free_tags.add(tag)
+    new_replicas = change.replicas - len(change.stream.nodes)
+    if len(free_tags) >= new_replicas:
+        return allowed, None
     sentence = f"{change.replicas} nodes need different server tags with the prefix {prefix} (jetstream.unique_tag)"
-    return left, Need(Shortage.PLACEMENT, "", sentence)
+    return allowed, Need(Shortage.PLACEMENT, "", sentence)
 
 
-def _assets(change: Change) -> int:
+def _tag_with_prefix(node: NodeRoom, prefix: str) -> str:
+    """Return the first server tag of a node that has this prefix, or an empty string."""
+    for tag in node.tags or ():
+        if tag.startswith(prefix):
+            return tag
+    return ""
+
+
+def _added_raft_groups(change: Change) -> int:
     """Return the Raft groups that a replica adds to its node, if all consumers are replicated too."""
     return 1 + change.stream.consumers if change.replicas > 1 else 0
 
 
 def _space(stream: StreamUse, node: NodeRoom) -> Space:
+    """Return the storage of a node that a stream uses: files or memory."""
     return node.file if stream.is_file else node.memory
 
 
 def _unknown_room(stream: StreamUse, node: NodeRoom) -> Need:
-    return Need(
-        Shortage.UNKNOWN, node.name, f"The free {'storage' if stream.is_file else 'memory'} of {node.name} is unknown"
-    )
+    medium = "storage" if stream.is_file else "memory"
+    return Need(Shortage.UNKNOWN, node.name, f"The free {medium} of {node.name} is unknown")
 
 
 def _with_headroom(size: int) -> int:
-    return -(-100 * size // (100 - HEADROOM_PERCENT))
+    """Return the smallest limit of which ``size`` bytes leave ``HEADROOM_PERCENT`` free."""
+    return _divide_rounding_up(100 * size, 100 - HEADROOM_PERCENT)
 
 
 def _rounded_up(size: int) -> int:
     """Return the next size that has few digits, and is at most a tenth larger."""
-    factor = next((factor for _, factor in UNITS if size >= 10 * factor), 2**10)
-    return -(-size // factor) * factor
+    unit_bytes = 2**10
+    # the largest unit comes first
+    for _, factor in UNITS:
+        if size >= 10 * factor:
+            unit_bytes = factor
+            break
+    return _divide_rounding_up(size, unit_bytes) * unit_bytes
 
 
-def _exactly(size: int) -> str:
+def _divide_rounding_up(dividend: int, divisor: int) -> int:
+    return (dividend + divisor - 1) // divisor
+
+
+def _describe_size(size: int) -> str:
     """Return a size with its bytes: tools do not agree on what a MB is."""
     return f"{size_words(size)} ({size:,} bytes)"

@@ -26,7 +26,7 @@ from symphony_doctor.safety.ledger import Record
 from symphony_doctor.safety.node_store import meta_store
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
-from symphony_doctor.safety.preflight import Change, Shortage, preflight
+from symphony_doctor.safety.preflight import Change, Shortage, Verdict, preflight
 from symphony_doctor.safety.room import Room, StreamUse
 from symphony_doctor.safety.scaling import is_staged, stream_obstacle
 
@@ -105,18 +105,22 @@ class Removal(Struct, frozen=True):
 
     def treated(self, treatment: Treatment) -> tuple[StreamPlan, ...]:
         """Return the streams with one treatment."""
-        return tuple(each for each in self.streams if each.treatment is treatment)
+        return tuple(plan for plan in self.streams if plan.treatment is treatment)
 
     @property
     def unprepared(self) -> tuple[StreamPlan, ...]:
         """Return the streams that must change before the node may stop."""
-        first = {Treatment.RAISE, Treatment.MOVE}
-        return tuple(each for each in self.streams if each.treatment in first or each.consumers or each.is_marked)
+        before_stop = {Treatment.RAISE, Treatment.MOVE}
+        return tuple(plan for plan in self.streams if plan.treatment in before_stop or plan.consumers or plan.is_marked)
 
     @property
     def is_done(self) -> bool:
         """Tell whether the cluster shows no trace of the node."""
-        return not (self.is_up or self.is_peer or self.routes or self.restarts or any(s.changes for s in self.streams))
+        if self.is_up or self.is_peer:
+            return False
+        if self.routes or self.restarts:
+            return False
+        return not any(plan.changes for plan in self.streams)
 
 
 def find_node(cluster: Cluster, name: str, addresses: Collection[str] = ()) -> Node | None:
@@ -125,35 +129,46 @@ def find_node(cluster: Cluster, name: str, addresses: Collection[str] = ()) -> N
     A node that is down and whose files are not read is named by its route address: one of ``addresses``, one of this
     host, or the only one while ``name`` is the only peer without a server.
     """
-    named = [node for node in cluster.nodes if node.name == name]
-    named = named or [node for node in cluster.nodes if node.peer_name == name]
+    matches = [node for node in cluster.nodes if node.name == name]
+    if not matches:
+        matches = [node for node in cluster.nodes if node.peer_name == name]
     nameless = [node for node in cluster.nodes if not node.is_up and not isinstance(node.server_name, Seen)]
-    named = named or [node for node in nameless if node.name in addresses or _is_host(node.name, name)]
-    unplaced = _peers(cluster) - {peer_id(node.peer_name) for node in cluster.nodes}
-    named = named or (nameless if unplaced in ({name}, {peer_id(name)}) else [])
-    return named[0] if len(named) == 1 else None
+    if not matches:
+        matches = [node for node in nameless if node.name in addresses or _address_has_name(node.name, name)]
+    peers_without_node = _meta_peers(cluster) - {peer_id(node.peer_name) for node in cluster.nodes}
+    is_only_peer_without_node = peers_without_node in ({name}, {peer_id(name)})
+    if not matches and is_only_peer_without_node:
+        matches = nameless
+    return matches[0] if len(matches) == 1 else None
 
 
 def former_nodes(cluster: Cluster) -> tuple[Node, ...]:
     """Return the nodes that were removed earlier: down, not peers, and in the routes of no running node."""
-    members = quorum_of(cluster).members
-    routed = set[str]()
+    still_in_use = set(quorum_of(cluster).members)
     for node in cluster.nodes:
-        if node.is_up and isinstance(node.configured_routes, Seen):
-            routed.update(target for route in node.configured_routes.value for target in route.targets)
-    return tuple(node for node in cluster.nodes if node.is_down and node.name not in members | routed)
+        if node.is_up:
+            for route in items_of(node.configured_routes):
+                still_in_use.update(route.targets)
+    return tuple(node for node in cluster.nodes if node.is_down and node.name not in still_in_use)
 
 
 def is_known(cluster: Cluster, name: str) -> bool:
     """Tell whether a name is that of a node, a peer or a host in the routes."""
-    is_peer = not _peers(cluster).isdisjoint((name, peer_id(name)))
-    return is_peer or find_node(cluster, name) is not None or any(_addresses(cluster.nodes, None, name))
+    peers = _meta_peers(cluster)
+    if name in peers or peer_id(name) in peers:
+        return True
+    if find_node(cluster, name) is not None:
+        return True
+    return any(_addresses(cluster.nodes, node=None, name=name))
 
 
 def dropped_routes(cluster: Cluster) -> frozenset[str]:
     """Return the routes that servers still run with, although their nats.config no longer has them."""
-    read = (each for each in cluster.nodes if isinstance(each.configured("cluster.routes"), Seen))
-    return frozenset(route for each in read for route in _running(each) if route not in _configured(each))
+    dropped: list[str] = []
+    for node in cluster.nodes:
+        if isinstance(node.configured("cluster.routes"), Seen):
+            dropped.extend(route for route in _running_routes(node) if route not in _configured_routes(node))
+    return frozenset(dropped)
 
 
 def plan_removal(
@@ -166,33 +181,40 @@ def plan_removal(
     """
     node = find_node(cluster, name, addresses)
     server = node.peer_name if node is not None and isinstance(node.server_name, Seen) else name
-    others = tuple(each for each in cluster.nodes if each is not node)
-    peers = _peers(cluster)
+    others = tuple(other for other in cluster.nodes if other is not node)
+    peers = _meta_peers(cluster)
     peer = name if name in peers else peer_id(server)
     is_up = node is not None and node.is_up
     is_peer = peer in peers
-    refusal = _obstacle(cluster, node, name, others, peers)
-    if refusal := refusal or _remainder_obstacle(name, others, peers - {peer}, shrinks=is_up or is_peer):
+    if refusal := _cluster_obstacle(cluster, node, name, others, peers):
         return refusal
-    read_name = node.name if node is not None and node.directory else ""
-    lost, doubts = _lost_with(cluster, read_name or peer) if is_peer and not is_up else ((), ())
-    streams = _Streams(cluster, node, peer, others, has_access, is_peer=is_peer).plan(lost)
+    if refusal := _remainder_obstacle(name, others, peers - {peer}, shrinks=is_up or is_peer):
+        return refusal
+
+    # a node whose files are not read may be named by its route address
+    node_name = node.name if node is not None and node.directory else ""
+    lost: tuple[OnlyCopy, ...] = ()
+    doubts: tuple[str, ...] = ()
+    if is_peer and not is_up:
+        lost, doubts = _lost_with(cluster, node_name or peer)
+    streams = _StreamPlanner(cluster, node, peer, others, has_access, is_peer=is_peer).plan(lost)
     if isinstance(streams, Refusal):
         return streams
-    found = frozenset((*addresses, *_addresses(others, node, name)))
-    routes, unread, restarts = _routes_to(found, others)
+
+    all_addresses = frozenset((*addresses, *_addresses(others, node, name)))
+    still_routing = [other for other in others if all_addresses.intersection(_running_routes(other))]
     return Removal(
-        node=read_name or name,
+        node=node_name or name,
         server=server,
         peer=peer,
         is_up=is_up,
         is_peer=is_peer,
-        remaining=tuple(each.name for each in others),
-        addresses=tuple(sorted(found)),
+        remaining=tuple(other.name for other in others),
+        addresses=tuple(sorted(all_addresses)),
         streams=streams,
-        routes=routes,
-        unread=unread,
-        restarts=restarts,
+        routes=tuple(_routes_to(all_addresses, others)),
+        unread=tuple(other.name for other in still_routing if not isinstance(other.nats_config, Seen)),
+        restarts=tuple(other.name for other in still_routing),
         lost=lost,
         doubts=doubts,
     )
@@ -201,20 +223,24 @@ def plan_removal(
 def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
     """Return what prevents a removal and shows without the system account, so that no node restarts in vain."""
     node = find_node(cluster, name)
-    stores = map(meta_store, cluster.nodes)
-    peers = {peer for each in stores if isinstance(each, Seen) for peer in each.value.peers}
-    if not is_known(cluster, name) and peers.isdisjoint((name, peer_id(name))):
-        return Refusal(f"No node {name} was found. The nodes: {join_names(each.name for each in cluster.nodes)}")
-    others = tuple(each for each in cluster.nodes if each is not node)
-    return _remainder_obstacle(name, others, frozenset(), shrinks=True)
+    stored_peers: set[str] = set()
+    for member in cluster.nodes:
+        meta = meta_store(member)
+        if isinstance(meta, Seen):
+            stored_peers.update(meta.value.peers)
+    is_stored_peer = name in stored_peers or peer_id(name) in stored_peers
+    if not is_known(cluster, name) and not is_stored_peer:
+        return Refusal(f"No node {name} was found. The nodes: {join_names(member.name for member in cluster.nodes)}")
+    others = tuple(other for other in cluster.nodes if other is not node)
+    return _remainder_obstacle(name, others, peers=frozenset(), shrinks=True)
 
 
 def _remainder_obstacle(name: str, others: tuple[Node, ...], peers: frozenset[str], *, shrinks: bool) -> Refusal | None:
     """Return why the nodes and ``peers`` that remain would not be a sound cluster."""
-    if strangers := peers - {peer_id(each.peer_name) for each in others}:
+    if stale_peers := peers - {peer_id(other.peer_name) for other in others}:
         return Refusal(
-            f"The meta group has {plural(len(strangers), 'peer')} without a running node "
-            f"({first_few(sorted(strangers), 3)}). Specify the server name or the id of the peer to remove"
+            f"The meta group has {plural(len(stale_peers), 'peer')} without a running node "
+            f"({first_few(sorted(stale_peers), 3)}). Specify the server name or the id of the peer to remove"
         )
     if shrinks and len(others) < TOLERANT:
         return Refusal(
@@ -227,18 +253,17 @@ def _remainder_obstacle(name: str, others: tuple[Node, ...], peers: frozenset[st
 def _lost_with(cluster: Cluster, name: str) -> tuple[tuple[OnlyCopy, ...], tuple[str, ...]]:
     """Return the data that only a node or peer has, and the reasons why there may be more."""
     risks = lost_with(cluster, Operation.REMOVE, (name,))
-    doubts = dict.fromkeys(each.missing.why for each in risks if isinstance(each, PossibleLoss))
-    return tuple(each for each in risks if isinstance(each, OnlyCopy)), tuple(doubts)
+    lost = tuple(risk for risk in risks if isinstance(risk, OnlyCopy))
+    doubts = dict.fromkeys(risk.missing.why for risk in risks if isinstance(risk, PossibleLoss))
+    return lost, tuple(doubts)
 
 
-def _routes_to(
-    addresses: frozenset[str], others: tuple[Node, ...]
-) -> tuple[tuple[tuple[str, str], ...], tuple[str, ...], tuple[str, ...]]:
-    """Return ``routes``, ``unread`` and ``restarts`` of a ``Removal``."""
-    routes = tuple((each.name, route) for each in others for route in _configured(each) if route in addresses)
-    running = [each for each in others if addresses.intersection(_running(each))]
-    unread = tuple(each.name for each in running if not isinstance(each.nats_config, Seen))
-    return routes, unread, tuple(each.name for each in running)
+def _routes_to(addresses: frozenset[str], nodes: tuple[Node, ...]) -> Iterator[tuple[str, str]]:
+    """Yield the node's name and the address for each route in a nats.config that leads to one of ``addresses``."""
+    for node in nodes:
+        for route in _configured_routes(node):
+            if route in addresses:
+                yield node.name, route
 
 
 def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Record]) -> tuple[str, ...]:
@@ -247,80 +272,116 @@ def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Reco
     Before 2.15, a server deletes each consumer without a durable name that has a replica on the removed peer. The
     ``records`` have only the consumers with such a name.
     """
-    versions = [each.server.value.version for each in cluster.nodes if isinstance(each.server, Seen)]
+    versions = [node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)]
     if not removal.is_peer or all(map(is_staged, versions)):
         return ()
-    named = {(record.account, s.name, each.name) for record in records for s in record.streams for each in s.consumers}
-    exposed = {(s.account, s.name) for s in removal.streams if s.treatment not in {Treatment.KEEP, Treatment.MOVE}}
-    return tuple(
-        f"{each.stream} > {each.name}"
-        for each in reported_consumers(*cluster.nodes)
-        if each.is_durable
-        and (each.account, each.stream) in exposed
-        and (each.account, each.stream, each.name) not in named
-    )
+    with_durable_name: set[tuple[str, str, str]] = set()
+    for record in records:
+        for stream in record.streams:
+            with_durable_name.update((record.account, stream.name, copy.name) for copy in stream.consumers)
+    streams_at_risk = {
+        (plan.account, plan.name) for plan in removal.streams if plan.treatment not in {Treatment.KEEP, Treatment.MOVE}
+    }
+    names = []
+    for consumer in reported_consumers(*cluster.nodes):
+        if not consumer.is_durable or (consumer.account, consumer.stream) not in streams_at_risk:
+            continue
+        if (consumer.account, consumer.stream, consumer.name) not in with_durable_name:
+            names.append(f"{consumer.stream} > {consumer.name}")
+    return tuple(names)
 
 
-def _peers(cluster: Cluster) -> frozenset[str]:
+def _meta_peers(cluster: Cluster) -> frozenset[str]:
     """Return the ids of the meta group's peers as its leader reports them; none without a leader."""
-    for view in leader_views(cluster):
-        return frozenset((peer_id(view.leader), *(each.peer or peer_id(each.name) for each in view.replicas)))
-    return frozenset()
+    views = leader_views(cluster)
+    if not views:
+        return frozenset()
+    view = views[0]
+    followers = [replica.peer or peer_id(replica.name) for replica in view.replicas]
+    return frozenset((peer_id(view.leader), *followers))
 
 
-def _obstacle(
+def _cluster_obstacle(
     cluster: Cluster, node: Node | None, name: str, others: tuple[Node, ...], peers: frozenset[str]
 ) -> Refusal | None:
     """Return why the state of the cluster allows no removal."""
     if cluster.size == 1 and node is not None:
         return Refusal(f"{name} is the only known node")
     absent = absent_members(cluster)
-    if missing := [each.name for each in others if not each.is_up or each.name in absent]:
-        kind = Refusal if any(each.is_down for each in others) else Unready
-        return kind(
-            f"All other nodes must be up and connected. These are not: {join_names(missing)}. {repair_advice()}"
-        )
+    if missing := [other.name for other in others if not other.is_up or other.name in absent]:
+        text = f"All other nodes must be up and connected. These are not: {join_names(missing)}. {repair_advice()}"
+        return Refusal(text) if any(other.is_down for other in others) else Unready(text)
     if node is not None and not node.is_up and not node.is_down:
         return Unready(f"It is unknown whether {name} is running. {repair_advice()}")
-    for each in cluster.nodes:
-        if each.is_up and each.name not in absent:
-            state = each.jetstream
-            if lacking := state if isinstance(state, Missing) else state.lacking or state.value.consumers_lacking:
-                return Unready(f"The streams of {each.name} are unknown: {lacking.why}")
+    connected = [member for member in cluster.nodes if member.is_up and member.name not in absent]
+    for member in connected:
+        if lacking := _gap_in_report(member):
+            return Unready(f"The streams of {member.name} are unknown: {lacking.why}")
     if has_gateways(cluster):
         return Refusal("The cluster has gateways, so its servers could move streams to another cluster")
     if not peers:
         return Unready(f"The meta group has no leader. {repair_advice()}")
-    differing = Prediction(cluster).obstacle(needs_quorum=False)
-    return Refusal(f"The {differing}") if differing else None
+    if identity_mismatch := Prediction(cluster).obstacle(needs_quorum=False):
+        return Refusal(f"The {identity_mismatch}")
+    return None
 
 
-def _is_host(address: str, name: str) -> bool:
+def _gap_in_report(node: Node) -> Missing | None:
+    """Return why the streams or consumers of a server are not all known; ``None`` if they are."""
+    if isinstance(node.jetstream, Missing):
+        return node.jetstream
+    return node.jetstream.lacking or node.jetstream.value.consumers_lacking
+
+
+def _address_has_name(address: str, name: str) -> bool:
+    """Tell whether ``name`` is a route address, its host, or the first label of its host name."""
     host = address.rpartition(":")[0] or address
-    return name in {address, host} or (host.partition(".")[0] == name and not name.isdecimal())
+    if name in {address, host}:
+        return True
+    first_label, _, _ = host.partition(".")
+    # the first number of an IP address is not a name
+    return first_label == name and not name.isdecimal()
 
 
-def _configured(node: Node) -> tuple[str, ...]:
+def _configured_routes(node: Node) -> tuple[str, ...]:
+    """Return the route addresses in the nats.config of a node; none if it was not read."""
     block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
-    return tuple(each.address for each in block.routes) if block is not None else ()
+    return tuple(route.address for route in block.routes) if block is not None else ()
 
 
-def _running(node: Node) -> tuple[str, ...]:
+def _running_routes(node: Node) -> tuple[str, ...]:
+    """Return the route addresses that the server of a node runs with; none if it did not report them."""
     return node.server.value.cluster_routes if isinstance(node.server, Seen) else ()
 
 
 def _addresses(others: Iterable[Node], node: Node | None, name: str) -> Iterator[str]:
-    """Yield the route addresses that lead to the node, and can lead to no other."""
-    for each in others:
-        for route in items_of(each.configured_routes):
-            is_own = node is not None and route.targets == (node.name,)
-            if is_own or (not route.targets and not route.is_foreign and _is_host(route.address, name)):
+    """Yield the addresses in the routes of ``others`` that lead to the node ``name``, and can lead to no other.
+
+    Without a known ``node``, this includes routes that a server still runs with but that its file no longer has.
+    """
+    for other in others:
+        for route in items_of(other.configured_routes):
+            leads_to_node = node is not None and route.targets == (node.name,)
+            is_unclaimed = not route.targets and not route.is_foreign
+            if leads_to_node or (is_unclaimed and _address_has_name(route.address, name)):
                 yield route.address
         if node is None:
-            yield from (route for route in _running(each) if route not in _configured(each) and _is_host(route, name))
+            for address in _running_routes(other):
+                if address not in _configured_routes(other) and _address_has_name(address, name):
+                    yield address
 
 
-class _Streams:
+def _room_on(room: Room, names: set[str]) -> Room:
+    """Return a room that has only these nodes, and only their replicas of each stream."""
+    nodes = [node for node in room.nodes if node.name in names]
+    streams = []
+    for stream in room.streams.values():
+        holders = names.intersection(stream.nodes)
+        streams.append(replace(stream, nodes=tuple(sorted(holders))))
+    return Room.of(nodes, room.accounts.values(), streams)
+
+
+class _StreamPlanner:
     """The treatment of each stream, by the policy and by the room on the remaining nodes."""
 
     def __init__(
@@ -335,123 +396,157 @@ class _Streams:
     ) -> None:
         self._cluster = cluster
         self._peer = peer
-        self._remaining = len(others)
+        self._remaining_count = len(others)
         self._has_access = has_access
         self._is_up = node is not None and node.is_up and is_peer
         self._is_peer = is_peer
         # a node that is down would make the usage of every account unknown
-        self._now = Room.of_cluster(cluster if self._is_up else replace(cluster, nodes=others))
-        staying = {each.name for each in others}
-        self._after = Room.of(
-            (each for each in self._now.nodes if each.name in staying),
-            self._now.accounts.values(),
-            (
-                replace(each, nodes=tuple(sorted(staying.intersection(each.nodes))))
-                for each in self._now.streams.values()
-            ),
-        )
-        durable = (each for each in reported_consumers(*cluster.nodes) if each.is_durable)
-        self._consumers = by_key(((each.account, each.stream), each) for each in durable)
+        self._room_now = Room.of_cluster(cluster if self._is_up else replace(cluster, nodes=others))
+        self._room_after = _room_on(self._room_now, {other.name for other in others})
+        durable = [consumer for consumer in reported_consumers(*cluster.nodes) if consumer.is_durable]
+        self._consumers = by_key(((consumer.account, consumer.stream), consumer) for consumer in durable)
 
     def plan(self, lost: Iterable[OnlyCopy]) -> tuple[StreamPlan, ...] | Refusal:
-        """Return the plans of all streams, except those that only a node has that is down."""
-        gone = {(each.account, each.stream) for each in lost if not each.consumer}
-        streams = [
-            each
-            for each in self._cluster.streams
-            if (each.account, each.name) not in gone and (each.state is not None or self._is_up)
-        ]
-        if leaderless := [each.name for each in streams if not each.by_leader]:
+        """Return a plan for each stream, or a refusal. Streams that are ``lost`` with a stopped node get no plan."""
+        lost_streams = {(copy.account, copy.stream) for copy in lost if not copy.consumer}
+        streams = [stream for stream in self._cluster.streams if (stream.account, stream.name) not in lost_streams]
+        if not self._is_up:
+            streams = [stream for stream in streams if stream.state is not None]
+        if leaderless := [stream.name for stream in streams if not stream.by_leader]:
             return Unready(f"No server leads these streams: {first_few(leaderless, 3)}. {repair_advice()}")
-        # Symphony's own streams come first, where the room is not enough for all
-        streams.sort(key=lambda each: each.account != self._cluster.symphony_account)
-        plans = {(each.account, each.name): self._first_choice(each) for each in streams}
-        for wanted in dict.fromkeys((replicas_wanted(self._remaining), TOLERANT)):
-            plans |= self._raised([each for each in streams if self._may_raise(each, plans)], plans, wanted)
+        # Symphony's own streams come first, in case the room is not enough for all
+        streams.sort(key=lambda stream: stream.account != self._cluster.symphony_account)
+        plans = {(stream.account, stream.name): self._initial_plan(stream) for stream in streams}
+        # try the replica count of the policy first, and then the smallest one that tolerates a failure
+        for wanted in dict.fromkeys((replicas_wanted(self._remaining_count), TOLERANT)):
+            to_raise = [stream for stream in streams if self._may_raise(stream, plans)]
+            plans.update(self._raised(to_raise, plans, wanted))
         if problems := list(self._problems(plans)):
             return Refusal("\n".join(problems))
-        return tuple(replace(each, consumers=self._narrow(each)) for each in plans.values())
+        return tuple(replace(plan, consumers=self._consumers_to_raise(plan)) for plan in plans.values())
 
     def _is_on_node(self, stream: Stream) -> bool:
+        """Tell whether the peer to remove is the leader or a follower of a stream."""
         state = stream.state
-        others = (each.peer or peer_id(each.name) for each in (state.replicas if state else ()))
-        return state is not None and self._peer in {peer_id(state.leader), *others}
+        if state is None:
+            return False
+        followers = {replica.peer or peer_id(replica.name) for replica in state.replicas}
+        return self._peer == peer_id(state.leader) or self._peer in followers
 
-    def _first_choice(self, stream: Stream) -> StreamPlan:
-        had = replicas = max(1, stream.config.num_replicas)
-        mark = mark_in(stream.config)
-        if had > self._remaining:
+    def _initial_plan(self, stream: Stream) -> StreamPlan:
+        """Return the plan that takes a stream off the node, if necessary, without giving it more replicas."""
+        present_replicas = max(1, stream.config.num_replicas)
+        final_replicas = present_replicas
+        if present_replicas > self._remaining_count:
             treatment = Treatment.LOWER
-            replicas = replicas_wanted(self._remaining)
+            final_replicas = replicas_wanted(self._remaining_count)
         elif self._is_on_node(stream):
-            treatment = Treatment.MOVE if had < TOLERANT and self._is_up else Treatment.REPLACE
+            must_move_first = present_replicas < TOLERANT and self._is_up
+            treatment = Treatment.MOVE if must_move_first else Treatment.REPLACE
+        elif stream.unplaced:
+            treatment = Treatment.REPLACE
         else:
-            treatment = Treatment.REPLACE if stream.unplaced else Treatment.KEEP
-        is_interest = setting(stream.config, "retention") == "interest" or bool(mark and mark.is_held)
-        size = stream.state.stored_bytes if stream.state else 0
-        name = stream.account_name or stream.account
+            treatment = Treatment.KEEP
+        mark = mark_in(stream.config)
+        # an interrupted scaling can have left an interest stream with another retention
+        is_held = mark is not None and mark.is_held
         return StreamPlan(
-            stream.account, name, stream.name, treatment, had, replicas, size, is_interest, is_marked=mark is not None
+            account=stream.account,
+            account_name=stream.account_name or stream.account,
+            name=stream.name,
+            treatment=treatment,
+            had=present_replicas,
+            replicas=final_replicas,
+            size=stream.state.stored_bytes if stream.state else 0,
+            is_interest=setting(stream.config, "retention") == "interest" or is_held,
+            is_marked=mark is not None,
         )
 
     def _may_raise(self, stream: Stream, plans: dict[Key, StreamPlan]) -> bool:
+        """Tell whether the plan leaves a stream too few replicas to tolerate a failure. System views are exempt."""
         is_view = is_system_view(stream.config.mirror or "", stream.config.storage)
         return plans[stream.account, stream.name].replicas < TOLERANT and not is_view
 
     def _raised(self, streams: list[Stream], plans: dict[Key, StreamPlan], wanted: int) -> dict[Key, StreamPlan]:
         """Return the plans of streams with few replicas: raised to ``wanted``, or with the reason against it."""
-        reasons = {
-            (each.account, each.name): self._unsafe(each) if self._has_access(each.account) else "no credentials"
-            for each in streams
-        }
-        # while the node runs, it can get new replicas too
-        for room in (self._after, self._now) if self._is_up else (self._after,):
-            settled = [key for key, each in plans.items() if each.treatment is Treatment.RAISE]
-            changes = [Change(room.streams[key], plans[key].replicas) for key in settled]
-            changes += (Change(room.streams[key], wanted) for key, reason in reasons.items() if not reason)
-            for verdict in preflight(room, changes)[len(settled) :]:
-                reasons[verdict.change.stream.account, verdict.change.stream.name] = verdict.reason
-        return {
-            key: replace(plans[key], why_few=reason)
-            if reason
-            else replace(plans[key], treatment=Treatment.RAISE, replicas=wanted, why_few="")
-            for key, reason in reasons.items()
-        }
+        # an empty text means that the stream can be raised
+        obstacles: dict[Key, str] = {}
+        for stream in streams:
+            key = (stream.account, stream.name)
+            obstacles[key] = self._scaling_obstacle(stream) if self._has_access(stream.account) else "no credentials"
 
-    def _unsafe(self, stream: Stream) -> str:
+        rooms = [self._room_after]
+        if self._is_up:
+            # while the node runs, it can get new replicas too
+            rooms.append(self._room_now)
+        already_raised = [key for key, plan in plans.items() if plan.treatment is Treatment.RAISE]
+        for room in rooms:
+            # the earlier changes take their room first, and only the verdicts on the new ones count
+            earlier_changes = [Change(room.streams[key], plans[key].replicas) for key in already_raised]
+            new_changes = [Change(room.streams[key], wanted) for key, obstacle in obstacles.items() if not obstacle]
+            verdicts = preflight(room, earlier_changes + new_changes)
+            for verdict in verdicts[len(earlier_changes) :]:
+                obstacles[verdict.change.stream.account, verdict.change.stream.name] = verdict.reason
+
+        new_plans = {}
+        for key, obstacle in obstacles.items():
+            if obstacle:
+                new_plans[key] = replace(plans[key], why_few=obstacle)
+            else:
+                new_plans[key] = replace(plans[key], treatment=Treatment.RAISE, replicas=wanted, why_few="")
+        return new_plans
+
+    def _scaling_obstacle(self, stream: Stream) -> str:
         """Return why the servers cannot give a stream a new replica safely; empty if they can."""
-        return stream_obstacle(stream, [each.version for each in self._after.nodes])
+        return stream_obstacle(stream, [node.version for node in self._room_after.nodes])
 
     def _problems(self, plans: dict[Key, StreamPlan]) -> Iterator[str]:
         """Yield a sentence for each stream whose replica on the node has no other place."""
-        affected = {key: each for key, each in plans.items() if each.treatment is not Treatment.KEEP}
-        changes = [Change(self._use(key, each), each.replicas) for key, each in affected.items()]
-        for (key, each), verdict in zip(affected.items(), preflight(self._after, changes), strict=True):
-            stream = self._cluster.stream(*key)
-            needs = [need for need in verdict.needs if need.shortage not in _ONLY_AT_CREATION]
-            # a replica in place of another one costs the account nothing
-            is_free = each.treatment is Treatment.REPLACE
-            reasons = [need.sentence for need in needs if not (is_free and need.subject == each.account)]
-            if each.treatment is Treatment.MOVE and stream is not None and (unsafe := self._unsafe(stream)):
-                reasons.append(unsafe)
+        affected = [plan for plan in plans.values() if plan.treatment is not Treatment.KEEP]
+        changes = [Change(self._usage_to_place(plan), plan.replicas) for plan in affected]
+        for plan, verdict in zip(affected, preflight(self._room_after, changes), strict=True):
+            reasons = self._reasons_against(plan, verdict)
             # once the peer is gone, a refusal would only leave the routes behind
             if reasons and self._is_peer:
-                yield f"Stream {each.name} of account {each.account_name} cannot leave the node: {'. '.join(reasons)}"
+                yield f"Stream {plan.name} of account {plan.account_name} cannot leave the node: {'. '.join(reasons)}"
 
-    def _use(self, key: Key, plan: StreamPlan) -> StreamUse:
-        use = self._after.streams[key]
-        # until a move is complete, the account is charged for both copies
-        return replace(use, name=f"{use.name} ") if plan.treatment is Treatment.MOVE else use
+    def _reasons_against(self, plan: StreamPlan, verdict: Verdict) -> list[str]:
+        """Return the needs of a preflight verdict that block the plan of a stream, and why a move would be unsafe."""
+        needs = [need for need in verdict.needs if need.shortage not in _ONLY_AT_CREATION]
+        if plan.treatment is Treatment.REPLACE:
+            # a replica in place of another one costs the account nothing
+            needs = [need for need in needs if need.subject != plan.account]
+        reasons = [need.sentence for need in needs]
+        stream = self._cluster.stream(plan.account, plan.name)
+        if plan.treatment is Treatment.MOVE and stream is not None:
+            obstacle = self._scaling_obstacle(stream)
+            if obstacle:
+                reasons.append(obstacle)
+        return reasons
 
-    def _narrow(self, plan: StreamPlan) -> tuple[str, ...]:
+    def _usage_to_place(self, plan: StreamPlan) -> StreamUse:
+        """Return the usage of a stream on the remaining nodes, as the preflight must count it."""
+        usage = self._room_after.streams[plan.account, plan.name]
+        if plan.treatment is Treatment.MOVE:
+            # until a move is complete, the account is charged for both copies. With a space after its name,
+            # the preflight counts the stream as an additional one
+            return replace(usage, name=f"{usage.name} ")
+        return usage
+
+    def _consumers_to_raise(self, plan: StreamPlan) -> tuple[str, ...]:
         """Return the durable consumers that would have one or two replicas on a stream with more."""
-        consumers = self._consumers.get((plan.account, plan.name), ())
-        if plan.replicas < TOLERANT or not (plan.changes or self._has_access(plan.account)):
+        if plan.replicas < TOLERANT:
             return ()
-        return tuple(
-            sorted(
-                each.name
-                for each in consumers
-                if 0 < (each.num_replicas or (plan.had >= TOLERANT and 1 + len(each.followers))) < TOLERANT
-            )
-        )
+        if not plan.changes and not self._has_access(plan.account):
+            return ()
+        names = []
+        for consumer in self._consumers.get((plan.account, plan.name), ()):
+            if consumer.num_replicas:
+                replicas = consumer.num_replicas
+            elif plan.had >= TOLERANT:
+                replicas = 1 + len(consumer.followers)
+            else:
+                continue  # it inherits the replica count of its stream, and is raised with it
+            if 0 < replicas < TOLERANT:
+                names.append(consumer.name)
+        return tuple(sorted(names))

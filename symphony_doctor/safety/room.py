@@ -6,7 +6,7 @@ Sizes are bytes. ``None`` is unknown, and ``UNLIMITED`` means no limit. ``prefli
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from msgspec import Struct
@@ -73,29 +73,30 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
         """
         streams = tuple(holds)
         block = config.jetstream
-
-        def space(key: str, limit: int | None, whole: int | None, *, is_file: bool) -> Space:
-            own = [each for each in streams if each.is_file == is_file]
-            if limit is None or limit < 0:
-                limit = None if whole is None else whole // 4 * 3
-            if config.lacking(key) or any(each.size is None for each in own):
-                limit = None
-            return Space(limit, sum(each.size or 0 for each in own), sum(each.max_bytes for each in own))
-
-        def values(*path: str) -> tuple[str, ...]:
-            return tuple(each.shown.strip().lower() for each in config.settings if each.path[: len(path)] == path)
-
-        most_assets = next(iter(values("jetstream", "limits", "max_ha_assets")), "")
+        file_space = _configured_space(
+            [stream for stream in streams if stream.is_file],
+            limit=block.max_file if block else None,
+            capacity=free_disk,
+            is_limit_unknown=config.lacking("jetstream.max_file") is not None,
+        )
+        memory_space = _configured_space(
+            [stream for stream in streams if not stream.is_file],
+            limit=block.max_memory if block else None,
+            capacity=system_memory,
+            is_limit_unknown=config.lacking("jetstream.max_mem") is not None,
+        )
+        max_ha_assets = _first_value(config, "jetstream", "limits", "max_ha_assets")
+        cluster_names = [setting.shown for setting in config.settings if setting.key == "cluster.name"]
         return cls(
             name=name,
-            file=space("jetstream.max_file", block.max_file if block else None, free_disk, is_file=True),
-            memory=space("jetstream.max_mem", block.max_memory if block else None, system_memory, is_file=False),
-            tags=None if config.lacking("server_tags") else values("server_tags"),
-            unique_tag=next(iter(values("jetstream", "unique_tag")), ""),
+            file=file_space,
+            memory=memory_space,
+            tags=None if config.lacking("server_tags") else _values(config, "server_tags"),
+            unique_tag=_first_value(config, "jetstream", "unique_tag"),
             free_disk=free_disk,
-            cluster=next((each.shown for each in config.settings if each.key == "cluster.name"), ""),
+            cluster=cluster_names[0] if cluster_names else "",
             is_available=block is not None and block.enabled,
-            max_ha_assets=int(most_assets) if most_assets.isdecimal() else 0,
+            max_ha_assets=int(max_ha_assets) if max_ha_assets.isdecimal() else 0,
             version=version,
         )
 
@@ -116,11 +117,15 @@ class AccountRoom(Struct, frozen=True):
         """Return the limits in the JWT of an account."""
         # bundles of earlier releases have no tiers
         tiers = None if token.grants_jetstream and not token.tiers else token.tiers
-        return cls(token.subject, name or token.name or token.subject, tiers, is_complete)
+        return cls(key=token.subject, name=name or token.name or token.subject, tiers=tiers, is_complete=is_complete)
 
     def tier(self, replicas: int) -> Tier | None:
         """Return the limits for streams with this number of replicas; ``None`` if no tier applies."""
-        return next((each for each in self.tiers or () if each.replicas in {0, replicas}), None)
+        for tier in self.tiers or ():
+            # 0 marks the limits of an account without tiers, which apply to all streams
+            if tier.replicas in {0, replicas}:
+                return tier
+        return None
 
 
 class StreamUse(Struct, frozen=True, kw_only=True):
@@ -147,7 +152,8 @@ class StreamUse(Struct, frozen=True, kw_only=True):
     ) -> StreamUse:
         """Return a stream by its configuration in the JSON of the JetStream API."""
         placement = config.get("placement") or {}
-        level = str((config.get("metadata") or {}).get("_nats.req.level", ""))
+        metadata = config.get("metadata") or {}
+        level = str(metadata.get("_nats.req.level", ""))
         return cls(
             account=account,
             name=config["name"],
@@ -174,41 +180,88 @@ class Room(Struct, frozen=True):
     def of(cls, nodes: Iterable[NodeRoom], accounts: Iterable[AccountRoom], streams: Iterable[StreamUse]) -> Room:
         """Create a room from plain values."""
         return cls(
-            tuple(nodes), {each.key: each for each in accounts}, {(each.account, each.name): each for each in streams}
+            nodes=tuple(nodes),
+            accounts={account.key: account for account in accounts},
+            streams={(stream.account, stream.name): stream for stream in streams},
         )
 
     @classmethod
     def of_cluster(cls, cluster: Cluster) -> Room:
         """Return the room that the servers of a cluster report."""
-        names = {node.peer_name: node.name for node in cluster.nodes}
-        reported = [
-            frozenset[str]() if isinstance(node.jetstream, Missing) else reported_accounts(node.jetstream)
-            for node in cluster.nodes
-            if not _lacks_jetstream(node)
-        ]
-        listed = {each.account for each in cluster.listings if isinstance(each.streams, Seen) and not each.unanswered}
-
-        def is_complete(key: str) -> bool:
-            return key in listed or all(each is None or key in each for each in reported)
-
+        node_by_server = {node.peer_name: node.name for node in cluster.nodes}
         return cls.of(
-            map(_node, cluster.nodes),
-            (
-                AccountRoom(_GLOBAL_ACCOUNT, _GLOBAL_ACCOUNT, (Tier(0, UNLIMITED, UNLIMITED, 0, 0),)),
-                *(
-                    AccountRoom.of(each.token, each.name, is_complete=is_complete(each.key))
-                    for each in cluster.accounts
-                ),
-            ),
-            (_stream(each, names) for each in cluster.streams),
+            nodes=[_node_room(node) for node in cluster.nodes],
+            accounts=_account_rooms(cluster),
+            streams=[_stream_use(stream, node_by_server) for stream in cluster.streams],
         )
+
+
+def _configured_space(
+    streams: list[StreamUse], *, limit: int | None, capacity: int | None, is_limit_unknown: bool
+) -> Space:
+    """Return the file or memory storage of a server that will start with these streams.
+
+    Without a configured ``limit``, it takes three quarters of the machine's ``capacity``. If the size of a stream is
+    unknown, the limit counts as unknown too.
+    """
+    if is_limit_unknown or any(stream.size is None for stream in streams):
+        limit = None
+    elif limit is None or limit < 0:
+        limit = None if capacity is None else capacity // 4 * 3
+    return Space(
+        limit=limit,
+        used=sum(stream.size or 0 for stream in streams),
+        reserved=sum(stream.max_bytes for stream in streams),
+    )
+
+
+def _values(config: NatsConfig, *path: str) -> tuple[str, ...]:
+    """Return the values of the settings at or below a path, in lower case."""
+    return tuple(setting.shown.strip().lower() for setting in config.settings if setting.path[: len(path)] == path)
+
+
+def _first_value(config: NatsConfig, *path: str) -> str:
+    """Return the first value at or below a path, in lower case; empty if it is not set."""
+    values = _values(config, *path)
+    return values[0] if values else ""
+
+
+def _account_rooms(cluster: Cluster) -> list[AccountRoom]:
+    """Return the limits of the global account, which is unlimited, and of each account with a JWT.
+
+    All streams of an account are known if they were listed in full, or if every server has reported on the account.
+    """
+    partial_reports = list(_partial_reports(cluster))
+    fully_listed = {
+        listing.account for listing in cluster.listings if isinstance(listing.streams, Seen) and not listing.unanswered
+    }
+    no_limits = Tier(replicas=0, max_memory=UNLIMITED, max_file=UNLIMITED, max_streams=0, max_consumers=0)
+    rooms = [AccountRoom(key=_GLOBAL_ACCOUNT, name=_GLOBAL_ACCOUNT, tiers=(no_limits,))]
+    for account in cluster.accounts:
+        is_complete = account.key in fully_listed or all(account.key in report for report in partial_reports)
+        rooms.append(AccountRoom.of(account.token, account.name, is_complete=is_complete))
+    return rooms
+
+
+def _partial_reports(cluster: Cluster) -> Iterator[frozenset[str]]:
+    """Yield the accounts that a server did report, for each one whose JetStream report is incomplete or missing."""
+    for node in cluster.nodes:
+        if _lacks_jetstream(node):
+            continue
+        if isinstance(node.jetstream, Missing):
+            yield frozenset()
+            continue
+        accounts = reported_accounts(node.jetstream)
+        if accounts is not None:
+            yield accounts
 
 
 def _lacks_jetstream(node: Node) -> bool:
     return isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
 
 
-def _node(node: Node) -> NodeRoom:
+def _node_room(node: Node) -> NodeRoom:
+    """Return the limits and the usage of a node, as far as its server and its disk show them."""
     server = node.server.value if isinstance(node.server, Seen) else None
     state = node.jetstream.value if isinstance(node.jetstream, Seen) else None
     disk = node.store.value.disk if isinstance(node.store, Seen) else None
@@ -228,13 +281,17 @@ def _node(node: Node) -> NodeRoom:
     )
 
 
-def _stream(stream: Stream, names: Mapping[str, str]) -> StreamUse:
+def _stream_use(stream: Stream, node_by_server: Mapping[str, str]) -> StreamUse:
+    """Return the usage and placement of a stream. Its nodes come from its leader, else from the next best evidence."""
     state = stream.state
     settings = dict(stream.config.settings)
     if state is not None and stream.by_leader and state.leader:
-        nodes = {names.get(each, each) for each in (state.leader, *(replica.label for replica in state.replicas))}
+        followers = [replica.label for replica in state.replicas]
+        nodes = frozenset(node_by_server.get(server, server) for server in (state.leader, *followers))
+    elif stream.listed_by:
+        nodes = stream.listed_by
     else:
-        nodes = set(stream.listed_by or stream.assigned or stream.directories)
+        nodes = stream.assigned or stream.directories
     return StreamUse(
         account=stream.account,
         name=stream.name,
@@ -243,16 +300,16 @@ def _stream(stream: Stream, names: Mapping[str, str]) -> StreamUse:
         replicas=max(1, stream.config.num_replicas),
         is_file=stream.config.is_file,
         max_bytes=number(stream.config, "max_bytes"),
-        tags=tuple(_text(value) for path, value in settings.items() if path.startswith("placement.tags.")),
-        cluster=_text(settings.get("placement.cluster", '""')),
+        tags=tuple(_decode_setting(value) for path, value in settings.items() if path.startswith("placement.tags.")),
+        cluster=_decode_setting(settings.get("placement.cluster", '""')),
         consumers=state.consumers if state else 0,
         api_level=state.api_level if state else 0,
     )
 
 
-def _text(spelled: str) -> str:
+def _decode_setting(value: str) -> str:
     """Return the text of a setting, which is JSON unless a bundle has masked it."""
     try:
-        return str(json.loads(spelled))
+        return str(json.loads(value))
     except ValueError:
-        return spelled
+        return value

@@ -9,46 +9,46 @@ from typing import Any, Final
 from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamState
 from symphony_doctor.model.retention import number, setting
 
-_STAGED: Final = (2, 15)
+_STAGED_SINCE: Final = (2, 15)
 """From this version on, a stream gets its replicas before its consumers do, and stores how far it read its sources."""
 
-_GUARDED: Final = (2, 12)
+_ELECTION_GUARD_SINCE: Final = (2, 12)
 """From this version on, empty replicas stay out of the election when a stream or a consumer is scaled (ScaleUp).
 
 That does not hold for a consumer that is scaled together with its stream, until the staged version.
 """
 
-_COMPLETE: Final = (2, 11)
+_COMPLETE_CATCH_UP_SINCE: Final = (2, 11)
 """Before this version, a new replica drops all older messages if a new one arrives before the leader's snapshot."""
 
-_NEARLY_FULL: Final = 0.8
+_NEARLY_FULL_FRACTION: Final = 0.8
 
 ONLY_ONE_REPLICA: Final = "a stream with persist_mode async can have only one replica"
 
 
 def version_numbers(version: str) -> tuple[int, ...]:
     """Return the major and the minor number of a server version."""
-    return tuple(int(each) for each in re.findall(r"[0-9]{1,6}", version)[:2])
+    return tuple(int(digits) for digits in re.findall(r"[0-9]{1,6}", version)[:2])
 
 
 def is_staged(version: str) -> bool:
     """Tell whether a server version scales a stream before its consumers. An empty version is before 2.11."""
-    return version_numbers(version) >= _STAGED
+    return version_numbers(version) >= _STAGED_SINCE
 
 
 def needs_pins(version: str) -> bool:
     """Tell whether a server version needs separate requests to scale the consumers of a stream."""
-    return _GUARDED <= version_numbers(version) < _STAGED
+    return _ELECTION_GUARD_SINCE <= version_numbers(version) < _STAGED_SINCE
 
 
 def needs_hold(config: Mapping[str, Any], version: str) -> bool:
     """Tell whether new replicas would drop the messages that arrive before they have the consumers."""
-    return config.get("retention") == "interest" and version_numbers(version) >= _GUARDED
+    return config.get("retention") == "interest" and version_numbers(version) >= _ELECTION_GUARD_SINCE
 
 
 def can_skip_messages(version: str) -> bool:
     """Tell whether a new replica can lack the older messages, so that the replicas must be compared afterwards."""
-    return version_numbers(version) < _COMPLETE
+    return version_numbers(version) < _COMPLETE_CATCH_UP_SINCE
 
 
 def is_single_by_rule(config: StreamConfig | Mapping[str, Any]) -> bool:
@@ -62,12 +62,14 @@ def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, ha
 
     If empty replicas can vote, they must never be a majority, because they could elect an empty leader.
     """
-    if version_numbers(version) >= _GUARDED:
+    if version_numbers(version) >= _ELECTION_GUARD_SINCE:
         # the consumers of a work queue cannot be scaled apart from it
-        is_exposed = needs_pins(version) and config.get("retention") == "workqueue" and state.get("consumer_count")
+        is_at_risk = needs_pins(version) and config.get("retention") == "workqueue" and state.get("consumer_count")
     else:
-        is_exposed = state["last_seq"] or state.get("consumer_count")
-    return [each for each in (2, 3) if had < each < wanted] if is_exposed else []
+        is_at_risk = state["last_seq"] or state.get("consumer_count")
+    if not is_at_risk:
+        return []
+    return [replicas for replicas in (2, 3) if had < replicas < wanted]
 
 
 def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) -> str:
@@ -77,15 +79,17 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
     """
     if is_single_by_rule(config):
         return ONLY_ONE_REPLICA
-    forgets = config.get("retention", "limits") != "limits" or (state["last_seq"] and not state["messages"])
-    if config.get("sources") and forgets and not is_staged(version):
+    # acknowledgements remove its messages, or all of them are gone already
+    drops_messages = config.get("retention", "limits") != "limits" or (state["last_seq"] and not state["messages"])
+    if config.get("sources") and drops_messages and not is_staged(version):
         return (
             "before nats-server 2.15, a new leader finds its position in a source by the messages that it still has, "
             "so this stream would receive messages twice. Upgrade the servers first"
         )
     if needs_hold(config, version) and config.get("discard") != "new":
         for limit, used in (("max_msgs", "messages"), ("max_bytes", "bytes")):
-            if 0 < config.get(limit, -1) * _NEARLY_FULL < state[used]:
+            threshold = config.get(limit, -1) * _NEARLY_FULL_FRACTION
+            if 0 < threshold < state[used]:
                 return (
                     f"the stream keeps acknowledged messages while it is scaled, and is so close to {limit} that they "
                     f"would displace others. Raise {limit}, or let the consumers catch up"
