@@ -1,4 +1,7 @@
-"""Damage in the configuration files of a node that its peers can mend, and the peers whose files serve as models."""
+"""Damage in the configuration files of a node that its peers can mend, and the peers whose files serve as models.
+
+A model is the intact file of a peer, from which a damaged file can be derived.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +35,13 @@ OF_ONE_MACHINE: Final = frozenset({"server_tags", "server_metadata"})
 _EMPTY: Final = frozenset({"", '""', "null", "[]", "{}", "secret:empty"})
 _NUMERIC_HOST: Final = re.compile(r"[0-9.]+")
 _LINE: Final = re.compile(r":(\d+):\d+$")
-_SEVERAL: Final = 2
+_MIN_PEERS_TO_OVERRULE: Final = 2
 
 
 def damage_of(cluster: Cluster, node: Node) -> tuple[DamagedFile, ...]:
-    """Return the files of a node that are damaged, each with the peers to derive it from; none if a peer is lacking."""
-    found = [damaged for damaged in (_nats_damage(cluster, node), _symphony_damage(cluster, node)) if damaged]
-    return tuple(found) if all(damaged.sources for damaged in found) else ()
+    """Return the damaged files of a node, each with the peers to derive it from; none if one has no such peer."""
+    files = tuple(file for file in (_nats_damage(cluster, node), _symphony_damage(cluster, node)) if file is not None)
+    return files if all(file.sources for file in files) else ()
 
 
 def is_empty(setting: Setting) -> bool:
@@ -49,8 +52,16 @@ def is_empty(setting: Setting) -> bool:
 def is_unusable(evidence: Seen[NatsConfig] | Seen[SymphonyConfig] | Missing) -> bool:
     """Tell whether a file is known to be absent, empty or unparsable. One that only the doctor cannot read is not."""
     if isinstance(evidence, Seen):
-        return not evidence.value.settings and not getattr(evidence.value, "unknown", ())
+        # only a nats.config has parts that the doctor could not resolve
+        unresolved = getattr(evidence.value, "unknown", ())
+        return not evidence.value.settings and not unresolved
     return evidence.state in {State.ABSENT, State.UNREADABLE}
+
+
+def _written_at(model: tuple[str, NatsConfig | SymphonyConfig]) -> float:
+    """Return the modification time of a peer's file, as a sort key; 0 if it is unknown."""
+    _, config = model
+    return config.written_at or 0.0
 
 
 # --- nats.config -----------------------------------------------------------------------------------------------------
@@ -58,68 +69,104 @@ def is_unusable(evidence: Seen[NatsConfig] | Seen[SymphonyConfig] | Missing) -> 
 
 def nats_models(cluster: Cluster, node: Node) -> list[tuple[str, NatsConfig]]:
     """Return the peers whose nats.config is whole, with that file. The oldest is first, since it was edited least."""
-    models = [
-        (peer.name, peer.nats_config.value)
-        for peer in cluster.nodes
-        if peer is not node and isinstance(peer.nats_config, Seen) and _is_whole(peer, peer.nats_config.value)
-    ]
-    return sorted(models, key=lambda model: model[1].written_at or 0.0)
+    models = []
+    for peer in cluster.nodes:
+        if peer is node or not isinstance(peer.nats_config, Seen):
+            continue
+        if _is_intact(peer, peer.nats_config.value):
+            models.append((peer.name, peer.nats_config.value))
+    return sorted(models, key=_written_at)
 
 
-def _is_whole(node: Node, config: NatsConfig) -> bool:
-    has_blocks = config.cluster is not None and config.jetstream is not None and config.resolver is not None
-    tokens = [*(operator.value for operator in config.operators), *(entry.token for entry in config.preload)]
-    has_identity = bool(config.operators) and all(isinstance(it, Token) and it.signature_valid for it in tokens)
-    return has_blocks and has_identity and not cannot_start(node) and not _includes_files(config)
+def _is_intact(node: Node, config: NatsConfig) -> bool:
+    """Tell whether a nats.config has the main blocks and a valid identity, can start, and includes no other file."""
+    if config.cluster is None or config.jetstream is None or config.resolver is None:
+        return False
+    if not config.operators or not _are_jwts_valid(config):
+        return False
+    return not cannot_start(node) and not _includes_files(config)
+
+
+def _are_jwts_valid(config: NatsConfig) -> bool:
+    """Tell whether the JWTs of all operators and preloaded accounts are readable and have valid signatures."""
+    tokens = [operator.value for operator in config.operators]
+    tokens.extend(entry.token for entry in config.preload)
+    return all(isinstance(token, Token) and token.signature_valid for token in tokens)
 
 
 def _includes_files(config: NatsConfig) -> bool:
+    """Tell whether a nats.config has settings from another file, or a block that could not be read."""
     has_unread = any(unknown.is_block for unknown in config.unknown)
     return has_unread or any(not setting.where.startswith(f"{config.path}:") for setting in config.settings)
 
 
 def _nats_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
+    """Return the nats.config of a node as a damaged file, if it is unusable or the files of its peers reveal faults."""
     models = nats_models(cluster, node)
     sources = tuple(name for name, _ in models)
     if is_unusable(node.nats_config):
         return DamagedFile(NATS, sources)
     if not models or not isinstance(node.nats_config, Seen) or _includes_files(node.nats_config.value):
         return None
-    own = node.nats_config.value
-    configs = [config for _, config in models]
-    if _is_whole(node, own) and not _can_overrule(own, configs):
+    config = node.nats_config.value
+    peer_configs = [model for _, model in models]
+    if _is_intact(node, config) and not _can_overrule(config, peer_configs):
         return None
-    faulty = [*_refused_lines(node, own, configs[0]), *map(_line_of, unusable_listeners(node, own, configs))]
-    is_damaged = faulty or lacking_keys(own, configs) or _differs_in_identity(own, configs[0])
-    return DamagedFile(NATS, sources, tuple(sorted(set(faulty)))) if is_damaged else None
+    oldest = peer_configs[0]
+    faulty_lines = set(_refused_lines(node, config, oldest))
+    faulty_lines.update(_line_of(place) for place in unusable_listeners(node, config, peer_configs))
+    if faulty_lines or lacking_keys(config, peer_configs) or _has_damaged_nats_identity(config, oldest):
+        return DamagedFile(NATS, sources, tuple(sorted(faulty_lines)))
+    return None
 
 
-def _can_overrule(own: NatsConfig | SymphonyConfig, models: Sequence[NatsConfig | SymphonyConfig]) -> bool:
-    """Tell whether peers are better evidence than a file that works. A single newer file may have the mistake."""
-    return len(models) >= _SEVERAL or (own.written_at or 0.0) > (models[0].written_at or 0.0)
+def _can_overrule(config: NatsConfig | SymphonyConfig, models: Sequence[NatsConfig | SymphonyConfig]) -> bool:
+    """Tell whether the files of peers, the ``models``, are better evidence than a node's file that works.
+
+    Several models are. A single one must be the older file, because the newer one may have the mistake.
+    """
+    if len(models) >= _MIN_PEERS_TO_OVERRULE:
+        return True
+    return (config.written_at or 0.0) > (models[0].written_at or 0.0)
 
 
-def lacking_keys(own: NatsConfig, models: Sequence[NatsConfig]) -> list[KeyPath]:
-    """Return the outermost blocks and keys that all models set and a file does not."""
-    present = _with_blocks(own.settings) | {unknown.path for unknown in own.unknown}
-    shared = set.intersection(*(_with_blocks(model.settings) for model in models))
+def lacking_keys(config: NatsConfig, models: Sequence[NatsConfig]) -> list[KeyPath]:
+    """Return the outermost blocks and keys that all ``models``, the files of peers, set and ``config`` does not."""
+    present = _paths_with_blocks(config.settings) | {unknown.path for unknown in config.unknown}
+    has_store = config.jetstream is not None and config.jetstream.store_dir is not None
     lacking = []
-    for path in sorted(shared - present):
-        siblings = {other[-1] for other in present if other[:-1] == path[:-1]}
-        is_outermost = len(path) == 1 or path[:-1] in present
-        if is_outermost and path[0] not in OF_ONE_MACHINE and not is_set_otherwise(path[-1], siblings):
+    for path in sorted(_shared_paths(models) - present):
+        block = path[:-1]
+        key = path[-1]
+        is_outermost = not block or block in present
+        if not is_outermost or path[0] in OF_ONE_MACHINE:
+            continue
+        if key == "store_dir" and has_store:
+            continue
+        siblings = {other[-1] for other in present if other[:-1] == block}
+        if not is_set_otherwise(key, siblings):
             lacking.append(path)
-    has_store = own.jetstream is not None and own.jetstream.store_dir is not None
-    return [path for path in lacking if not (has_store and path[-1] == "store_dir")]
+    return lacking
+
+
+def _shared_paths(configs: Sequence[NatsConfig | SymphonyConfig]) -> set[KeyPath]:
+    """Return the paths of the settings and blocks that all of these files set."""
+    paths_by_file = [_paths_with_blocks(config.settings) for config in configs]
+    return set.intersection(*paths_by_file)
 
 
 def is_set_otherwise(key: str, siblings: Iterable[str]) -> bool:
     """Tell whether a block that has the keys ``siblings`` sets in another way what ``key`` would set."""
     present = set(siblings)
-    return any((key in one and present & other) or (key in other and present & one) for one, other in ALTERNATIVES)
+    for first_form, second_form in ALTERNATIVES:
+        if key in first_form and present & second_form:
+            return True
+        if key in second_form and present & first_form:
+            return True
+    return False
 
 
-def _with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
+def _paths_with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
     """Return the paths of the settings that have a value, and of their blocks. A list counts as one setting."""
     paths: set[KeyPath] = set()
     for setting in settings:
@@ -127,55 +174,70 @@ def _with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
             continue
         for length, name in enumerate(setting.path, 1):
             if name.isdecimal():
-                break
+                break  # an index into a list
             paths.add(setting.path[:length])
     return paths
 
 
-def _refused_lines(node: Node, own: NatsConfig, model: NatsConfig) -> Iterator[int]:
-    """Yield the line with which the server refuses to start, if the model has something else there."""
-    problem = first_problem(node, own)
+def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterator[int]:
+    """Yield the numbers of the lines that keep a server from starting, if the peer's file ``model`` differs there."""
+    problem = first_problem(node, config)
     if problem is None:
         return
     line = _line_of(problem.where)
-    usual = {(setting.path, setting.shown) for setting in model.settings}
-    written = [setting for setting in own.settings if _line_of(setting.where) == line]
-    # a certificate is the node's own: the name of another one's does not help
-    if all("tls" not in setting.path and (setting.path, setting.shown) not in usual for setting in written):
-        if written or problem.message.startswith("unknown field"):
-            yield line
-        else:
-            yield from _differing_lines_of_block(own, model, line)
-
-
-def _differing_lines_of_block(own: NatsConfig, model: NatsConfig, line: int) -> Iterator[int]:
-    """Yield the lines of the resolver block, if it begins at ``line``, whose values differ from the model's."""
-    if own.resolver is None or _line_of(own.resolver.where) != line:
+    model_values = {(setting.path, setting.shown) for setting in model.settings}
+    settings_on_line = [setting for setting in config.settings if _line_of(setting.where) == line]
+    # each node has its own certificate, so the file name of a peer's does not help
+    if any("tls" in setting.path for setting in settings_on_line):
         return
-    usual = {(setting.path, setting.shown) for setting in model.settings}
-    for setting in own.settings:
-        if setting.path[0] == "resolver" and setting.path[-1] != "dir" and (setting.path, setting.shown) not in usual:
+    if any((setting.path, setting.shown) in model_values for setting in settings_on_line):
+        return
+    if settings_on_line or problem.message.startswith("unknown field"):
+        yield line
+    else:
+        yield from _differing_lines_of_block(config, model, line)
+
+
+def _differing_lines_of_block(config: NatsConfig, model: NatsConfig, line: int) -> Iterator[int]:
+    """Yield the lines of the resolver block, if it begins at ``line``, whose values differ from the model's."""
+    if config.resolver is None or _line_of(config.resolver.where) != line:
+        return
+    model_values = {(setting.path, setting.shown) for setting in model.settings}
+    for setting in config.settings:
+        is_comparable = setting.path[0] == "resolver" and setting.path[-1] != "dir"
+        if is_comparable and (setting.path, setting.shown) not in model_values:
             yield _line_of(setting.where)
 
 
-def unusable_listeners(node: Node, own: NatsConfig, models: Sequence[NatsConfig]) -> list[str]:
-    """Return the places of the addresses on which a server cannot listen: a malformed host, or a reserved port."""
+def unusable_listeners(node: Node, config: NatsConfig, models: Sequence[NatsConfig]) -> list[str]:
+    """Return the places of the addresses on which a server cannot listen: a malformed host, or a reserved port.
+
+    A reserved port counts only if all peers use an unreserved one, and the server has not started with it.
+    """
     places = []
-    for block, listen in _listeners(own).items():
-        usual = [_listeners(model).get(block) for model in models]
-        settings = {setting.path[-1]: setting.where for setting in own.settings if setting.path[:-1] == block}
+    for block, listen in _listeners(config).items():
+        place_by_key = {setting.path[-1]: setting.where for setting in config.settings if setting.path[:-1] == block}
         if listen.host and _is_malformed(listen.host):
-            places.append(settings.get("listen") or settings.get("host", ""))
-        is_reserved = 0 < listen.port < FIRST_FREE_PORT and all(it and it.port >= FIRST_FREE_PORT for it in usual)
-        if is_reserved and not _has_started_with(node, own):
-            places.append(settings.get("listen") or settings.get("port", ""))
+            places.append(place_by_key.get("listen") or place_by_key.get("host", ""))
+        if not _is_reserved(listen.port):
+            continue
+        peer_listeners = [_listeners(model).get(block) for model in models]
+        peers_use_free_ports = all(peer is not None and peer.port >= FIRST_FREE_PORT for peer in peer_listeners)
+        if peers_use_free_ports and not _has_started_with(node, config):
+            places.append(place_by_key.get("listen") or place_by_key.get("port", ""))
     return [place for place in places if place]
 
 
+def _is_reserved(port: int | None) -> bool:
+    """Tell whether only a privileged process can listen on a port."""
+    return port is not None and 0 < port < FIRST_FREE_PORT
+
+
 def _listeners(config: NatsConfig) -> dict[KeyPath, Listen]:
+    """Return the addresses for clients, WebSocket and routes that a file sets, by the path of their block."""
     route = config.cluster.listen if config.cluster else None
-    every = {(): config.client, ("websocket",): config.websocket, ("cluster",): route}
-    return {block: listen for block, listen in every.items() if listen is not None}
+    listeners = {(): config.client, ("websocket",): config.websocket, ("cluster",): route}
+    return {block: listen for block, listen in listeners.items() if listen is not None}
 
 
 def _is_malformed(host: str) -> bool:
@@ -198,19 +260,26 @@ def _has_started_with(node: Node, config: NatsConfig | SymphonyConfig) -> bool:
     return not node.is_down
 
 
-def _differs_in_identity(own: NatsConfig, model: NatsConfig) -> bool:
-    """Tell whether a file has an identity that is damaged. A JWT that was reissued is valid, and no damage."""
-    tokens = [*(operator.value for operator in own.operators), *(entry.token for entry in own.preload)]
-    if not all(isinstance(token, Token) and token.signature_valid for token in tokens):
+def _has_damaged_nats_identity(config: NatsConfig, model: NatsConfig) -> bool:
+    """Tell whether a nats.config has an invalid JWT, lacks an identity key of a peer, or has another system account.
+
+    A JWT that was reissued is valid, and does not count as damage.
+    """
+    if not _are_jwts_valid(config):
         return True
-    own_keys, model_keys = ({it.path for it in config.settings if it.path[0] in IDENTITY} for config in (own, model))
-    accounts = [config.system_account.value for config in (own, model) if config.system_account]
-    return bool(model_keys - own_keys) or len(set(accounts)) > 1
+    identity_keys = {setting.path for setting in config.settings if setting.path[0] in IDENTITY}
+    model_keys = {setting.path for setting in model.settings if setting.path[0] in IDENTITY}
+    if model_keys - identity_keys:
+        return True
+    if config.system_account is None or model.system_account is None:
+        return False
+    return config.system_account.value != model.system_account.value
 
 
 def _line_of(where: str) -> int:
-    found = _LINE.search(where)
-    return int(found[1]) if found else 0
+    """Return the line number in a place such as ``nats.config:12:3``; 0 if it has none."""
+    match = _LINE.search(where)
+    return int(match[1]) if match else 0
 
 
 # --- symphony.config -------------------------------------------------------------------------------------------------
@@ -221,48 +290,55 @@ def has_damaged_identity(cluster: Cluster, node: Node) -> bool:
     models = [config for _, config in _symphony_models(cluster, node)]
     if not models or not isinstance(node.symphony_config, Seen):
         return False
-    return bool(set.intersection(*map(_identity_of, models)) - _identity_of(node.symphony_config.value))
+    shared_keys = set.intersection(*map(_identity_of, models))
+    return not shared_keys.issubset(_identity_of(node.symphony_config.value))
 
 
 def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
+    """Return the symphony.config of a node as a damaged file, if it is unusable or its peers' files reveal faults."""
     models = _symphony_models(cluster, node)
     sources = tuple(name for name, _ in models)
     if is_unusable(node.symphony_config):
         return DamagedFile(SYMPHONY, sources)
     if not models or not isinstance(node.symphony_config, Seen):
         return None
-    own = node.symphony_config.value
-    configs = [config for _, config in models]
-    if own.has_identity and not _has_garbled_key(own, configs) and not _can_overrule(own, configs):
+    config = node.symphony_config.value
+    peer_configs = [model for _, model in models]
+    is_intact = config.has_identity and not _has_garbled_key(config, peer_configs)
+    if is_intact and not _can_overrule(config, peer_configs):
         return None
-    shared = set.intersection(*(_with_blocks(config.settings) for config in configs))
-    is_damaged = shared - _with_blocks(own.settings) or has_damaged_identity(cluster, node)
-    if (port := reserved_ui_port(cluster, node)) is not None:
+    port = reserved_ui_port(cluster, node)
+    if port is not None:
         return DamagedFile(SYMPHONY, sources, (_line_of(port.where),))
-    return DamagedFile(SYMPHONY, sources) if is_damaged else None
+    lacking_paths = _shared_paths(peer_configs) - _paths_with_blocks(config.settings)
+    if lacking_paths or has_damaged_identity(cluster, node):
+        return DamagedFile(SYMPHONY, sources)
+    return None
 
 
 def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
     """Return network.uiport of a node if it is below 1024, unlike that of its peers, and may not work."""
-    models = [config for _, config in _symphony_models(cluster, node)]
+    models = [model for _, model in _symphony_models(cluster, node)]
     if not models or not isinstance(node.symphony_config, Seen):
         return None
-    own = node.symphony_config.value
-    is_usual = any(0 < (model.ui_port or 0) < FIRST_FREE_PORT for model in models)
-    if is_usual or not 0 < (own.ui_port or 0) < FIRST_FREE_PORT:
+    config = node.symphony_config.value
+    if not _is_reserved(config.ui_port) or any(_is_reserved(model.ui_port) for model in models):
         return None
-    is_closed = isinstance(node.ui, Missing) and node.ui.state is State.UNREACHABLE and node.has_process
-    return own.setting("network.uiport") if is_closed or not _has_started_with(node, own) else None
+    is_port_closed = isinstance(node.ui, Missing) and node.ui.state is State.UNREACHABLE and node.has_process
+    if is_port_closed or not _has_started_with(node, config):
+        return config.setting("network.uiport")
+    return None
 
 
 def _symphony_models(cluster: Cluster, node: Node) -> list[tuple[str, SymphonyConfig]]:
+    """Return the peers whose symphony.config has an intact identity, with that file. The oldest is first."""
     configs = _symphony_configs(cluster)
     models = [
         (name, config)
         for name, config in configs.items()
         if name != node.name and config.has_identity and not _has_garbled_key(config, configs.values())
     ]
-    return sorted(models, key=lambda model: model[1].written_at or 0.0)
+    return sorted(models, key=_written_at)
 
 
 def _symphony_configs(cluster: Cluster) -> dict[str, SymphonyConfig]:
@@ -278,9 +354,12 @@ def valid_key_paths(config: SymphonyConfig) -> set[KeyPath]:
 
 def _has_garbled_key(config: SymphonyConfig, others: Iterable[SymphonyConfig]) -> bool:
     """Tell whether a file has other text in a setting where another file has a valid seed or JWT."""
-    valid_somewhere = {path for other in others for path in valid_key_paths(other)}
+    valid_somewhere: set[KeyPath] = set()
+    for other in others:
+        valid_somewhere.update(valid_key_paths(other))
     written = {setting.path for setting in config.settings if not is_empty(setting)}
-    return bool((written & valid_somewhere) - valid_key_paths(config))
+    should_be_valid = written & valid_somewhere
+    return not should_be_valid.issubset(valid_key_paths(config))
 
 
 def _identity_of(config: SymphonyConfig) -> set[str]:

@@ -8,14 +8,17 @@ from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.safety.node_store import meta_store
 
-_NO_HOST = frozenset({Reason.NO_ROUTE, Reason.UNREACHABLE, Reason.UNRESOLVED, Reason.CONNECT_TIMED_OUT})
+_HOST_UNREACHABLE = frozenset({Reason.NO_ROUTE, Reason.UNREACHABLE, Reason.UNRESOLVED, Reason.CONNECT_TIMED_OUT})
 
 
 def stored_peers(cluster: Cluster) -> frozenset[str]:
     """Return the peer ids in the newest state of the meta group on the disk of a running node."""
     stores = (meta_store(node) for node in cluster.nodes if node.is_up)
     states = [store.value for store in stores if isinstance(store, Seen)]
-    return frozenset(max(states, key=lambda state: state.index).peers) if states else frozenset()
+    if not states:
+        return frozenset()
+    newest = max(states, key=lambda state: state.index)
+    return frozenset(newest.peers)
 
 
 def voters(cluster: Cluster) -> list[Node]:
@@ -37,7 +40,7 @@ def has_lost_store(node: Node) -> bool:
 
 def needs_replacement(cluster: Cluster, node: Node) -> bool:
     """Tell whether a node without a store cannot be filled, because a quorum needs a host that is unreachable."""
-    return has_lost_store(node) and _is_host_gone(cluster) and not _has_quorum(cluster)
+    return has_lost_store(node) and _is_any_host_unreachable(cluster) and not _has_quorum(cluster)
 
 
 def peers_to_start_first(cluster: Cluster, node: Node) -> list[str]:
@@ -51,16 +54,19 @@ def peers_to_start_first(cluster: Cluster, node: Node) -> list[str]:
 
 
 def _has_quorum(cluster: Cluster) -> bool:
+    """Tell whether the running peers that still have their stores are a majority of the meta group."""
     return 2 * len(voters(cluster)) > len(stored_peers(cluster))
 
 
 def is_needed_for_replacement(cluster: Cluster, node: Node) -> bool:
     """Tell whether a host is unreachable, and the stop of a running node would leave no quorum."""
-    others = [voter for voter in voters(cluster) if voter is not node]
-    return node.is_up and _is_host_gone(cluster) and 2 * len(others) <= len(stored_peers(cluster))
+    if not node.is_up or not _is_any_host_unreachable(cluster):
+        return False
+    other_voters = [voter for voter in voters(cluster) if voter is not node]
+    return 2 * len(other_voters) <= len(stored_peers(cluster))
 
 
-def _is_host_gone(cluster: Cluster) -> bool:
+def _is_any_host_unreachable(cluster: Cluster) -> bool:
     return any(is_host_unreachable(cluster, node) for node in cluster.nodes)
 
 
@@ -69,29 +75,43 @@ def name_of(cluster: Cluster, peer: str) -> str:
     names = [node.peer_name for node in cluster.nodes]
     for stream in cluster.streams:
         if stream.state is not None:
-            names += (replica.name for replica in stream.state.replicas if replica.has_name)
-    known = dict.fromkeys(names)
-    return next((name for name in known if peer_id(name) == peer), None) or name_of_peer(peer, known) or ""
+            names.extend(replica.name for replica in stream.state.replicas if replica.has_name)
+    unique_names = dict.fromkeys(names)
+    for name in unique_names:
+        if name and peer_id(name) == peer:
+            return name
+    guessed_name = name_of_peer(peer, unique_names)
+    return guessed_name or ""
 
 
 def is_host_unreachable(cluster: Cluster, node: Node) -> bool:
     """Tell whether a node is down, its files were not read, and its host does not even refuse connections."""
-    files = node.nats_config
-    if not node.is_down or not isinstance(files, Missing) or files.state in {State.ABSENT, State.DENIED}:
+    config = node.nats_config
+    was_disk_reached = not isinstance(config, Missing) or config.state in {State.ABSENT, State.DENIED}
+    if not node.is_down or was_disk_reached:
         return False
-    return _dead_ends(cluster, node) == {True}
+    dead_ends = _dead_ends(cluster, node)
+    return bool(dead_ends) and all(dead_ends)
 
 
 def has_moved(cluster: Cluster, node: Node) -> bool:
     """Tell whether a server runs, although a route to it leads to an unreachable host, which is not its own."""
     dead_ends = _dead_ends(cluster, node)
-    files = node.nats_config
-    is_unread = node.directory is not None and isinstance(files, Missing) and files.state is State.UNREACHABLE
-    return node.is_up and True in dead_ends and (False in dead_ends or is_unread)
+    if not node.is_up or not any(dead_ends):
+        return False
+    if not all(dead_ends):
+        return True
+    # the server runs, and yet neither its routes nor its files can be reached at the known address
+    config = node.nats_config
+    return node.directory is not None and isinstance(config, Missing) and config.state is State.UNREACHABLE
 
 
-def _dead_ends(cluster: Cluster, node: Node) -> set[bool]:
-    """Return whether the host is unreachable, for each route to a node."""
-    routes = (route for other in cluster.nodes for route in items_of(other.configured_routes))
-    probes = (route.probe for route in routes if route.targets == (node.name,))
-    return {isinstance(probe, Missing) and probe.reason in _NO_HOST for probe in probes}
+def _dead_ends(cluster: Cluster, node: Node) -> list[bool]:
+    """Return one value for each configured route to a node: true if the route leads to an unreachable host."""
+    dead_ends = []
+    for other in cluster.nodes:
+        for route in items_of(other.configured_routes):
+            if route.targets == (node.name,):
+                is_unreachable = isinstance(route.probe, Missing) and route.probe.reason in _HOST_UNREACHABLE
+                dead_ends.append(is_unreachable)
+    return dead_ends

@@ -41,22 +41,27 @@ class Premises(Struct, frozen=True):
 
 
 def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
-    """Compare some steps with the evidence. Evidence on a node counts until a step can have created files there."""
+    """Return the steps that have something to do, or the first premise of a step that the evidence refutes.
+
+    The evidence on a node counts only until an earlier step can have created files there.
+    """
     needed: list[AnyStep] = []
-    changed: set[str | None] = set()
+    changed_nodes: set[str | None] = set()
     for step in steps:
         source = step.source if isinstance(step, CopyConfiguration) else step.node
-        node = None if source in changed else cluster.node(source or "")
+        node = None if source in changed_nodes else cluster.node(source or "")
         if isinstance(step, MoveAside) and node is not None and _is_absent(node, step.path):
             continue
-        false_premise = _false_leader(cluster, step, changed) or (_false_premise(node, step) if node else "")
+        false_premise = _false_leader(cluster, step, changed_nodes)
+        if not false_premise and node is not None:
+            false_premise = _false_premise(node, step)
         if false_premise:
-            return Premises((), false_premise)
+            return Premises(steps=(), false_premise=false_premise)
         needed.append(step)
         if isinstance(step, CopyFiles):
-            changed.add(step.to)
+            changed_nodes.add(step.to)
         elif _can_create_files(step):
-            changed.add(step.node)
+            changed_nodes.add(step.node)
     return Premises(tuple(needed))
 
 
@@ -68,6 +73,7 @@ def _can_create_files(step: AnyStep) -> bool:
 
 
 def _false_premise(node: Node, step: AnyStep) -> str:
+    """Return why a step cannot read its input files on a node; empty if no evidence shows such a fault."""
     if isinstance(step, CopyConfiguration):
         return _absent_file(node, ("nats.config", "symphony.config"))
     if isinstance(step, Edit) and step.change is not None:
@@ -77,7 +83,7 @@ def _false_premise(node: Node, step: AnyStep) -> str:
     if not isinstance(step, Move | CopyFiles) or isinstance(step, MoveAside) or not isinstance(step.path, str):
         return ""
     members = step.members if isinstance(step, CopyFiles) else ()
-    paths = [posixpath.join(step.path, member) for member in members] or [step.path]
+    paths = [posixpath.join(step.path, member) for member in members] if members else [step.path]
     for path in paths:
         if _is_absent(node, path):
             return f"{path} does not exist on {node.name}"
@@ -87,9 +93,11 @@ def _false_premise(node: Node, step: AnyStep) -> str:
 
 
 def _absent_file(node: Node, names: Iterable[str]) -> str:
+    """Return a clause on the first of these configuration files that a node is known to lack; else an empty string."""
     files = {"nats.config": node.nats_config, "symphony.config": node.symphony_config}
     for name in names:
-        if isinstance(file := files.get(name), Missing) and file.is_absence:
+        file = files.get(name)
+        if isinstance(file, Missing) and file.is_absence:
             return f"{name} does not exist on {node.name}"
     return ""
 
@@ -97,11 +105,10 @@ def _absent_file(node: Node, names: Iterable[str]) -> str:
 def _unusable_jwt(node: Node, path: str) -> str:
     """Return why a file in the resolver directory of a node cannot be pushed."""
     files = node.account_files
-    if (
-        isinstance(files, Missing)
-        or files.lacking
-        or not (path.startswith(f"{files.where}/") and path.endswith(".jwt"))
-    ):
+    if isinstance(files, Missing) or files.lacking:
+        return ""
+    is_resolver_file = path.startswith(f"{files.where}/") and path.endswith(".jwt")
+    if not is_resolver_file:
         return ""
     account = posixpath.basename(path).removesuffix(".jwt")
     tokens = [file.token for file in files.value if file.account == account]
@@ -110,13 +117,13 @@ def _unusable_jwt(node: Node, path: str) -> str:
     return "" if isinstance(tokens[0], Token) else f"{path} on {node.name} is not a readable JWT"
 
 
-def _false_leader(cluster: Cluster, step: AnyStep, changed: set[str | None]) -> str:
+def _false_leader(cluster: Cluster, step: AnyStep, changed_nodes: set[str | None]) -> str:
     """Return why a node cannot take over as the leader of a stream, if a step requests that."""
     if not isinstance(step, Nats) or "--preferred" not in step.options:
         return ""
     server_name = step.options[step.options.index("--preferred") + 1]
     for node in cluster.nodes:
-        if node.peer_name == server_name and node.name not in changed:
+        if node.peer_name == server_name and node.name not in changed_nodes:
             if node.is_down:
                 return f"{node.name} is down"
             if has_vanished_store(node):
@@ -130,17 +137,23 @@ def _is_absent(node: Node, path: str) -> bool:
     absent = [listing.where for listing in listings if isinstance(listing, Missing) and listing.is_absence]
     if isinstance(node.store, Seen) and node.store.value.is_absent:
         absent.append(node.store.value.path)
-    return any(directory and _is_within(path, directory) for directory in absent) or _lacks_stream(node, path)
+    if any(_is_within(path, directory) for directory in absent if directory):
+        return True
+    return _lacks_stream(node, path)
 
 
 def _lacks_stream(node: Node, path: str) -> bool:
+    """Tell whether a path lies in the directory of a stream that the store of a node is known to lack."""
     directories = node.stream_directories
     if isinstance(directories, Missing) or not path.startswith(f"{directories.where}/"):
         return False
-    named = _STREAM_DIRECTORY.match(path.removeprefix(directories.where))
-    if named is None or named[1] in unlisted_accounts(directories):
+    match = _STREAM_DIRECTORY.match(path.removeprefix(directories.where))
+    if match is None:
         return False
-    return not any((directory.account, directory.name) == named.groups() for directory in directories.value)
+    account, stream = match.groups()
+    if account in unlisted_accounts(directories):
+        return False
+    return not any(directory.account == account and directory.name == stream for directory in directories.value)
 
 
 def _is_within(path: str, directory: str) -> bool:
