@@ -35,22 +35,27 @@ from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
-from symphony_doctor.model.reason import SLOW_READS
-from symphony_doctor.model.report import Report, ReportedFinding, Status
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Restart
+from symphony_doctor.repairs.batching import (
+    batches,
+    merge_access,
+    scaled_at_once,
+)
 from symphony_doctor.repairs.plan import lack_of_room, repair_of
-from symphony_doctor.repairs.scaling_guard import Audit, ScalingGuard
+from symphony_doctor.repairs.scaling_guard import ScalingGuard
 from symphony_doctor.repairs.step_io import Compose, Join, StepIO
+from symphony_doctor.repairs.verification import (
+    AppliedStep,
+    has_unread_files,
+    outcome_of,
+    revealed_fault_test,
+)
 from symphony_doctor.safety.prediction import Prediction
 
 SETTLE = 20.0
 """Seconds within which the cluster's reports must show the effect of a repair."""
 
-_MAX_BATCH_STEPS = 100
-"""Maximum steps in one batch, because a temporary user is valid for only some minutes."""
-
-_MAX_STREAMS = 1000
-"""Maximum streams in one scaling batch. Its user lasts longer, and each diagnosis between batches reads all streams."""
 
 _SCALING_LASTS = 6 * 3600.0
 """Lifetime in seconds of a user for scaling. Servers disconnect expired users, and large streams take hours."""
@@ -62,8 +67,6 @@ _ATTEMPTS = 2
 """Failures of one kind of repair after which the others of that kind are skipped."""
 
 _FAILS = "the same repair failed for others"
-_MAX_SUBJECTS = 8
-_SMALL_BYTES = 1_000_000
 
 
 class Undone(Struct, frozen=True):
@@ -72,99 +75,6 @@ class Undone(Struct, frozen=True):
     step: str
     words: str
     has_failed: bool = False
-
-
-class _Made(Struct, frozen=True):
-    """An applied step, with its action's message and whether that is an error."""
-
-    planned: PlannedStep
-    words: str
-    has_failed: bool = False
-    audit: Audit | None = None
-
-
-def _judged(made: _Made, action: Action, *, is_gone: bool, new: str) -> Outcome:
-    """Return the outcome of an applied step. ``new`` lists the errors that appeared after it."""
-    audit = made.audit
-    if audit is not None and audit.is_rolled_back:
-        return Outcome(made.planned, Verdict.ROLLED_BACK, audit.words)
-    if audit is not None and audit.differences:
-        words = f"{made.words}; {audit.words}. {_way_back(made.planned, action)}"
-        return Outcome(made.planned, Verdict.WORSE, words, audit.differences)
-    if audit is not None and (is_gone or not made.has_failed):
-        made = replace(made, words=f"{made.words}; {audit.words}")
-    if new:
-        words = f"{made.words}; new findings: {new}. {_way_back(made.planned, action)}"
-        return Outcome(made.planned, Verdict.WORSE, words)
-    if is_gone:
-        # a server that still runs with the former file is not repaired until it restarts
-        is_pending = made.planned.step.waits and made.planned.step.afterwards
-        return Outcome(made.planned, Verdict.WRITTEN if is_pending else Verdict.FIXED, made.words)
-    if made.has_failed:
-        return Outcome(made.planned, Verdict.FAILED, made.words)
-    return Outcome(made.planned, Verdict.WRITTEN if made.planned.step.waits else Verdict.NOT_FIXED, made.words)
-
-
-def _is_unread(planned: PlannedStep, report: Report) -> bool:
-    """Tell whether the check of a step lacks the files of its node, so that it cannot find the fault there."""
-    nodes = {dict(planned.step.parameters).get("node", ""), *planned.step.stops}
-    gaps = (gap for result in report.results if result.code == planned.code for gap in result.gaps)
-    return any(gap.node in nodes and gap.missing.reason in SLOW_READS for gap in gaps)
-
-
-def _uncovering(steps: Sequence[Step], before: Report, former: Cluster) -> Callable[[ReportedFinding, Cluster], bool]:
-    """Return a test for the faults that a procedure has only made visible. It takes a finding with its cluster.
-
-    They concern a stream that no server had before, or only nodes that had an error and that it did not touch. Or
-    their check lacked the access that the start of a node has brought.
-    """
-    faulty = {name for found in before.findings if found.severity >= Severity.ERROR for name in found.finding.nodes}
-    untouched = faulty.difference(name for step in steps for name in step.stops)
-    skipped = {result.code for result in before.results_of(Status.SKIPPED)}
-    directories = {node.directory for node in former.nodes if node.name in untouched} - {None}
-
-    def is_uncovered(found: ReportedFinding, cluster: Cluster) -> bool:
-        subject = found.finding.subject
-        nodes = found.finding.nodes
-        if subject.kind == "stream" and former.stream(subject.account or "", subject.name) is None:
-            return True
-        # a node without files is named after its host, until a peer that has started reports its server name
-        names = untouched | {node.name for node in cluster.nodes if node.directory in directories}
-        return found.code in skipped or (bool(nodes) and names.issuperset(nodes))
-
-    return is_uncovered
-
-
-def _way_back(planned: PlannedStep, action: Action) -> str:
-    if action.undo is None:
-        return f"The step cannot be rolled back: {action.why_no_undo}"
-    return f"To roll it back, run {doctor_command('fix undo', planned.id)}"
-
-
-def batches(steps: Iterable[PlannedStep], actions: Mapping[str, Action]) -> list[list[PlannedStep]]:
-    """Group the steps that can be verified together: safe ones with the same action, account and cause."""
-    found: list[list[PlannedStep]] = []
-    open_: dict[tuple[str, str | None, str | None], list[PlannedStep]] = {}
-    for planned in steps:
-        step = planned.step
-        action = actions[step.action]
-        key = step.action, step.access.account if step.access else None, planned.cause
-        can_wait = step.risk is Risk.SAFE and (step.access is not None or step.waits or action.is_batchable)
-        batch = open_.get(key) if can_wait else None
-        if batch is None or len(batch) >= (_MAX_STREAMS if action.scales else _MAX_BATCH_STEPS):
-            batch = []
-            found.append(batch)
-            if can_wait:
-                open_[key] = batch
-        batch.append(planned)
-    return found
-
-
-def scaled_at_once(batch: Iterable[PlannedStep], cluster: Cluster) -> int:
-    """Return how many streams to scale concurrently. Small ones mostly wait for timers, so more of them fit."""
-    streams = (cluster.stream(each.step["account"], each.step["stream"]) for each in batch)
-    large = sum(not each or not each.state or each.state.stored_bytes > _SMALL_BYTES for each in streams)
-    return AT_ONCE if large > AT_ONCE else 2 * AT_ONCE
 
 
 def _kind(planned: PlannedStep) -> tuple[str, str, str | None]:
@@ -187,22 +97,6 @@ def _left_out(alike: Sequence[Verdict]) -> str:
     """Return the reason to skip a step, or an empty string. ``alike`` are the verdicts of earlier steps of its kind."""
     failed = sum(map(alike.count, (Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED)))
     return _FAILS if failed >= _ATTEMPTS and not _has_worked(alike) else ""
-
-
-def together(every: Sequence[Access]) -> Access:
-    """Merge the permissions of several steps of one account. For many streams, wildcards replace their names."""
-    subjects = tuple(dict.fromkeys(subject for each in every for subject in each.publish))
-    if len(subjects) > _MAX_SUBJECTS:
-        # a server accepts no login that is longer than a control line
-        subjects = tuple(dict.fromkeys(map(_of_any_stream, subjects)))
-    return Access(every[0].account, subjects)
-
-
-def _of_any_stream(subject: str) -> str:
-    if subject == ledger.ACCOUNT_INFO:
-        return subject
-    request = subject.removesuffix(".*")
-    return f"{request.rpartition('.')[0]}.*{subject.removeprefix(request)}"
 
 
 class Executor(Struct, frozen=True):
@@ -270,7 +164,7 @@ class Executor(Struct, frozen=True):
                 continue
             outcomes[planned.id] = refusal
             self._note(journals.REFUSED, (planned, refusal.words))
-        made: list[_Made] = []
+        made: list[AppliedStep] = []
         for each in await self._apply_all(ready, cluster, is_proven=is_proven):
             if isinstance(each, Outcome):
                 outcomes[each.planned.id] = each
@@ -285,7 +179,7 @@ class Executor(Struct, frozen=True):
 
     async def _apply_all(
         self, batch: Sequence[PlannedStep], cluster: Cluster, *, is_proven: bool
-    ) -> list[_Made | Outcome]:
+    ) -> list[AppliedStep | Outcome]:
         """Apply the steps of a batch with one login: streams concurrently, files one at a time.
 
         Unless this kind of repair ``is_proven``, single steps are tried first.
@@ -299,16 +193,16 @@ class Executor(Struct, frozen=True):
                 return [self._refused(each, str(error)) for each in batch]
             turns = asyncio.Semaphore(1 if client is None else scaled_at_once(batch, cluster) if guard else AT_ONCE)
 
-            async def one(planned: PlannedStep) -> _Made | Outcome:
+            async def one(planned: PlannedStep) -> AppliedStep | Outcome:
                 async with turns:
                     return await self._attempt(planned, client, guard)
 
             # one at a time until one works: the cause of one failure often affects all steps
-            results: list[_Made | Outcome] = []
+            results: list[AppliedStep | Outcome] = []
             while not is_proven and len(results) < min(_ATTEMPTS, len(batch)):
                 results.append(last := await one(batch[len(results)]))
                 # a refusal because of one stream's state does not predict failures of the others
-                is_proven = not last.has_failed if isinstance(last, _Made) else guard is not None
+                is_proven = not last.has_failed if isinstance(last, AppliedStep) else guard is not None
             left = batch[len(results) :]
             results += (
                 await asyncio.gather(*map(one, left))
@@ -329,12 +223,12 @@ class Executor(Struct, frozen=True):
         """Log in for steps of one action and one account. Those that scale streams get a guard."""
         if not self.actions[steps[0].action].scales:
             accesses = [each.access for each in steps if each.access]
-            return await self._log_in(stack, together(accesses), cluster, LIFETIME) if accesses else None, None
+            return await self._log_in(stack, merge_access(accesses), cluster, LIFETIME) if accesses else None, None
         book = await self._open_ledger(stack, steps, cluster)
         return book.account, ScalingGuard(book, steps[0]["account"], await ledger.read_full(book.account, book.servers))
 
     async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster) -> ledger.Ledger:
-        access = together([Access(each["account"], ledger.subjects(each["stream"])) for each in steps])
+        access = merge_access([Access(each["account"], ledger.subjects(each["stream"])) for each in steps])
         client = await self._log_in(stack, access, cluster, _SCALING_LASTS)
         servers = None
         system = system_account(cluster)
@@ -346,22 +240,24 @@ class Executor(Struct, frozen=True):
             client, servers, allows_deletion=True, tell=self.session.dialogue.warn, seconds=self.settle
         )
 
-    async def _audited(self, results: Sequence[_Made | Outcome], guard: ScalingGuard) -> list[_Made | Outcome]:
+    async def _audited(
+        self, results: Sequence[AppliedStep | Outcome], guard: ScalingGuard
+    ) -> list[AppliedStep | Outcome]:
         """Compare the streams of all steps that changed something, and roll back where that removes a difference."""
-        made = {each.planned.step["stream"]: each for each in results if isinstance(each, _Made)}
+        made = {each.planned.step["stream"]: each for each in results if isinstance(each, AppliedStep)}
         audits = await guard.audit(
             made, failed={name for name, each in made.items() if each.has_failed}, rolls_back=True
         )
         undone = ((made[name].planned, f"rolled back: {it.words}") for name, it in audits.items() if it.is_rolled_back)
         self._note(journals.UNDONE, *undone)
         return [
-            replace(each, audit=audits.get(each.planned.step["stream"])) if isinstance(each, _Made) else each
+            replace(each, audit=audits.get(each.planned.step["stream"])) if isinstance(each, AppliedStep) else each
             for each in results
         ]
 
     async def _attempt(
         self, planned: PlannedStep, client: JetStream | None, guard: ScalingGuard | None
-    ) -> _Made | Outcome:
+    ) -> AppliedStep | Outcome:
         step = planned.step
         action_io = self._action_io(client, self._record(planned))
         self.session.dialogue.warn(f"{planned.id}: {step.title} ...")
@@ -380,13 +276,13 @@ class Executor(Struct, frozen=True):
             if isinstance(error, RepairUncertain):
                 words += "; it is unknown whether the change was made"
             self._note(journals.FAILED, (planned, words))
-            return _Made(planned, words, has_failed=True)
+            return AppliedStep(planned, words, has_failed=True)
         except BaseException:
             if action_io.has_begun:
                 self.session.dialogue.warn(f"{planned.id}: interrupted; {doctor_command('fix log')} shows the changes")
             raise
         self._note(journals.DONE, (planned, words))
-        return _Made(planned, words)
+        return AppliedStep(planned, words)
 
     def _refused(self, planned: PlannedStep, words: str) -> Outcome:
         self._note(journals.REFUSED, (planned, words))
@@ -397,7 +293,7 @@ class Executor(Struct, frozen=True):
 
         ``found`` is the step's finding in that evidence.
         """
-        if found is None and _is_unread(planned, self.session.report):
+        if found is None and has_unread_files(planned, self.session.report):
             return Outcome(planned, Verdict.REFUSED, "the files of its node could not be read in time")
         if found is None:
             return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
@@ -431,11 +327,11 @@ class Executor(Struct, frozen=True):
             compose=self.compose,
         )
 
-    async def _judge(self, made: Sequence[_Made], before: Report, former: Cluster) -> list[Outcome]:
+    async def _judge(self, made: Sequence[AppliedStep], before: Report, former: Cluster) -> list[Outcome]:
         """Diagnose until the findings are gone or the time is over. ``before`` is the report on ``former``."""
         known = {found.id for found in before.findings}
         reveals_faults = self.actions[made[0].planned.step.action].reveals_faults
-        is_uncovered = _uncovering([each.planned.step for each in made], before, former)
+        is_uncovered = revealed_fault_test([each.planned.step for each in made], before, former)
         awaited = [each for each in made if each.audit is None or not each.audit.is_rolled_back]
         repaired = {each.planned.finding for each in awaited}
         # a server that gets the JWT of an account misses its streams until the restart that follows
@@ -459,10 +355,10 @@ class Executor(Struct, frozen=True):
         new = "; ".join([f"{each.code} {each.finding.title}" for each in there.values() if is_new(each)][:3])
 
         def is_gone(planned: PlannedStep) -> bool:
-            return planned.finding not in there and not _is_unread(planned, self.session.report)
+            return planned.finding not in there and not has_unread_files(planned, self.session.report)
 
         return [
-            _judged(each, self.actions[each.planned.step.action], is_gone=is_gone(each.planned), new=new)
+            outcome_of(each, self.actions[each.planned.step.action], is_gone=is_gone(each.planned), new=new)
             for each in made
         ]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -15,23 +15,18 @@ from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.node_services import services_in
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.changes.restarter import RestartFailed
-from symphony_doctor.changes.session import Change, ChangeSession, GateRefused, Outdated
+from symphony_doctor.changes.session import ChangeSession, GateRefused, Outdated
 from symphony_doctor.changes.system_access import KeyFailed, adding_key
-from symphony_doctor.derivation.node_files import compose_files
-from symphony_doctor.engine.gating import Gating
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
-from symphony_doctor.model.action import Action
+from symphony_doctor.engine.providers import Provider
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Command, Operation, shell_line
+from symphony_doctor.model.command import Operation, shell_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Permit, PlannedRestart, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.model.words import join_names
-from symphony_doctor.repairs.executor import SETTLE, Executor
+from symphony_doctor.repairs.executor import SETTLE
 from symphony_doctor.repairs.plan import is_choice
 from symphony_doctor.repairs.saved_report import limit_to_saved, read_saved
 from symphony_doctor.reports.plan import (
@@ -39,44 +34,25 @@ from symphony_doctor.reports.plan import (
     afterwards_text,
     left_text,
     next_text,
-    outcome_text,
     plan_text,
     restarts_text,
 )
-from symphony_doctor.safety.gate import Ground
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.earlier_commands import typed
-from symphony_doctor.steps.render import Renderer
 from symphony_doctor.workflows.begun_work import FixWork
-from symphony_doctor.workflows.diagnose import for_people, judge, surroundings_of
+from symphony_doctor.workflows.diagnose import for_people, judge
 from symphony_doctor.workflows.fix.agreement import Agreement
 from symphony_doctor.workflows.fix.differences import with_differences
+from symphony_doctor.workflows.fix.display import command_printer
+from symphony_doctor.workflows.fix.execution import all_actions, executor_of
 from symphony_doctor.workflows.fix.partial_edits import roll_back_partial_edits
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan, declining, permits_of, with_permits
 from symphony_doctor.workflows.fix.restarts import applied, renamed_nodes, restart_nodes, restarts_for, with_new_files
-from symphony_doctor.workflows.join.run import join_for_fix
 
 _UNTOUCHED = frozenset({Verdict.REFUSED, Verdict.NOT_NEEDED, Verdict.LEFT_OUT})
 
 _ROUNDS = 5
 """Diagnoses that are followed by repairs: a repaired cause can uncover another one."""
-
-
-def all_actions(providers: Iterable[Provider], notify: Callable[[str], None]) -> dict[str, Action]:
-    """Load the actions, and say which cannot be."""
-    loaded = load_actions([BUILT_IN_ACTIONS, *providers])
-    for broken in loaded.broken:
-        notify(f"not loaded: {broken.origin}: {broken.error}")
-    return loaded.actions
-
-
-def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Action]) -> Executor:
-    """Return the executor of plans and undos. It runs every check, whichever were selected."""
-    tell = change.session.dialogue.tell
-    return Executor(
-        change, actions, access, lambda each: tell(outcome_text(each)), join=join_for_fix, compose=compose_files
-    )
 
 
 class Repaired(Struct, frozen=True):
@@ -313,7 +289,7 @@ class Repair:
         restarts = session.options.restart or any(each.command for each in whole.restarts)
         shown = plan_text(
             whole.plan,
-            render=_printer(session.cluster, session.request),
+            render=command_printer(session.cluster, session.request),
             restarts=restarts,
             before=access_text(whole.key.lines, whole.deferred) if whole.key else "",
             after=restarts_text(whole.restarts) if restarts else "",
@@ -344,7 +320,7 @@ class Repair:
         self.has_changed |= any(each.verdict not in _UNTOUCHED for each in outcomes)
         self._former_servers |= {name: server_id(cluster, name) for name in with_new_files(applied(outcomes))}
         if not self.restarts:
-            session.dialogue.tell(afterwards_text(outcomes, _printer(cluster, session.request)))
+            session.dialogue.tell(afterwards_text(outcomes, command_printer(cluster, session.request)))
         return outcomes
 
 
@@ -389,24 +365,3 @@ def _has_failed(outcomes: Iterable[Outcome], left: Report) -> bool:
     return any(
         each.verdict.is_failure and (each.verdict not in late or each.planned.finding in there) for each in outcomes
     )
-
-
-def _printer(cluster: Cluster, request: Request) -> Callable[[Iterable[AnyStep | Command | str]], list[Command]]:
-    """Return a function that prints the steps which a repair leaves to a person, behind the gate."""
-    gating = Gating(cluster)
-    renderer = Renderer(cluster, surroundings_of(request, cluster))
-
-    def commands(left: Iterable[AnyStep | Command | str]) -> list[Command]:
-        # the repair has just written the configuration
-        steps = gating.steps(_in_turn(typed(left)), {Ground.CONFIGURATION})
-        refusals = (each.refusal for each in steps if isinstance(each, OkToStop) and each.refusal)
-        return [*renderer.commands(steps), *(Command((), comment=each) for each in refusals)]
-
-    return commands
-
-
-def _in_turn(steps: Sequence[AnyStep]) -> Iterator[AnyStep]:
-    for at, step in enumerate(steps):
-        if at and step.operation is not None and steps[at - 1].operation is not None:
-            yield Wait()
-        yield step

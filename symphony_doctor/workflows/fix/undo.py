@@ -28,7 +28,7 @@ from symphony_doctor.repairs.history import (
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.backup import keys as backup_keys
 from symphony_doctor.workflows.check_selection import load_checks, providers
-from symphony_doctor.workflows.fix.repair import all_actions, executor_of
+from symphony_doctor.workflows.fix.execution import all_actions, executor_of
 from symphony_doctor.workflows.sessions import with_absolute_paths
 
 

@@ -16,7 +16,8 @@ from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, Permit, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.repairs.executor import Executor, batches
+from symphony_doctor.repairs.batching import batches
+from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.history import history
 from symphony_doctor.repairs.plan import steps_of
 from symphony_doctor.repairs.scaling_guard import ScalingGuard

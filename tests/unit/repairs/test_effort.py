@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.plan import Outcome, Verdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.repairs.executor import scaled_at_once
+from symphony_doctor.repairs.batching import scaled_at_once
 from symphony_doctor.testing import healthy, installed_checks
 from symphony_doctor.workflows.fix.repair import Repair
 from tests.support import virtual_time

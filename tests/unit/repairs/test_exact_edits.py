@@ -19,7 +19,8 @@ from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.reason import Reason
-from symphony_doctor.repairs.actions.config import edited, set_key
+from symphony_doctor.repairs.actions._config_edits import edited
+from symphony_doctor.repairs.actions.config import set_key
 from symphony_doctor.testing import changed, healthy, judge
 from tests.unit.checks.trees import Tree
 

@@ -26,8 +26,9 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Finding, Gap, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Outcome, Verdict
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.repairs.executor import Executor, _uncovering
+from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.plan import make_plan
+from symphony_doctor.repairs.verification import revealed_fault_test
 from symphony_doctor.testing import USER, healthy
 from tests.support.sessions import FakeSession
 
@@ -210,7 +211,7 @@ def test_a_procedure_is_not_blamed_for_a_fault_that_it_uncovers(subject: Subject
     before = report(replace(old, finding=replace(old.finding, nodes=("node2", "node3"))))
     step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, subject=subject, nodes=(node,)))
-    assert _uncovering([step], before, CLUSTER)(after, CLUSTER) is is_uncovered
+    assert revealed_fault_test([step], before, CLUSTER)(after, CLUSTER) is is_uncovered
 
 
 def test_a_node_that_gets_its_server_name_back_keeps_its_earlier_fault() -> None:
@@ -222,4 +223,4 @@ def test_a_node_that_gets_its_server_name_back_keeps_its_earlier_fault() -> None
     before = report(replace(old, finding=replace(old.finding, nodes=("host.example.com",))))
     step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, nodes=(blank.name,)))
-    assert _uncovering([step], before, former)(after, replace(CLUSTER, nodes=(*others, blank)))
+    assert revealed_fault_test([step], before, former)(after, replace(CLUSTER, nodes=(*others, blank)))

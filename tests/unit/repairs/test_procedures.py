@@ -156,7 +156,7 @@ def test_a_procedure_that_is_killed_at_any_moment_is_put_back_exactly(
     copy = CopyFiles("storage", "node2", "storage", node="node1")
     step = planned(*MOVE_STORE[:2], copy, *MOVE_STORE[3:])
     before = nodes.files()
-    execute = actions._execute
+    execute = actions.execute_step
     left = [done]
 
     async def killed(each, files: Mapping[str, bytes], action_io: ActionIO, awaited: str) -> None:
@@ -165,7 +165,7 @@ def test_a_procedure_that_is_killed_at_any_moment_is_put_back_exactly(
         left[0] -= 1
         await execute(each, files, action_io, awaited)
 
-    monkeypatch.setattr(actions, "_execute", killed)
+    monkeypatch.setattr(actions, "execute_step", killed)
     with contextlib.suppress(KeyboardInterrupt):
         run(procedure.apply(step, nodes.step_io))
     assert procedure.undo is not None
