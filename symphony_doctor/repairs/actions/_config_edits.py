@@ -34,12 +34,13 @@ UNQUOTED_VALUE: Final = re.compile(r"[0-9]{1,18}(?:[KMGT]B)?|true|false|\{ [\w :
 
 _LOGIN: Final = re.compile(r"(://)(?:[^@/\s\"',\]]*@)?")
 
-_FILES: Final = ("cert_file", "key_file", "ca_file")
+_TLS_FILE_KEYS: Final = ("cert_file", "key_file", "ca_file")
 
-_Wanted = Callable[[nats_config.Value | None, nats_config.Value | None], bool]
+_ValueCheck = Callable[[nats_config.Value | None, nats_config.Value | None], bool]
+"""A function that checks the value of the edited key. It takes the value before and after the edit."""
 
 
-class _UnreadError(Exception):
+class _UnreadFileError(Exception):
     """An edit needs a file that was not read yet."""
 
     def __init__(self, location: str) -> None:
@@ -47,214 +48,277 @@ class _UnreadError(Exception):
         self.location = location
 
 
-class _Files(dict[str, bytes | None]):
-    """The files read for an edit. A missing one raises ``_UnreadError``; it is then read and the edit repeated."""
+class _FileCache(dict[str, bytes | None]):
+    """The files read for an edit. A missing one raises ``_UnreadFileError``; it is then read and the edit repeated."""
 
     def __missing__(self, location: str) -> bytes | None:
-        raise _UnreadError(location)
+        raise _UnreadFileError(location)
 
 
 async def read_and_edit(step: Step, action_io: ActionIO) -> tuple[bytes, bytes]:
-    """Return the content of the step's file before and after the edit."""
-    files = _Files()
+    """Return the content of the step's file before and after the edit. Nothing is written.
+
+    The parser cannot await, so the edit is repeated until every file that it needs has been read.
+    """
+    files = _FileCache()
     while True:
         try:
-            return _edited(step, files)
-        except _UnreadError as unread:
+            return _edit_cached(step, files)
+        except _UnreadFileError as unread:
             files[unread.location] = await action_io.read(unread.location)
 
 
-def _edited(step: Step, files: _Files) -> tuple[bytes, bytes]:
+def _edit_cached(step: Step, files: _FileCache) -> tuple[bytes, bytes]:
+    """Return the old and the new content of a step's file. Raises ``_UnreadFileError`` if ``files`` lacks a file."""
     path = step["path"]
-    raw = files[path]
-    if raw is None:
+    content = files[path]
+    if content is None:
         raise RepairRefused(f"{path} no longer exists")
     try:
-        return raw, _edited_nats(step, raw, files) if step["file"] == NATS_CONFIG else _edited_symphony(
-            step, raw, files
-        )
+        if step["file"] == NATS_CONFIG:
+            return content, _edit_nats_config(step, content, files)
+        return content, _edit_symphony_config(step, content, files)
     except (FormatError, nats_edit.EditError, json_edit.JsonEditError) as error:
         raise RepairRefused(f"{path}: {error}") from None
 
 
-def edited(raw: bytes, path: str, change: SettingChange) -> bytes:
+def edited(content: bytes, path: str, change: SettingChange) -> bytes:
     """Change one setting in the text of a nats.config. Raises ``RepairRefused`` if the result is uncertain."""
 
-    def refuse(name: str) -> bytes:
+    def refuse_include(name: str) -> bytes:
         raise FileNotFoundError(name)
 
-    def parsed(text: bytes) -> nats_config.Map:
-        return nats_config.parse(text, path, read_include=refuse, environment={}, keep_unknown=True)
+    def parse(text: bytes) -> nats_config.Map:
+        return nats_config.parse(text, path, read_include=refuse_include, environment={}, keep_unknown=True)
 
     try:
-        return _changed_nats(raw, path, change, parsed)
+        return _change_setting(content, path, change, parse)
     except (FormatError, nats_edit.EditError) as error:
         raise RepairRefused(f"{path}: {error}") from None
 
 
 def typed_value(key: str, value: str) -> nats_config.Value | None:
-    """Return a value in the type that its option needs; ``None`` if the server would refuse it."""
+    """Parse a value into the type that its option in nats.config needs; ``None`` if the server would refuse it."""
     *blocks, name = key.split(".")
-    known = TOP
+    options = TOP
     for block in blocks:
-        known = block_of(known, block) or {}
-    kind = (RESOLVER if blocks == ["resolver"] else known).get(name)
-    for written in (*([value] if UNQUOTED_VALUE.fullmatch(value) else []), nats_edit.spelled(value)):
+        options = block_of(options, block) or {}
+    if blocks == ["resolver"]:
+        options = RESOLVER
+    find_problem = options.get(name)
+
+    # a number, a boolean or a map is preferred to a string
+    spellings = []
+    if UNQUOTED_VALUE.fullmatch(value):
+        spellings.append(value)
+    spellings.append(nats_edit.spelled(value))
+    for spelling in spellings:
         with suppress(FormatError, UnicodeError):
-            found = _parsed(f"value: {written}\n".encode(), NATS_CONFIG, _Files()).entries[0].value
-            if kind is not None and kind(found) is None:
-                return found
+            config = _parse(f"value: {spelling}\n".encode(), NATS_CONFIG, _FileCache())
+            candidate = config.entries[0].value
+            if find_problem is not None and find_problem(candidate) is None:
+                return candidate
     return None
 
 
-def _edited_symphony(step: Step, raw: bytes, files: _Files) -> bytes:
+def _edit_symphony_config(step: Step, content: bytes, files: _FileCache) -> bytes:
+    """Return a symphony.config in which the key of a step is set, copied from another file, or removed."""
     keys = tuple(json.loads(step["key"]))
-    written = step["value"] if step["operation"] == "set" else None
-    if step["operation"] == "copy":
-        if (source := files[step["from"]]) is None:
+    new_json = None  # removes the key
+    if step["operation"] == "set":
+        new_json = step["value"]
+    elif step["operation"] == "copy":
+        source_content = files[step["from"]]
+        if source_content is None:
             raise RepairRefused(f"{step['from']} no longer exists")
-        written = json_edit.written_value(source, step["from"], keys)
-    return json_edit.replace_value(raw, step["path"], keys, written, adds=True)
+        new_json = json_edit.written_value(source_content, step["from"], keys)
+    return json_edit.replace_value(content, step["path"], keys, new_json, adds=True)
 
 
-def _edited_nats(step: Step, raw: bytes, files: _Files) -> bytes:
+def _edit_nats_config(step: Step, content: bytes, files: _FileCache) -> bytes:
+    """Return a nats.config with the edit of a step, whose value comes from another node or from the step itself."""
     if step["operation"] in COPY_OPERATIONS:
-        return _copied_nats(step, raw, tuple(step["key"].split(".")), files)
+        return _copy_setting(step, content, files)
     change = SettingChange(step["key"], step["operation"], step["value"], old=step["old"])
-    return _changed_nats(raw, step["path"], change, lambda text: _parsed(text, step["path"], files))
+    return _change_setting(content, step["path"], change, lambda text: _parse(text, step["path"], files))
 
 
-def _text(raw: bytes) -> str:
+def _decode(content: bytes) -> str:
     try:
-        return raw.decode()
+        return content.decode()
     except UnicodeDecodeError:
         raise nats_edit.EditError("it is not UTF-8 text: an edit could change other bytes") from None
 
 
-def _changed_nats(raw: bytes, path: str, change: SettingChange, parsed: Callable[[bytes], nats_config.Map]) -> bytes:
-    """Set or remove a key, or change an item of a list. Raises ``EditError`` or ``FormatError``."""
+def _change_setting(
+    content: bytes, path: str, change: SettingChange, parse: Callable[[bytes], nats_config.Map]
+) -> bytes:
+    """Set or remove a key of a nats.config, or change an item of a list. Parse the result to verify it.
+
+    Raises ``EditError`` or ``FormatError``.
+    """
     keys = tuple(change.key.split("."))
-    text = _text(raw)
-    old = parsed(raw)
+    text = _decode(content)
+    old_config = parse(content)
     if change.operation in LIST_OPERATIONS:
-        changed, items = _changed_list(text, path, change, nats_edit.texts(nats_edit.value_at(old, keys)))
-        _must_be_right(old, parsed(changed.encode()), keys, lambda _, after: nats_edit.texts(after) == items)
-        return changed.encode()
-    value = typed_value(change.key, change.value) if change.operation == "set" else None
+        old_items = nats_edit.texts(nats_edit.value_at(old_config, keys))
+        new_text, new_items = _change_list(text, path, change, old_items)
+        _verify_edit(old_config, parse(new_text.encode()), keys, lambda _, after: nats_edit.texts(after) == new_items)
+        return new_text.encode()
+
+    expected = typed_value(change.key, change.value) if change.operation == "set" else None
     if change.operation == "unset":
-        changed = nats_edit.remove_key(text, path, keys)
-    elif value is None or isinstance(scalar(value), str):
-        changed = nats_edit.set_value(text, path, keys, change.value)
+        new_text = nats_edit.remove_key(text, path, keys)
+    elif expected is None or isinstance(scalar(expected), str):
+        new_text = nats_edit.set_value(text, path, keys, change.value)
     else:
-        changed = nats_edit.set_source(text, path, keys, change.value)
-    _must_be_right(old, parsed(changed.encode()), keys, lambda _, after: nats_edit.is_same(after, value))
-    return changed.encode()
+        # other types are written verbatim, without quotation marks
+        new_text = nats_edit.set_source(text, path, keys, change.value)
+    _verify_edit(old_config, parse(new_text.encode()), keys, lambda _, after: nats_edit.is_same(after, expected))
+    return new_text.encode()
 
 
-def _changed_list(text: str, path: str, change: SettingChange, items: tuple[str, ...]) -> tuple[str, tuple[str, ...]]:
-    """Return the text with a changed list, and the items that the server must read in it."""
+def _change_list(text: str, path: str, change: SettingChange, items: tuple[str, ...]) -> tuple[str, tuple[str, ...]]:
+    """Add, remove or replace one of the ``items`` of a list. Return the new text, and the items that it must have."""
     keys = tuple(change.key.split("."))
     value = change.value
-    meaning = route_address if change.key == ROUTES else str
-    is_there = meaning(value) in map(meaning, items)
+    is_route = change.key == ROUTES
+    # routes are equal if their addresses are
+    normalize = route_address if is_route else str
+    is_present = normalize(value) in map(normalize, items)
     if change.operation == "add":
-        if is_there:
-            raise nats_edit.EditError(f"the {'route' if change.key == ROUTES else 'entry'} already exists")
+        if is_present:
+            raise nats_edit.EditError(f"the {'route' if is_route else 'entry'} already exists")
         return nats_edit.add_item(text, path, keys, value), (value, *items)
-    gone = [each for each in items if meaning(each) == meaning(change.old or value)]
-    if change.operation == "remove" or is_there or len(gone) != 1:
-        kept = tuple(each for each in items if each not in gone)
-        return nats_edit.remove_item(text, path, keys, gone.__contains__), kept
+
+    matches = [entry for entry in items if normalize(entry) == normalize(change.old or value)]
+    # if the new value is in the list already, a replacement only removes the old one
+    can_replace = not is_present and len(matches) == 1
+    if change.operation == "remove" or not can_replace:
+        # this raises unless exactly one entry matches
+        new_text = nats_edit.remove_item(text, path, keys, lambda entry: entry in matches)
+        return new_text, tuple(entry for entry in items if entry not in matches)
+
+    old_entry = matches[0]
     # a route keeps its scheme, user and password
-    start = re.match(r".*@|.*://", gone[0]) if change.key == ROUTES else None
-    new = (start[0] if start else "") + value
-    return nats_edit.replace_item(text, path, keys, gone[0], new), tuple(new if it in gone else it for it in items)
+    prefix = re.match(r".*@|.*://", old_entry) if is_route else None
+    new_entry = prefix.group() + value if prefix else value
+    new_text = nats_edit.replace_item(text, path, keys, old_entry, new_entry)
+    return new_text, tuple(new_entry if entry == old_entry else entry for entry in items)
 
 
-def _must_be_right(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, ...], wanted: _Wanted) -> None:
-    """Raise ``EditError`` if more than the one key would change, or if the server would not start."""
-    if not nats_edit.is_only_change(old, new, keys, wanted):
+def _verify_edit(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, ...], is_intended: _ValueCheck) -> None:
+    """Raise ``EditError`` unless only the key at ``keys`` has changed, as intended, and without a new error."""
+    if not nats_edit.is_only_change(old, new, keys, is_intended):
         raise nats_edit.EditError("the edit would change other keys, or the server would read a different value")
-    known = {(each.message, each.warning) for each in nats_config.problems(old)}
+    old_errors = {problem.message for problem in nats_config.problems(old) if not problem.warning}
     for problem in nats_config.problems(new):
-        if not problem.warning and (problem.message, problem.warning) not in known:
+        if not problem.warning and problem.message not in old_errors:
             raise nats_edit.EditError(f"the server would refuse the result: {problem.message}")
 
 
-def _copied_nats(step: Step, raw: bytes, keys: tuple[str, ...], files: _Files) -> bytes:
-    """Copy a key from another node's nats.config. Paths in that node's directory are mapped to this node's."""
-    path = step["path"]
-    origin = step["from"]
-    text = _text(raw)
-    there, here = (posixpath.dirname(split_location(each)[1]) for each in (origin, path))
-    theirs = _text(files[origin] or b"")
-    if there != here:
-        theirs = theirs.replace(f"{there}/", f"{here}/")
-    old = _parsed(raw, path, files)
-    source = _parsed(theirs.encode(), origin, files)
-    value = nats_edit.value_at(source, keys)
+def _copy_setting(step: Step, content: bytes, files: _FileCache) -> bytes:
+    """Copy a key from another node's nats.config, or remove it if that lacks it. Return the verified result."""
+    keys = tuple(step["key"].split("."))
+    location = step["path"]
+    source_location = step["from"]
+    host, path = split_location(location)
+    source_host, source_path = split_location(source_location)
+    text = _decode(content)
+    source_text = _decode(files[source_location] or b"")
+    # paths in the directory of the other node become paths in that of this node
+    source_text = source_text.replace(f"{posixpath.dirname(source_path)}/", f"{posixpath.dirname(path)}/")
+
+    old_config = _parse(content, location, files)
+    source_config = _parse(source_text.encode(), source_location, files)
+    value = nats_edit.value_at(source_config, keys)
     if value is not None and nats_config.has_unknown(value):
         raise nats_edit.EditError(f"{step['key']} of the other node uses a variable or an included file")
     if step["operation"] == "log-in":
-        return _logged_in(text, path, old, nats_edit.texts(value), files)
-    written = nats_edit.source_at(theirs, origin, keys)
-    changed = (
-        nats_edit.remove_key(text, path, keys) if written is None else nats_edit.set_source(text, path, keys, written)
-    )
-    new = _parsed(changed.encode(), path, files)
-    _must_be_right(old, new, keys, lambda _, after: nats_edit.is_same(after, value))
-    had, store, other = (nats_edit.value_at(each, ("jetstream", "store_dir")) for each in (old, new, source))
-    is_shared = split_location(origin)[0] == split_location(path)[0] and nats_edit.is_same(store, other)
-    if is_shared and store is not None and str(scalar(store)).startswith("/"):
+        return _copy_route_login(text, location, old_config, nats_edit.texts(value), files)
+
+    value_text = nats_edit.source_at(source_text, source_location, keys)
+    if value_text is None:
+        new_text = nats_edit.remove_key(text, location, keys)
+    else:
+        new_text = nats_edit.set_source(text, location, keys, value_text)
+    new_config = _parse(new_text.encode(), location, files)
+    _verify_edit(old_config, new_config, keys, lambda _, after: nats_edit.is_same(after, value))
+    _verify_store_directory(old_config, new_config, source_config, is_same_host=host == source_host)
+    _verify_tls_files(old_config, new_config, location, files)
+    return new_text.encode()
+
+
+def _verify_store_directory(
+    old: nats_config.Map, new: nats_config.Map, source: nats_config.Map, *, is_same_host: bool
+) -> None:
+    """Raise ``EditError`` if a copy from the ``source`` configuration makes a node share or change its store."""
+    keys = ("jetstream", "store_dir")
+    old_store = nats_edit.value_at(old, keys)
+    new_store = nats_edit.value_at(new, keys)
+    source_store = nats_edit.value_at(source, keys)
+    is_absolute = new_store is not None and str(scalar(new_store)).startswith("/")
+    if is_same_host and is_absolute and nats_edit.is_same(new_store, source_store):
         raise nats_edit.EditError("both nodes would use the same store directory")
-    if had is not None and not nats_edit.is_same(had, store):
+    if old_store is not None and not nats_edit.is_same(old_store, new_store):
         raise nats_edit.EditError("the node would get another store directory")
-    _must_have_own_files(old, new, path, files)
-    return changed.encode()
 
 
-def _must_have_own_files(old: nats_config.Map, new: nats_config.Map, path: str, files: _Files) -> None:
-    """Raise ``EditError`` if a certificate file that the edit adds is missing."""
-    host, path = split_location(path)
-    for keys in (("tls",), ("cluster", "tls"), ("websocket", "tls")):
-        for name in _FILES:
-            file = nats_edit.value_at(new, (*keys, name))
-            if not isinstance(file, nats_config.Scalar) or nats_edit.is_same(
-                file, nats_edit.value_at(old, (*keys, name))
-            ):
+def _verify_tls_files(old: nats_config.Map, new: nats_config.Map, location: str, files: _FileCache) -> None:
+    """Raise ``EditError`` if a certificate or key file that the edit adds is missing on the node."""
+    host, config_path = split_location(location)
+    for block in (("tls",), ("cluster", "tls"), ("websocket", "tls")):
+        for name in _TLS_FILE_KEYS:
+            new_file = nats_edit.value_at(new, (*block, name))
+            old_file = nats_edit.value_at(old, (*block, name))
+            if not isinstance(new_file, nats_config.Scalar) or nats_edit.is_same(new_file, old_file):
                 continue
-            if files[f"{host}{posixpath.join(posixpath.dirname(path), str(file.value))}"] is None:
-                raise nats_edit.EditError(f"{file.value} does not exist: install a certificate for this node first")
+            path = posixpath.join(posixpath.dirname(config_path), str(new_file.value))
+            if files[f"{host}{path}"] is None:
+                raise nats_edit.EditError(f"{new_file.value} does not exist: install a certificate for this node first")
 
 
-def _logged_in(text: str, path: str, old: nats_config.Map, model: tuple[str, ...], files: _Files) -> bytes:
-    """Give all routes the user and password that the routes of another node have."""
+def _copy_route_login(
+    text: str, path: str, old_config: nats_config.Map, source_routes: tuple[str, ...], files: _FileCache
+) -> bytes:
+    """Give all routes in a nats.config the user and password that the routes of another node have, or none."""
     keys = ("cluster", "routes")
-    logins = {url.partition("://")[2].rpartition("@")[0] for url in model}
-    written = nats_edit.source_at(text, path, keys)
-    if len(logins) != 1 or written is None:
+    logins = {_login_of(url) for url in source_routes}
+    routes_text = nats_edit.source_at(text, path, keys)
+    if len(logins) != 1 or routes_text is None:
         raise nats_edit.EditError("the routes of the other node have no user and password in common")
-    login = f"{logins.pop()}@".removeprefix("@")
-    changed = nats_edit.set_source(text, path, keys, _LOGIN.sub(lambda found: f"{found[1]}{login}", written))
-    new = _parsed(changed.encode(), path, files)
+    # an empty login needs no separator
+    login_prefix = f"{logins.pop()}@".removeprefix("@")
 
-    def wanted(before: nats_config.Value | None, after: nats_config.Value | None) -> bool:
-        return nats_edit.texts(after) == tuple(
-            _LOGIN.sub(lambda found: f"{found[1]}{login}", url) for url in nats_edit.texts(before)
-        )
+    def with_login(urls: str) -> str:
+        """Replace the user and password of each URL in a text."""
+        return _LOGIN.sub(lambda _: f"://{login_prefix}", urls)
 
-    _must_be_right(old, new, keys, wanted)
-    return changed.encode()
+    def has_only_new_logins(before: nats_config.Value | None, after: nats_config.Value | None) -> bool:
+        return nats_edit.texts(after) == tuple(with_login(url) for url in nats_edit.texts(before))
+
+    new_text = nats_edit.set_source(text, path, keys, with_login(routes_text))
+    new_config = _parse(new_text.encode(), path, files)
+    _verify_edit(old_config, new_config, keys, has_only_new_logins)
+    return new_text.encode()
 
 
-def _parsed(raw: bytes, location: str, files: _Files) -> nats_config.Map:
+def _login_of(url: str) -> str:
+    """Return the ``user:password`` of a URL; empty if it has none."""
+    _, _, after_scheme = url.partition("://")
+    login, _, _ = after_scheme.rpartition("@")
+    return login
+
+
+def _parse(content: bytes, location: str, files: _FileCache) -> nats_config.Map:
+    """Parse a nats.config. The files that it includes come from ``files``, and are on the same host."""
     host, path = split_location(location)
 
-    def include(included: str) -> bytes:
-        content = files[f"{host}{included}"]
-        if content is None:
-            raise FileNotFoundError(included)
-        return content
+    def read_include(included_path: str) -> bytes:
+        included = files[f"{host}{included_path}"]
+        if included is None:
+            raise FileNotFoundError(included_path)
+        return included
 
     # the server's environment is unknown here, so only settings that do not use it are changed
-    return nats_config.parse(raw, path, read_include=include, environment={}, keep_unknown=True)
+    return nats_config.parse(content, path, read_include=read_include, environment={}, keep_unknown=True)

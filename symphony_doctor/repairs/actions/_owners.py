@@ -11,7 +11,7 @@ from typing import Final
 from symphony_doctor.model.action import NodeControl
 from symphony_doctor.model.steps import ChangeOwner
 
-_SECONDS: Final = 3600.0
+_TIMEOUT_SECONDS: Final = 3600.0
 
 _FIND: Final = r"""
 set -e; [ -e "$1" ] || exit 0; cd -P -- "$1"
@@ -45,10 +45,15 @@ async def change_owner(node: NodeControl, step: ChangeOwner) -> None:
 
 
 async def restore_owners(node: NodeControl, directory: str, owners: bytes) -> None:
-    """Give the entries that still exist the ``former_owners``."""
-    await node.run(_RESTORE, directory, what=f"restore the owners in {directory}", data=owners, seconds=_SECONDS)
+    """Restore the ``owners``, which ``former_owners`` has listed, of the entries that still exist in a directory."""
+    await node.run(
+        _RESTORE, directory, what=f"restore the owners in {directory}", data=owners, seconds=_TIMEOUT_SECONDS
+    )
 
 
 async def _find(node: NodeControl, step: ChangeOwner, *action: str, what: str) -> bytes:
+    """Run an ``action`` of find on the entries of a step that another user owns. ``what`` names it in an error."""
     depth = _ALL_LEVELS if step.is_tree else 0
-    return await node.run(_FIND, node.path(step.path), str(step.user), str(depth), *action, what=what, seconds=_SECONDS)
+    return await node.run(
+        _FIND, node.path(step.path), str(step.user), str(depth), *action, what=what, seconds=_TIMEOUT_SECONDS
+    )

@@ -13,6 +13,7 @@ from symphony_doctor.derivation.rebuilding import derive_files
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.action import (
     ActionIO,
+    NodeControl,
     RepairFailed,
     RepairRefused,
 )
@@ -56,63 +57,80 @@ class Replaced(Struct, frozen=True):
 
 
 def marked_path(path: str | Aside, mark: str = UNNUMBERED) -> str:
+    """Return a path as text. The name of a backup gets the ``mark``, which is the id of its step."""
     return path.marked(mark) if isinstance(path, Aside) else path
 
 
-async def compose_contents(every: Sequence[Executable], action_io: ActionIO) -> list[Mapping[str, bytes]]:
-    """Return the files that each step writes, by path."""
-    replaced = frozenset(each.node or "" for each in every if isinstance(each, CopyConfiguration))
-    found: list[Mapping[str, bytes]] = []
-    latest: dict[tuple[str | None, str], bytes] = {}
-    for each in every:
-        if isinstance(each, CopyConfiguration):
-            found.append(await action_io.configuration(each.node or "", each.source, replaced))
-        elif isinstance(each, DeriveConfiguration):
-            found.append({file.path: file.content for file in await derive_files(each, action_io.node)})
-        elif isinstance(each, Edit) and each.change is not None:
-            node = action_io.node(each.node or "")
-            path = node.path(each.files[0])
-            content = latest.get((each.node, path)) or await node.read(path)
-            if content is None:
+def changed_node(step: Executable) -> str:
+    """Return the node that a step changes, which for a copy is its target; empty if the step has no node."""
+    if isinstance(step, CopyFiles):
+        return step.to
+    return step.node or ""
+
+
+async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> list[Mapping[str, bytes]]:
+    """Compute the files that each step will write, by path. An edit builds on the result of the earlier steps."""
+    nodes_with_new_identity = frozenset(step.node or "" for step in steps if isinstance(step, CopyConfiguration))
+    files_of_steps = []
+    latest_contents: dict[tuple[str | None, str], bytes] = {}
+    for step in steps:
+        files: Mapping[str, bytes] = {}
+        if isinstance(step, CopyConfiguration):
+            files = await action_io.configuration(step.node or "", step.source, nodes_with_new_identity)
+        elif isinstance(step, DeriveConfiguration):
+            files = {file.path: file.content for file in await derive_files(step, action_io.node)}
+        elif isinstance(step, Edit) and step.change is not None:
+            node = action_io.node(step.node or "")
+            path = node.path(step.files[0])
+            old_content = latest_contents.get((step.node, path))
+            if not old_content:
+                old_content = await node.read(path)
+            if old_content is None:
                 raise RepairRefused(f"{path} no longer exists")
-            found.append({path: edited(content, path, each.change)})
-        else:
-            found.append({})
-        latest |= {(each.node, path): content for path, content in found[-1].items()}
-    return found
+            files = {path: edited(old_content, path, step.change)}
+        files_of_steps.append(files)
+        for path, content in files.items():
+            latest_contents[step.node, path] = content
+    return files_of_steps
 
 
 async def paths_to_replace(
-    every: Sequence[Executable], contents: Iterable[Mapping[str, bytes]], action_io: ActionIO
+    steps: Sequence[Executable], files_of_steps: Iterable[Mapping[str, bytes]], action_io: ActionIO
 ) -> tuple[Replaced, ...]:
-    """Return the paths that a procedure replaces, once for each host, in their state before the first step."""
-    found: dict[tuple[str, str], Replaced] = {}
+    """Return the paths that a procedure will move, write or copy to, with their backups, for its undo.
+
+    If several steps change one path on a host, the first one counts.
+    """
+    replaced: dict[tuple[str, str], Replaced] = {}
     mark = action_io.mark
-    for each, files in zip(every, contents, strict=True):
-        name = each.to if isinstance(each, CopyFiles) else each.node or ""
-        new = {path: f"{path}.before-{mark}" for path in files}
-        if isinstance(each, Move):
+    for step, files in zip(steps, files_of_steps, strict=True):
+        name = changed_node(step)
+        backups = {path: f"{path}.before-{mark}" for path in files}
+        if isinstance(step, Move):
             node = action_io.node(name)
-            path = node.path(each.path)
+            path = node.path(step.path)
             # a directory that is made only so that the move succeeds belongs to root, and must not come back
-            is_new = MakeDirectory(each.path, node=name) in every and not await node.exists(path)
-            found.setdefault((node.host, path), Replaced(name, path, node.path(marked_path(each.target, mark)), is_new))
-        elif isinstance(each, CopyFiles):
-            path = action_io.node(name).path(marked_path(each.target, mark))
-            new[path] = f"{path}.copy-{mark}"
-        for path, kept in new.items():
+            is_new = MakeDirectory(step.path, node=name) in steps and not await node.exists(path)
+            target = node.path(marked_path(step.target, mark))
+            replaced.setdefault((node.host, path), Replaced(name, path, kept=target, is_new=is_new))
+        elif isinstance(step, CopyFiles):
+            target = action_io.node(name).path(marked_path(step.target, mark))
+            backups[target] = f"{target}.copy-{mark}"
+
+        for path, backup in backups.items():
             node = action_io.node(name)
-            if (node.host, path) not in found:
-                found[node.host, path] = Replaced(name, path, kept, is_new=not await node.exists(path))
-    return tuple(found.values())
+            if (node.host, path) not in replaced:
+                is_new = not await node.exists(path)
+                replaced[node.host, path] = Replaced(name, path, kept=backup, is_new=is_new)
+    return tuple(replaced.values())
 
 
 async def execute_step(  # noqa: C901 - one case for each type
-    step: Executable, files: Mapping[str, bytes], action_io: ActionIO, awaited: str = ""
+    step: Executable, files: Mapping[str, bytes], action_io: ActionIO, awaited_node: str = ""
 ) -> None:
-    """Take one step. A wait concerns the ``awaited`` node, else the whole cluster."""
+    """Execute one step, with the ``files`` composed for it. A wait concerns the ``awaited_node``, else the cluster."""
     if isinstance(step, Wait):
-        await action_io.until_healthy(step.codes.split(","), step.minutes * 60.0, awaited)
+        await action_io.until_healthy(step.codes.split(","), step.minutes * 60.0, awaited_node)
         return
     if isinstance(step, Pause):
         await asyncio.sleep(step.seconds)
@@ -120,8 +138,7 @@ async def execute_step(  # noqa: C901 - one case for each type
     node = action_io.node(step.node or "")
     match step:
         case Stop() | Start() | Restart():
-            for verb in {Stop: ("stop",), Start: ("start",), Restart: ("stop", "start")}[type(step)]:
-                await node.control(verb)
+            await _control_service(node, step)
         case Move():
             target = node.path(marked_path(step.target, action_io.mark))
             await node.execute(("mkdir", "-p", posixpath.dirname(target)))
@@ -141,7 +158,16 @@ async def execute_step(  # noqa: C901 - one case for each type
             assert_never(step)
 
 
+async def _control_service(node: NodeControl, step: Stop | Start | Restart) -> None:
+    """Stop or start a node. A restart is a stop followed by a start."""
+    if isinstance(step, Stop | Restart):
+        await node.control("stop")
+    if isinstance(step, Start | Restart):
+        await node.control("start")
+
+
 async def _move_torn(step: MoveTorn, action_io: ActionIO) -> None:
+    """Move aside the torn parts of a store that still exist, in chunks that fit on a command line."""
     node = action_io.node(step.node or "")
     store = node.path(step.store)
     target = node.path(step.target.marked(action_io.mark))
@@ -151,35 +177,43 @@ async def _move_torn(step: MoveTorn, action_io: ActionIO) -> None:
 
 
 async def _copy(step: CopyFiles, action_io: ActionIO) -> None:
-    node = action_io.node(step.node or "")
-    other = action_io.node(step.to)
-    path = node.path(marked_path(step.path, action_io.mark))
-    target = other.path(marked_path(step.target, action_io.mark))
-    destination = target
-    if not step.members:
-        if node.host == other.host:
-            await node.copy(path, target)
-            return
-        if not await other.exists(target):
+    """Copy a directory, or only some ``members`` of it, to a node. Except for a whole one on one host, use tar."""
+    source_node = action_io.node(step.node or "")
+    target_node = action_io.node(step.to)
+    source = source_node.path(marked_path(step.path, action_io.mark))
+    target = target_node.path(marked_path(step.target, action_io.mark))
+    is_whole_directory = not step.members
+    if is_whole_directory and source_node.host == target_node.host:
+        await source_node.copy(source, target)
+        return
+
+    unpack_into = target
+    if is_whole_directory:
+        if not await target_node.exists(target):
             # only a complete copy gets the name: a server would start with half of a store
-            destination = f"{target}.part"
-            await other.execute(("rm", "-rf", "--", destination))
-        await other.execute(("mkdir", "-p", destination))
-    pack = ("tar", "-C", path, "-c", *tar_members(step.members))
-    await action_io.send(step.node or "", pack, step.to, ("tar", "-C", destination, "-xp"))
-    if destination != target:
-        await other.execute(("mv", "-T", destination, target))
+            unpack_into = f"{target}.part"
+            await target_node.execute(("rm", "-rf", "--", unpack_into))
+        await target_node.execute(("mkdir", "-p", unpack_into))
+    pack = ("tar", "-C", source, "-c", *tar_members(step.members))
+    unpack = ("tar", "-C", unpack_into, "-xp")
+    await action_io.send(step.node or "", pack, step.to, unpack)
+    if unpack_into != target:
+        await target_node.execute(("mv", "-T", unpack_into, target))
 
 
 async def restore_paths(
-    replaced: Sequence[Replaced], nodes: Iterable[str], running: Iterable[str], action_io: ActionIO
+    replaced: Sequence[Replaced], action_io: ActionIO, *, stop: Iterable[str], start: Iterable[str]
 ) -> None:
-    for name in nodes:
+    """Stop some nodes, restore the replaced paths in reverse order, and start some nodes.
+
+    A start that fails does not prevent the others. It raises ``RepairFailed`` at the end.
+    """
+    for name in stop:
         await action_io.node(name).control("stop")
-    for each in reversed(replaced):
-        await action_io.node(each.node).put_back(each.path, each.kept, is_new=each.is_new)
+    for entry in reversed(replaced):
+        await action_io.node(entry.node).put_back(entry.path, entry.kept, is_new=entry.is_new)
     failures = []
-    for name in running:
+    for name in start:
         try:
             await action_io.node(name).control("start")
         except DoctorError as error:

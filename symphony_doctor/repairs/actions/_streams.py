@@ -13,41 +13,52 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.repairs.actions._words import (
-    DIAGNOSE,
-    account_words,
+from symphony_doctor.repairs.actions._shared import (
+    DIAGNOSE_AGAIN,
+    account_label,
     client_of,
     missing_parameters,
     running_nodes,
 )
 
 
-def find_stream(parameters: Mapping[str, str], cluster: Cluster, *more: str) -> Stream | Refusal:
-    """Return the stream of a remedy, without a state if its leader was not asked. ``more`` are required parameters."""
-    if lacking := missing_parameters(parameters, "stream", "account", *more):
+def find_stream(parameters: Mapping[str, str], cluster: Cluster, *required: str) -> Stream | Refusal:
+    """Return the stream that the parameters of a remedy name, without a state if its leader was not asked.
+
+    ``required`` are further parameters that the remedy must have.
+    """
+    if lacking := missing_parameters(parameters, "stream", "account", *required):
         return Refusal(lacking)
     stream = cluster.stream(parameters["account"], parameters["stream"])
     if stream is None:
-        return Refusal(f"stream {parameters['stream']} was not found. {DIAGNOSE}")
+        return Refusal(f"stream {parameters['stream']} was not found. {DIAGNOSE_AGAIN}")
     if stream.by_leader:
         return stream
-    if (
-        any(each.means.is_system and each.failure is None for each in cluster.access)
-        or any(each.account == stream.account for each in cluster.listings)
-        or all(isinstance(node.jetstream, Seen) for node in running_nodes(cluster))
-    ):
+    if _was_leader_asked(stream, cluster):
         return Refusal(f"the leader of stream {stream.name} did not respond. Start its nodes, or wait for its election")
     return replace(stream, state=None)
 
 
+def _was_leader_asked(stream: Stream, cluster: Cluster) -> bool:
+    """Tell whether the diagnosis had an access through which the leader of a stream would have responded."""
+    if any(access.means.is_system and access.failure is None for access in cluster.access):
+        return True
+    if any(listing.account == stream.account for listing in cluster.listings):
+        return True
+    return all(isinstance(node.jetstream, Seen) for node in running_nodes(cluster))
+
+
 def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> Step:
-    """Return a safe step that may read and update a stream."""
+    """Return a safe step that may read and update a stream. It is provisional without a report of the leader."""
     subjects = tuple(f"$JS.API.STREAM.{verb}.{stream.name}" for verb in ("INFO", "UPDATE"))
+    parameters = [("account", stream.account), ("stream", stream.name)]
+    if not stream.by_leader:
+        parameters.append(PROVISIONAL)
     return Step(
         action=action,
-        parameters=(("account", stream.account), ("stream", stream.name), *([] if stream.by_leader else [PROVISIONAL])),
+        parameters=tuple(parameters),
         title=title,
-        where=account_words(cluster, stream.account),
+        where=account_label(cluster, stream.account),
         changes=(),
         risk=Risk.SAFE,
         access=Access(stream.account, subjects),

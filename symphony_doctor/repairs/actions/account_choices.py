@@ -15,26 +15,36 @@ from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, Repa
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
+from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.steps import Restart
-from symphony_doctor.repairs.actions._words import NOT_ALL_UP, account_words, client_of, operator_seed_file
+from symphony_doctor.repairs.actions._shared import NOT_ALL_UP, account_label, client_of, operator_seed_file
 
 _PURGE = "$JS.API.ACCOUNT.PURGE.{}"
 
 
 def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    if isinstance(file := operator_seed_file(cluster), Refusal):
-        return file
+    """Plan a step for each of the ``accounts`` that signs its JWT again. All nodes must restart afterwards."""
+    seed_file = operator_seed_file(cluster)
+    if isinstance(seed_file, Refusal):
+        return seed_file
     steps = []
-    for key in parameters.get("accounts", "").split(","):
-        tokens = {each.token for node in cluster.nodes for each in items_of(node.account_claims) if each.key == key}
-        if len(tokens) != 1 or not (token := tokens.pop()).signature_valid:
-            return Refusal(f"the nodes do not have one intact JWT of {account_words(cluster, key)}. Reissue it by hand")
+    for account in parameters.get("accounts", "").split(","):
+        token = _only_token(account, cluster)
+        if token is None or not token.signature_valid:
+            return Refusal(
+                f"the nodes do not have one intact JWT of {account_label(cluster, account)}. Reissue it by hand"
+            )
         step = Step(
             action="account.reissue",
-            parameters=(("account", key), ("digest", token.digest), ("from", file), _servers(cluster)),
-            title=f"Sign the JWT of {account_words(cluster, key)} with a key of the operator, and push it",
+            parameters=(
+                ("account", account),
+                ("digest", token.digest),
+                ("from", seed_file),
+                _servers_parameter(cluster),
+            ),
+            title=f"Sign the JWT of {account_label(cluster, account)} with a key of the operator, and push it",
             where="all resolvers",
             changes=(f"all claims that {token.issuer} has signed become valid",),
             risk=Risk.SAFE,
@@ -46,90 +56,126 @@ def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
     return tuple(steps)
 
 
-def _servers(cluster: Cluster) -> tuple[str, str]:
+def _only_token(account: str, cluster: Cluster) -> Token | None:
+    """Return the JWT that the nodes have for an account; ``None`` if they have none, or different ones."""
+    tokens: set[Token] = set()
+    for node in cluster.nodes:
+        tokens.update(claims.token for claims in items_of(node.account_claims) if claims.key == account)
+    return tokens.pop() if len(tokens) == 1 else None
+
+
+def _servers_parameter(cluster: Cluster) -> tuple[str, str]:
+    """Return the parameter of a step with the number of servers that must respond, which is all of them."""
     return "servers", str(len(cluster.nodes))
 
 
 async def _reissue(step: Step, action_io: ActionIO) -> str:
+    """Sign the unchanged claims of an account with a key of the operator, back up the old JWT, and push the new one."""
     async with editing(client_of(action_io), step["account"]) as edit:
         copies = await edit.read()
-        texts = {each.rstrip(b"\r\n") for each in copies.held if each}
-        if {sha256(each).hexdigest() for each in texts} != {step["digest"]}:
+        texts = {text.rstrip(b"\r\n") for text in copies.held if text}
+        if {sha256(text).hexdigest() for text in texts} != {step["digest"]}:
             raise RepairRefused("the cluster changed since the plan: the account has another JWT")
-        old = decode(texts.pop())
+        old_jwt = decode(texts.pop())
         seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
         try:
             copies.require_all(int(step["servers"]))
-            new = reissued(old, claims_of(old), operator_seed(old, seeds, copies.trusted))
-            action_io.began({"digest": step["digest"], "kept": action_io.keep(old.text.encode())})
-            await edit.push(new, copies.servers, seeds=seeds)
+            new_jwt = reissued(old_jwt, claims_of(old_jwt), operator_seed(old_jwt, seeds, copies.trusted))
+            action_io.began({"digest": step["digest"], "kept": action_io.keep(old_jwt.text.encode())})
+            await edit.push(new_jwt, copies.servers, seeds=seeds)
         except JwtChangeError as error:
             raise RepairFailed(str(error)) from None
-    return f"all resolvers have the JWT, signed by {new.issuer}"
+    return f"all resolvers have the JWT, signed by {new_jwt.issuer}"
 
 
 def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    if isinstance(file := operator_seed_file(cluster), Refusal):
-        return file
-    key = parameters.get("account", "")
+    """Plan the deletion of an account on all resolvers. The user must confirm it with the account's key."""
+    seed_file = operator_seed_file(cluster)
+    if isinstance(seed_file, Refusal):
+        return seed_file
+    account = parameters.get("account", "")
     step = Step(
         action="account.delete",
-        parameters=(("account", key), ("from", file), _servers(cluster)),
-        title=f"Delete {account_words(cluster, key)} on all nodes",
+        parameters=(("account", account), ("from", seed_file), _servers_parameter(cluster)),
+        title=f"Delete {account_label(cluster, account)} on all nodes",
         where="all resolvers",
         changes=("its users are disconnected, and its streams in memory are lost; those on disk stay",),
         risk=Risk.DESTRUCTIVE,
         access=Access(system_account(cluster) or "", SUBJECTS),
-        confirm=key,
+        confirm=account,
     )
     return (step,)
 
 
 async def _delete(step: Step, action_io: ActionIO) -> str:
+    """Back up the JWT of an account, and send all resolvers a deletion request that the operator has signed."""
     copies = await read_copies(client_of(action_io), step["account"])
     seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
     try:
-        old = copies.newest(int(step["servers"]))
-        seed = operator_seed(old, seeds, copies.trusted)
+        old_jwt = copies.newest(int(step["servers"]))
+        seed = operator_seed(old_jwt, seeds, copies.trusted)
     except JwtChangeError as error:
         raise RepairRefused(str(error)) from None
-    claims = {"sub": nkey.public_of_seed(seed), "nats": {"accounts": [old.subject], "type": "generic", "version": 2}}
+    claims = {
+        "sub": nkey.public_of_seed(seed),
+        "nats": {"accounts": [old_jwt.subject], "type": "generic", "version": 2},
+    }
     request = jwt_make.encode(claims, seed, issued_at=int(action_io.now))
-    action_io.began({"kept": (kept := action_io.keep(old.text.encode()))})
+    backup = action_io.keep(old_jwt.text.encode())
+    action_io.began({"kept": backup})
     confirmed, refusals = await client_of(action_io).change_all(DELETE, request.encode(), copies.servers)
-    if refusals or confirmed < copies.servers:
-        raise RepairFailed(refusals[0] if refusals else f"{confirmed} of {copies.servers} servers responded")
-    return f"all resolvers have deleted it; its JWT is kept as {kept}"
+    if refusals:
+        raise RepairFailed(refusals[0])
+    if confirmed < copies.servers:
+        raise RepairFailed(f"{confirmed} of {copies.servers} servers responded")
+    return f"all resolvers have deleted it; its JWT is kept as {backup}"
 
 
 def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    key = parameters.get("account", "")
-    stores = (node.store.value for node in cluster.nodes if isinstance(node.store, Seen))
-    if cluster.account(key) or not any(each.subject == key for store in stores for each in store.deleted_accounts):
+    """Plan the deletion of the streams that a deleted account has left on the disks."""
+    account = parameters.get("account", "")
+    if not _was_deleted(account, cluster):
         return Refusal("nothing shows that the account was deleted. If its JWT was lost, reissue it")
     if not all(node.is_up for node in cluster.nodes):
         return NOT_ALL_UP
-    names = sorted({it.name for node in cluster.nodes for it in items_of(node.stream_directories) if it.account == key})
+    streams: set[str] = set()
+    for node in cluster.nodes:
+        streams.update(stream.name for stream in items_of(node.stream_directories) if stream.account == account)
     step = Step(
         action="account.purge",
-        parameters=(("account", key), _servers(cluster)),
-        title=f"Delete all streams of the deleted account {key}",
+        parameters=(("account", account), _servers_parameter(cluster)),
+        title=f"Delete all streams of the deleted account {account}",
         where="all servers",
-        changes=tuple(f"loses {name}" for name in names),
+        changes=tuple(f"loses {name}" for name in sorted(streams)),
         risk=Risk.DESTRUCTIVE,
-        access=Access(system_account(cluster) or "", (_PURGE.format(key), LOOKUP.format(key))),
-        confirm=key,
+        access=Access(system_account(cluster) or "", (_PURGE.format(account), LOOKUP.format(account))),
+        confirm=account,
     )
     return (step,)
 
 
+def _was_deleted(account: str, cluster: Cluster) -> bool:
+    """Tell whether an account is gone from the cluster, and some node still has the record of its deletion."""
+    if cluster.account(account):
+        return False
+    for node in cluster.nodes:
+        if not isinstance(node.store, Seen):
+            continue
+        if any(token.subject == account for token in node.store.value.deleted_accounts):
+            return True
+    return False
+
+
 async def _purge(step: Step, action_io: ActionIO) -> str:
-    key = step["account"]
+    """Delete all streams of an account, once every resolver has confirmed that it lacks the account."""
+    account = step["account"]
     servers = int(step["servers"])
-    if await look_up(client_of(action_io), key, servers) != [b""] * servers:
+    responses = await look_up(client_of(action_io), account, servers)
+    # a resolver without the account responds with an empty message
+    if responses != [b""] * servers:
         raise RepairRefused("not every resolver confirms that the account is deleted")
-    action_io.began({"account": key})
-    await client_of(action_io).change(_PURGE.format(key), object)
+    action_io.began({"account": account})
+    await client_of(action_io).change(_PURGE.format(account), object)
     return "the servers delete its streams"
 
 

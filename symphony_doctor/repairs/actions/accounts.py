@@ -8,7 +8,7 @@ file. To force that, the JWT is pushed with a trailing newline, which changes it
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import Any
 
@@ -28,8 +28,8 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import system_account, trusted_signers
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.steps import Restart
-from symphony_doctor.repairs.actions._words import (
-    account_words,
+from symphony_doctor.repairs.actions._shared import (
+    account_label,
     client_of,
     location_of,
     missing_parameters,
@@ -39,125 +39,220 @@ from symphony_doctor.safety.gate import Gate
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    lacking = missing_parameters(parameters, "account")
+    """Plan to give every resolver the newest valid JWT of an account: by a push, or else by a copy of its file."""
+    if lacking := missing_parameters(parameters, "account"):
+        return Refusal(lacking)
     system = system_account(cluster)
-    if lacking or system is None:
-        return Refusal(lacking or "the system account is unknown")
+    if system is None:
+        return Refusal("the system account is unknown")
     if not running_nodes(cluster):
         return Refusal("no server is known to be up")
-    key = parameters["account"]
-    tokens = {node.name: token for node in cluster.nodes if (token := _held(node, key)) is not None}
-    files = {tokens[it.name]: path for it in reversed(cluster.nodes) if it.name in tokens and (path := _path(it, key))}
+
+    account = parameters["account"]
+    tokens = _tokens_by_node(account, cluster)
     if not tokens and parameters.get("file") == "symphony.config":
-        configs = ((it, it.symphony_config.value) for it in cluster.nodes if isinstance(it.symphony_config, Seen))
-        files = {each.value: location_of(node, config.path) for node, config in configs for each in config.tokens}
-    valid = [token for token in (*tokens.values(), *files) if push_obstacle(token, key, cluster) is None]
+        source_files = _symphony_configs_by_token(cluster)
+    else:
+        source_files = _resolver_files_by_token(tokens, account, cluster)
+    newest = _newest_valid(tokens.values(), source_files, account, cluster)
+    if isinstance(newest, Refusal):
+        return newest
+    outdated_nodes = [node for node in cluster.nodes if _lacks_newest(node, account, tokens.get(node.name), newest)]
+    if not outdated_nodes:
+        return Refusal("all resolvers already have the newest JWT of the account")
+
+    source_file = source_files.get(newest, "")
+    step = _push_step(account, newest, source_file, outdated_nodes, tokens, system, cluster)
+    if not source_file or not _can_copy_instead(cluster, account, newest):
+        return (step,)
+    trusted_tokens = [token for token in tokens.values() if _is_trusted(token, account, cluster)]
+    if any(_issue_time(token) > _issue_time(newest) for token in trusted_tokens):
+        return Refusal("the newest JWT of the account is not valid now, which can be a lock. Reissue it if it is not")
+    return (_as_copy(step, cluster, outdated_nodes),)
+
+
+def _tokens_by_node(account: str, cluster: Cluster) -> dict[str, Token]:
+    """Return the JWT of an account for each node that has one."""
+    tokens = {}
+    for node in cluster.nodes:
+        token = _token_on(node, account)
+        if token is not None:
+            tokens[node.name] = token
+    return tokens
+
+
+def _resolver_files_by_token(tokens: Mapping[str, Token], account: str, cluster: Cluster) -> dict[Token, str]:
+    """Return the location of a file for each version of an account's JWT. ``tokens`` has the JWT of each node."""
+    files = {}
+    # in reverse, so that the first node with a version wins
+    for node in reversed(cluster.nodes):
+        location = _jwt_location(node, account)
+        if location and node.name in tokens:
+            files[tokens[node.name]] = location
+    return files
+
+
+def _symphony_configs_by_token(cluster: Cluster) -> dict[Token, str]:
+    """Return every JWT in the nodes' symphony.config, with the location of the last file that contains it."""
+    files = {}
+    for node in cluster.nodes:
+        if isinstance(node.symphony_config, Seen):
+            config = node.symphony_config.value
+            for token in config.tokens:
+                files[token.value] = location_of(node, config.path)
+    return files
+
+
+def _newest_valid(
+    node_tokens: Collection[Token], file_tokens: Iterable[Token], account: str, cluster: Cluster
+) -> Token | Refusal:
+    """Return the newest JWT that may be pushed for an account. Refuse if none may, or if two are equally new."""
+    valid = [token for token in (*node_tokens, *file_tokens) if push_obstacle(token, account, cluster) is None]
     if not valid:
-        reasons = sorted({why for token in tokens.values() if (why := push_obstacle(token, key, cluster))})
+        obstacles = {push_obstacle(token, account, cluster) for token in node_tokens}
+        reasons = sorted(obstacle for obstacle in obstacles if obstacle)
         return Refusal(f"no node has a valid JWT of the account: {'; '.join(reasons) or 'none found'}")
-    newest = max(valid, key=lambda token: token.issued_at or 0)
+    newest = max(valid, key=_issue_time)
     if any(token.issued_at == newest.issued_at and token.digest != newest.digest for token in valid):
         return Refusal("two different JWTs of the account were issued in the same second; the correct one is unknown")
-    lacking_nodes = [node for node in cluster.nodes if _differs(node, key, tokens.get(node.name), newest)]
-    if not lacking_nodes:
-        return Refusal("all resolvers already have the newest JWT of the account")
-    paths = tuple(path for node in lacking_nodes if (path := _path(node, key)) is not None)
-    source = files.get(newest, "")
-    restarts = tuple(Restart(node=node.name) for node in lacking_nodes if _started_without(node, key))
-    step = Step(
+    return newest
+
+
+def _issue_time(token: Token) -> float:
+    """Return when a JWT was issued, in Unix seconds. One without a time counts as the oldest."""
+    return token.issued_at or 0
+
+
+def _push_step(
+    account: str,
+    newest: Token,
+    source_file: str,
+    outdated_nodes: Sequence[Node],
+    tokens: Mapping[str, Token],
+    system: str,
+    cluster: Cluster,
+) -> Step:
+    """Return the step that pushes the ``newest`` JWT as the ``system`` account. ``tokens`` has the JWT of each node."""
+    new_description = _describe_token(newest, account, cluster)
+    changes = []
+    files = []
+    restarts = []
+    for node in outdated_nodes:
+        old_description = _describe_token(tokens.get(node.name), account, cluster)
+        changes.append(f"{node.name}: {old_description} -> {new_description}")
+        if location := _jwt_location(node, account):
+            files.append(location)
+        if _has_unloaded_streams(node, account):
+            restarts.append(Restart(node=node.name))
+    return Step(
         action="account.push",
         parameters=(
-            ("account", key),
+            ("account", account),
             ("digest", newest.digest),
             ("servers", str(len(running_nodes(cluster)))),
-            ("source", source),
-            ("files", "\n".join(paths)),
+            ("source", source_file),
+            ("files", "\n".join(files)),
             ("trusted", "\n".join(sorted(trusted_signers(cluster)))),
         ),
-        title=f"Push the JWT of {account_words(cluster, key)} to all resolvers",
-        where=f"resolvers of {', '.join(node.name for node in lacking_nodes)}",
-        changes=tuple(
-            f"{node.name}: {_words(tokens.get(node.name), key, cluster)} -> {_words(newest, key, cluster)}"
-            for node in lacking_nodes
-        ),
+        title=f"Push the JWT of {account_label(cluster, account)} to all resolvers",
+        where=f"resolvers of {', '.join(node.name for node in outdated_nodes)}",
+        changes=tuple(changes),
         risk=Risk.SAFE,
-        access=Access(system, (UPDATE, DELETE, LOOKUP.format(key))),
-        afterwards=restarts,
+        access=Access(system, (UPDATE, DELETE, LOOKUP.format(account))),
+        afterwards=tuple(restarts),
         waits=bool(restarts),
     )
-    if not source or not _files_suffice(cluster, key, newest):
-        return (step,)
-    if any(_is_trusted(it, key, cluster) and (it.issued_at or 0) > (newest.issued_at or 0) for it in tokens.values()):
-        return Refusal("the newest JWT of the account is not valid now, which can be a lock. Reissue it if it is not")
-    return (_as_copy(step, cluster, lacking_nodes),)
 
 
-def _files_suffice(cluster: Cluster, key: str, newest: Token) -> bool:
-    """Tell whether a JWT can be copied instead: the system account is missing, and the files show enough."""
+def _can_copy_instead(cluster: Cluster, account: str, newest: Token) -> bool:
+    """Tell whether a file copy can replace the push: the system account is missing, and the files show enough."""
     # only the system account can ask a resolver
-    if any(isinstance(node.resolver_accounts, Seen) for node in cluster.nodes):
+    has_system_access = any(isinstance(node.resolver_accounts, Seen) for node in cluster.nodes)
+    if has_system_access:
         return False
-    for node in cluster.nodes:
-        files = node.account_files
-        config = node.nats_config
-        store = node.store
-        if not isinstance(files, Seen) or not isinstance(config, Seen):
-            # it may have a newer JWT, or have deleted the account; a node that is down cannot be asked either
-            if node.is_down:
-                continue
-            return False
-        own = [each for each in files.value if each.account == key]
-        # such a deletion leaves no file behind
-        is_hard = any((each.key, each.shown) == ("resolver.hard_delete", "true") for each in config.value.settings)
-        deleted = store.value.deleted_accounts if isinstance(store, Seen) else ()
-        was_deleted = any(it.subject == key and (it.issued_at or 0) >= (newest.issued_at or 0) for it in deleted)
-        if any(each.is_unread for each in own) or (not own and (is_hard or was_deleted)):
-            return False
-    return any(_path(node, key) and _held(node, key) != newest for node in cluster.nodes)
+    if any(_may_have_later_change(node, account, newest) for node in cluster.nodes):
+        return False
+    return any(_jwt_location(node, account) and _token_on(node, account) != newest for node in cluster.nodes)
 
 
-def _as_copy(push: Step, cluster: Cluster, lacking: Sequence[Node]) -> Step:
+def _may_have_later_change(node: Node, account: str, newest: Token) -> bool:
+    """Tell whether the files of a node leave it possible that it has a newer JWT, or has deleted the account."""
+    if not isinstance(node.account_files, Seen) or not isinstance(node.nats_config, Seen):
+        # a push could not ask a node that is down either
+        return not node.is_down
+    jwt_files = [file for file in node.account_files.value if file.account == account]
+    if jwt_files:
+        return any(file.is_unread for file in jwt_files)
+
+    settings = node.nats_config.value.settings
+    # such a deletion leaves no file behind
+    if any(setting.key == "resolver.hard_delete" and setting.shown == "true" for setting in settings):
+        return True
+    deleted_tokens = node.store.value.deleted_accounts if isinstance(node.store, Seen) else ()
+    return any(token.subject == account and _issue_time(token) >= _issue_time(newest) for token in deleted_tokens)
+
+
+def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> Step:
     """Turn a push into a copy of the file, which a server reads whenever it does not have the account in memory.
 
-    Once the file is new, no exchange replaces an older JWT in memory (``saveIfNewer``), and no check sees it. So that
-    copy is made only with a restart. If the gate does not agree to one, the push stays.
+    Once the file is new, no exchange replaces an older JWT in memory (``saveIfNewer``), and no check sees it. So such
+    a server must restart after the copy. If the gate does not agree to that, the push is returned unchanged.
     """
-    key = push["account"]
-    changes = {node.name: words for node, words in zip(lacking, push.changes, strict=True) if _path(node, key)}
-    stale = [node.name for node in lacking if not node.is_down and _is_trusted(_held(node, key), key, cluster)]
-    if any(Gate(cluster, is_preview=True).objections((name,), Operation.RESTART) for name in stale):
-        return push
+    account = push["account"]
+    changes_by_node = {}
+    nodes_to_restart = []
+    for node, change in zip(outdated_nodes, push.changes, strict=True):
+        if _jwt_location(node, account):
+            changes_by_node[node.name] = change
+        if not node.is_down and _is_trusted(_token_on(node, account), account, cluster):
+            nodes_to_restart.append(node.name)
+    for name in nodes_to_restart:
+        if Gate(cluster, is_preview=True).objections((name,), Operation.RESTART):
+            return push
+
+    first_node = next(iter(changes_by_node))
+    restarts = [Restart(node=name) for name in nodes_to_restart]
     return replace(
         push,
         action="account.copy",
-        parameters=(*push.parameters, ("node", next(iter(changes))), ("nodes", ",".join(stale))),
-        title=f"Copy the JWT of {account_words(cluster, key)} to {', '.join(changes)}",
+        parameters=(*push.parameters, ("node", first_node), ("nodes", ",".join(nodes_to_restart))),
+        title=f"Copy the JWT of {account_label(cluster, account)} to {', '.join(changes_by_node)}",
         where=push["files"].replace("\n", ", "),
-        changes=tuple(changes.values()),
+        changes=tuple(changes_by_node.values()),
         access=None,
-        afterwards=tuple(dict.fromkeys((*push.afterwards, *(Restart(node=name) for name in stale)))),
-        waits=push.waits or bool(stale),
+        afterwards=tuple(dict.fromkeys((*push.afterwards, *restarts))),
+        waits=push.waits or bool(restarts),
     )
 
 
-def _started_without(node: Node, key: str) -> bool:
-    """Tell whether a server has not loaded the stored streams of an account. It does so only at its start."""
-    if not node.is_up or all(each.account != key for each in items_of(node.stream_directories)):
+def _has_unloaded_streams(node: Node, account: str) -> bool:
+    """Tell whether a running server has not loaded the stored streams of an account. It does so only at its start."""
+    if not node.is_up:
         return False
-    if isinstance(node.jetstream, Seen) and any(each.account == key for each in node.jetstream.value.streams):
+    if not any(directory.account == account for directory in items_of(node.stream_directories)):
         return False
-    lines = (each for log in items_of(node.log) for each in log.repeated or ())
-    return any(each.account == key and not (each.stream or each.is_refusal) for each in lines)
+    loaded_streams = node.jetstream.value.streams if isinstance(node.jetstream, Seen) else ()
+    if any(stream.account == account for stream in loaded_streams):
+        return False
+    # the log must confirm it, with a line about the account itself and not about a stream or a refused client
+    for log in items_of(node.log):
+        for line in log.repeated or ():
+            if line.account == account and not line.stream and not line.is_refusal:
+                return True
+    return False
 
 
-def _is_trusted(token: Token | None, key: str, cluster: Cluster) -> bool:
-    """Tell whether the servers accept a JWT, at least at some time."""
-    return token is not None and push_obstacle(replace(token, expires_at=None, not_before=None), key, cluster) is None
+def _is_trusted(token: Token | None, account: str, cluster: Cluster) -> bool:
+    """Tell whether the servers accept a JWT for an account, apart from its period of validity."""
+    if token is None:
+        return False
+    timeless = replace(token, expires_at=None, not_before=None)
+    return push_obstacle(timeless, account, cluster) is None
 
 
-def push_obstacle(token: Token, key: str, cluster: Cluster) -> str | None:
+def push_obstacle(token: Token, account: str, cluster: Cluster) -> str | None:
     """Return the reason why a JWT must not be pushed; ``None`` if it may be."""
-    if token.kind != "account" or token.subject != key:
+    if token.kind != "account" or token.subject != account:
         return "it is not a JWT of this account"
     if not token.signature_valid:
         return "its signature is not valid"
@@ -166,146 +261,193 @@ def push_obstacle(token: Token, key: str, cluster: Cluster) -> str | None:
     return untimely(token.expires_at, token.not_before, cluster.observed_at)
 
 
-def _held(node: Node, key: str) -> Token | None:
-    return next((account.token for account in items_of(node.account_claims) if account.key == key), None)
+def _token_on(node: Node, account: str) -> Token | None:
+    """Return the JWT that a node has for an account; ``None`` if none was read."""
+    for claims in items_of(node.account_claims):
+        if claims.key == account:
+            return claims.token
+    return None
 
 
-def _differs(node: Node, key: str, token: Token | None, newest: Token) -> bool:
+def _lacks_newest(node: Node, account: str, token: Token | None, newest: Token) -> bool:
+    """Tell whether a node needs the ``newest`` JWT of an account. ``token`` is the one that was read from the node."""
     if token is not None:
         return token.digest != newest.digest
     # a server that lists the account may have the JWT, unless its files were read and show that it is damaged
-    listed = isinstance(node.accounts, Seen) and key in node.accounts.value
-    return not listed or isinstance(node.account_files, Seen)
+    is_listed = isinstance(node.accounts, Seen) and account in node.accounts.value
+    return not is_listed or isinstance(node.account_files, Seen)
 
 
-def _path(node: Node, key: str) -> str | None:
-    files = node.account_files
-    return location_of(node, f"{files.where}/{key}.jwt") if isinstance(files, Seen) else None
+def _jwt_location(node: Node, account: str) -> str | None:
+    """Return the location for an account's JWT in a node's resolver; ``None`` if that directory was not read."""
+    if not isinstance(node.account_files, Seen):
+        return None
+    return location_of(node, f"{node.account_files.where}/{account}.jwt")
 
 
-def _words(token: Token | None, key: str, cluster: Cluster) -> str:
+def _describe_token(token: Token | None, account: str, cluster: Cluster) -> str:
+    """Describe a JWT for the plan: its time of issue, its fingerprint, and any reason not to push it."""
     if token is None:
         return "missing or unreadable"
-    flaw = push_obstacle(token, key, cluster)
-    issued = (
-        time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(token.issued_at)) if token.issued_at else "at an unknown time"
-    )
-    return f"issued {issued}, {token.digest[:12]}" + (f" ({flaw})" if flaw else "")
+    issued = "at an unknown time"
+    if token.issued_at:
+        issued = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(token.issued_at))
+    description = f"issued {issued}, {token.digest[:12]}"
+    if flaw := push_obstacle(token, account, cluster):
+        description += f" ({flaw})"
+    return description
 
 
-async def _apply(step: Step, action_io: ActionIO) -> str:
+async def _push(step: Step, action_io: ActionIO) -> str:
+    """Validate the planned JWT again, back up the files of the resolvers, and push it to all of them."""
     servers = int(step["servers"])
     client = client_of(action_io)
-    taken = 0
+    accepted = 0
 
     async def send() -> None:
-        nonlocal taken
-        taken = await _push(action_io, text, servers)
-        if await look_up(client, step["account"], servers) != [text] * servers:
-            await _push(action_io, text + b"\n", servers)
-            taken = await _push(action_io, text, servers)
+        """Send the JWT, and force a rewrite of the files if any resolver does not return it afterwards."""
+        nonlocal accepted
+        accepted = await _send_to_resolvers(action_io, jwt_text, servers)
+        stored = await look_up(client, step["account"], servers)
+        if stored != [jwt_text] * servers:
+            # a resolver ignores the JWT that it wrote last, and the newline changes its hash
+            await _send_to_resolvers(action_io, jwt_text + b"\n", servers)
+            accepted = await _send_to_resolvers(action_io, jwt_text, servers)
 
-    async with editing(client, step["account"], step["trusted"].split("\n")) as edit:
-        text = await _text(step, action_io, servers)
-        _judge(text, step, action_io.now)
-        action_io.began({"digest": step["digest"], "files": await _before(step, action_io)})
+    async with editing(client, step["account"], _operator_keys(step)) as edit:
+        jwt_text = await _fetch_planned_jwt(step, action_io, servers)
+        _require_valid(jwt_text, step, action_io.now)
+        backups = await _back_up_files(step, action_io)
+        action_io.began({"digest": step["digest"], "files": backups})
         try:
-            await edit.push(decode(text, kind="account"), servers, send=send)
+            await edit.push(decode(jwt_text, kind="account"), servers, send=send)
         except JwtChangeError as error:
             raise RepairFailed(str(error)) from None
-    return f"{taken} of {servers} resolvers accepted the JWT" if taken else "another program has pushed a JWT meanwhile"
+    if not accepted:
+        return "another program has pushed a JWT meanwhile"
+    return f"{accepted} of {servers} resolvers accepted the JWT"
 
 
 async def _copy(step: Step, action_io: ActionIO) -> str:
-    old = {path: await action_io.read(path) for path in step["files"].split("\n")}
-    text = _planned([*filter(None, (await action_io.read(step["source"]), *old.values()))], step)
-    _judge(text, step, action_io.now)
-    action_io.began({"digest": step["digest"], "files": await _before(step, action_io)})
-    for path, content in old.items():
-        is_used = any(trusted_jwts([content or b""], step["account"], step["trusted"].split("\n")))
-        if content is not None and not is_used:
-            # whoever damaged it may own it; a new file belongs to the server's user
-            await action_io.replace(path, content, None, keep=False)
-        await action_io.replace(path, content if is_used else None, text, keep=False)
-    return f"wrote {', '.join(old)}"
+    """Validate the planned JWT again, back up the files of the resolvers, and write it into these files."""
+    old_contents = {path: await action_io.read(path) for path in step["files"].split("\n")}
+    source_content = await action_io.read(step["source"])
+    candidates = [content for content in (source_content, *old_contents.values()) if content]
+    jwt_text = _select_planned_jwt(candidates, step)
+    _require_valid(jwt_text, step, action_io.now)
+    backups = await _back_up_files(step, action_io)
+    action_io.began({"digest": step["digest"], "files": backups})
+
+    for path, old_content in old_contents.items():
+        is_intact = any(trusted_jwts([old_content or b""], step["account"], _operator_keys(step)))
+        if old_content is not None and not is_intact:
+            # a damaged file may have another owner, so it is deleted: a new file belongs to the server's user
+            await action_io.replace(path, old_content, None, keep=False)
+        expected = old_content if is_intact else None
+        await action_io.replace(path, expected, jwt_text, keep=False)
+    return f"wrote {', '.join(old_contents)}"
 
 
-async def _text(step: Step, action_io: ActionIO, servers: int) -> bytes:
+def _operator_keys(step: Step) -> list[str]:
+    """Return the public keys that may sign an account JWT, as the plan has recorded them."""
+    return step["trusted"].split("\n")
+
+
+async def _fetch_planned_jwt(step: Step, action_io: ActionIO, servers: int) -> bytes:
     """Return the exact JWT that was planned, from its source file or else from a resolver."""
-    source = await _read(action_io, step["source"]) if step["source"] else None
-    candidates = [] if source is None else [source]
-    response = await look_up(client_of(action_io), step["account"], servers)
-    if len(response) < servers:
+    candidates = []
+    if step["source"]:
+        source_content = await _read_if_reachable(action_io, step["source"])
+        if source_content is not None:
+            candidates.append(source_content)
+    responses = await look_up(client_of(action_io), step["account"], servers)
+    if len(responses) < servers:
         # a resolver that did not respond may have a newer JWT, which a push would overwrite
-        raise RepairRefused(f"only {len(response)} of {servers} resolvers reported their JWT")
-    return _planned([*candidates, *response], step)
+        raise RepairRefused(f"only {len(responses)} of {servers} resolvers reported their JWT")
+    return _select_planned_jwt([*candidates, *responses], step)
 
 
-def _planned(contents: Iterable[bytes], step: Step) -> bytes:
-    """Return the planned JWT in some contents, unless it would replace one that is not older."""
-    jwts = list(trusted_jwts(contents, step["account"], step["trusted"].split("\n")))
-    chosen = next((each for each in jwts if sha256(each.text.encode()).hexdigest() == step["digest"]), None)
-    if chosen is None:
+def _select_planned_jwt(contents: Iterable[bytes], step: Step) -> bytes:
+    """Find the JWT with the step's digest in some contents. Refuse it if one with other claims is at least as new."""
+    jwts = list(trusted_jwts(contents, step["account"], _operator_keys(step)))
+    matching = [jwt for jwt in jwts if sha256(jwt.text.encode()).hexdigest() == step["digest"]]
+    if not matching:
         raise RepairRefused("the cluster changed since the plan: the planned JWT no longer exists")
-    if any(issued_at(other) >= issued_at(chosen) and claims_of(other) != claims_of(chosen) for other in jwts):
-        raise RepairRefused("the cluster changed since the plan: the account has a newer JWT")
-    return chosen.text.encode()
+    planned = matching[0]
+    for other in jwts:
+        if issued_at(other) >= issued_at(planned) and claims_of(other) != claims_of(planned):
+            raise RepairRefused("the cluster changed since the plan: the account has a newer JWT")
+    return planned.text.encode()
 
 
-def _judge(text: bytes, step: Step, now: float) -> None:
-    jwt = decode(text, kind="account")
-    if jwt.subject != step["account"] or not jwt.signature_valid or jwt.issuer not in step["trusted"].split("\n"):
+def _require_valid(jwt_text: bytes, step: Step, now: float) -> None:
+    """Raise ``RepairRefused`` unless the operator has signed a JWT for the step's account, and it is valid ``now``."""
+    jwt = decode(jwt_text, kind="account")
+    is_authentic = jwt.subject == step["account"] and jwt.signature_valid and jwt.issuer in _operator_keys(step)
+    if not is_authentic:
         raise RepairRefused("the JWT is not signed by this cluster's operator for the account")
-    flaw = untimely(jwt.expires_at, jwt.not_before, now)
-    if flaw:
+    if flaw := untimely(jwt.expires_at, jwt.not_before, now):
         raise RepairRefused(f"cannot push the JWT: {flaw}")
 
 
-async def _read(action_io: ActionIO, path: str) -> bytes | None:
+async def _read_if_reachable(action_io: ActionIO, path: str) -> bytes | None:
     try:
         return await action_io.read(path)
     except (RepairRefused, DoctorError):
         return None  # the file is on a host without access
 
 
-async def _before(step: Step, action_io: ActionIO) -> dict[str, str | None]:
-    """Back up the readable files that the servers will overwrite. Return the backup of each path."""
-    kept: dict[str, str | None] = {}
+async def _back_up_files(step: Step, action_io: ActionIO) -> dict[str, str | None]:
+    """Back up the readable files that a step overwrites. Return each backup by path; ``None`` for a missing file."""
+    backups: dict[str, str | None] = {}
     for path in filter(None, step["files"].split("\n")):
         try:
             content = await action_io.read(path)
         except (RepairRefused, DoctorError):
             continue
-        kept[path] = None if content is None else action_io.keep(content)
-    return kept
+        backups[path] = None if content is None else action_io.keep(content)
+    return backups
 
 
-async def _push(action_io: ActionIO, text: bytes, servers: int) -> int:
-    confirmed, refusals = await client_of(action_io).change_all(UPDATE, text, servers)
-    if refusals or not confirmed:
-        raise RepairFailed(f"a resolver refused the JWT: {refusals[0]}" if refusals else "no resolver responded")
+async def _send_to_resolvers(action_io: ActionIO, jwt_text: bytes, servers: int) -> int:
+    """Send a JWT to all resolvers, and return how many have accepted it. Raises ``RepairFailed``."""
+    confirmed, refusals = await client_of(action_io).change_all(UPDATE, jwt_text, servers)
+    if refusals:
+        raise RepairFailed(f"a resolver refused the JWT: {refusals[0]}")
+    if not confirmed:
+        raise RepairFailed("no resolver responded")
     return confirmed
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    files: Mapping[str, str | None] = before.get("files") or {}
-    if not files:
+    """Restore the files of the resolvers, and delete those that the step has created. Refuse if any changed since."""
+    backups: Mapping[str, str | None] = before.get("files") or {}
+    if not backups:
         raise RepairRefused("resolvers keep the pushed JWT, and their files could not be read")
-    old = {path: None if kept is None else await _kept(action_io, kept) for path, kept in files.items()}
+    old_contents = {}
+    for path, backup in backups.items():
+        old_contents[path] = None if backup is None else await _read_backup(action_io, backup)
+
     # an undo that failed midway has already restored some files
-    current = {path: content for path in files if (content := await action_io.read(path)) != old[path]}
-    if not current:
+    unrestored = {}
+    for path in backups:
+        content = await action_io.read(path)
+        if content != old_contents[path]:
+            unrestored[path] = content
+    if not unrestored:
         raise RepairRefused("nothing to undo: all files have their former content")
-    for path, content in current.items():
-        if content is None or sha256(content.rstrip(b"\r\n")).hexdigest() != step["digest"]:
+    for path, content in unrestored.items():
+        has_pushed_jwt = content is not None and sha256(content.rstrip(b"\r\n")).hexdigest() == step["digest"]
+        if not has_pushed_jwt:
             raise RepairRefused(f"{path} changed after the repair")
-    action_io.began({"files": dict.fromkeys(current, step["digest"])})
-    for path, content in current.items():
-        await action_io.replace(path, content, old[path], keep=False)
-    return f"restored {', '.join(files)}"
+
+    action_io.began({"files": dict.fromkeys(unrestored, step["digest"])})
+    for path, content in unrestored.items():
+        await action_io.replace(path, content, old_contents[path], keep=False)
+    return f"restored {', '.join(backups)}"
 
 
-async def _kept(action_io: ActionIO, path: str) -> bytes:
+async def _read_backup(action_io: ActionIO, path: str) -> bytes:
     content = await action_io.read(path)
     if content is None:
         raise RepairRefused(f"{path}, the backup copy, is missing")
@@ -316,7 +458,7 @@ push = Action(
     name="account.push",
     title="Push the newest valid JWT of an account to all resolvers",
     plan=_plan,
-    apply=_apply,
+    apply=_push,
     undo=_undo,
     needs_quorum=False,
     pushes_jwt=True,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import json
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -34,231 +34,355 @@ from symphony_doctor.repairs.actions._config_edits import (
     read_and_edit,
     typed_value,
 )
-from symphony_doctor.repairs.actions._words import location_of, meta_views, missing_parameters
+from symphony_doctor.repairs.actions._shared import location_of, meta_views, missing_parameters, split_names
 from symphony_doctor.safety.next_start import separating_settings
 
-_OF_ONE_NODE: Final = frozenset(
+_NODE_SPECIFIC_KEYS: Final = frozenset(
     {"server_name", "host", "net", "port", "listen", "client_advertise", "cluster", "cluster.routes", "cluster.listen"}
 )
 """Keys that are never copied from another node."""
 
 
-_KEPT: Final = ("network", "uiport")
+_UI_PORT_PATH: Final = ("network", "uiport")
 
 
 def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    lacking = missing_parameters(parameters, "file", "key", "nodes", "operation")
-    if lacking:
+    """Plan a step of ``action`` for each edit of a remedy. The refusal of one edit refuses them all."""
+    if lacking := missing_parameters(parameters, "file", "key", "nodes", "operation"):
         return Refusal(lacking)
-    one = {NATS_CONFIG: _nats_step, SYMPHONY_CONFIG: _symphony_step}.get(parameters["file"])
-    if one is None:
-        return Refusal(f"the doctor does not edit {parameters['file']}")
-    changes = changes_of(parameters)
-    # a server also uses its own route credentials to connect to the others
-    changes += [
-        (name, SettingChange(ROUTES, "log-in", each.value))
-        for name, each in changes
-        if (each.key, each.operation) == ("cluster.authorization", "copy")
-    ]
-    kept = parameters.get("value_of")
-    if any(name == kept and change.operation in {"copy", "unset"} for name, change in changes):
-        return Refusal(f"the repair changes {parameters['key']} on {kept}. The doctor does not copy this value from it")
+    file = parameters["file"]
+    if file not in {NATS_CONFIG, SYMPHONY_CONFIG}:
+        return Refusal(f"the doctor does not edit {file}")
+    changes = _with_route_logins(changes_of(parameters))
+    # the user has chosen the value of this node, so it must keep it
+    chosen_node = parameters.get("value_of")
+    if any(name == chosen_node and change.operation in {"copy", "unset"} for name, change in changes):
+        return Refusal(
+            f"the repair changes {parameters['key']} on {chosen_node}. The doctor does not copy this value from it"
+        )
+
     # the node that has the new value may not have loaded it either
-    restarts = tuple(Restart(node=name) for name in parameters.get("restart", "").split(",") if name)
+    restarts = [Restart(node=name) for name in split_names(parameters.get("restart", ""))]
     steps = []
     for name, change in dict.fromkeys(changes):
-        if (change.key.partition(".")[0] in IDENTITY) != (action == COPY_IDENTITY and change.operation == "copy"):
-            return Refusal(f"{change.key} is part of the identity, which the doctor only copies as a whole")
-        if (node := cluster.node(name)) is None:
-            return Refusal("the remedy contains a node that is not in the cluster")
-        is_unset = isinstance(node.nats_config, Seen) and not _below(node.nats_config.value.settings, change.key)
-        if one is _nats_step and change.operation == "unset" and is_unset:
-            continue
-        step = one(change, cluster, node)
+        step = _plan_edit(action, file, name, change, cluster)
         if isinstance(step, Refusal):
             return step
-        steps.append(replace(step, action=action, afterwards=(*step.afterwards, *restarts)))
-    return tuple(steps) or Refusal(f"nats.config does not set {parameters['key']}")
+        if step is not None:
+            steps.append(replace(step, action=action, afterwards=(*step.afterwards, *restarts)))
+    if not steps:
+        return Refusal(f"nats.config does not set {parameters['key']}")
+    return tuple(steps)
+
+
+def _with_route_logins(changes: Sequence[tuple[str, SettingChange]]) -> list[tuple[str, SettingChange]]:
+    """Add an edit of the route URLs for each node that gets the route credentials of another node.
+
+    A server also uses its own route credentials to connect to the others.
+    """
+    all_changes = list(changes)
+    for node_name, change in changes:
+        if change.key == "cluster.authorization" and change.operation == "copy":
+            all_changes.append((node_name, SettingChange(ROUTES, "log-in", change.value)))
+    return all_changes
+
+
+def _plan_edit(
+    action: str, file: str, node_name: str, change: SettingChange, cluster: Cluster
+) -> Step | Refusal | None:
+    """Plan one edit of one node's file. Return ``None`` for the removal of a key that nats.config does not set."""
+    top_key, _, _ = change.key.partition(".")
+    is_identity_key = top_key in IDENTITY
+    copies_identity = action == COPY_IDENTITY and change.operation == "copy"
+    if is_identity_key != copies_identity:
+        return Refusal(f"{change.key} is part of the identity, which the doctor only copies as a whole")
+    node = cluster.node(node_name)
+    if node is None:
+        return Refusal("the remedy contains a node that is not in the cluster")
+    if file == SYMPHONY_CONFIG:
+        return _symphony_step(change, cluster, node)
+    is_unset = isinstance(node.nats_config, Seen) and not _settings_under(node.nats_config.value.settings, change.key)
+    if change.operation == "unset" and is_unset:
+        return None
+    return _nats_step(change, cluster, node)
 
 
 def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
+    """Return the step that changes one key in the nats.config of a node, or the reason why the doctor does not."""
     key = change.key
     operation = change.operation
     value = change.value.strip('"')
-    origin: tuple[tuple[str, str], ...] = ()
+    source_parameters = []
     if operation in COPY_OPERATIONS:
-        source = cluster.node(change.value)
-        if source is None or source is node or key in _OF_ONE_NODE - {ROUTES}:
-            return Refusal(f"{key} in nats.config must be different on each node")
-        if not isinstance(source.nats_config, Seen):
-            return _unread(source, NATS_CONFIG)
-        origin = (("from", location_of(source, source.nats_config.value.path)),)
-    elif not _is_sound(key, operation, value):
+        source_file = _nats_source_file(change, cluster, node)
+        if isinstance(source_file, Refusal):
+            return source_file
+        source_parameters.append(("from", source_file))
+    elif not _is_permitted_edit(key, operation, value):
         return Refusal(f"the doctor does not change {key} in nats.config (operation: {operation})")
+
     if not isinstance(node.nats_config, Seen):
-        return _unread(node, NATS_CONFIG)
+        return _refuse_unread(node, NATS_CONFIG)
     config = node.nats_config.value
-    refusal = _rename_refused(cluster, node, value) if key == "server_name" else None
-    if refusal := refusal or _out_of_reach(config, key, node.name):
+    if key == "server_name":
+        refusal = _refuse_unsafe_rename(cluster, node, value)
+        if refusal is not None:
+            return refusal
+    if refusal := _refuse_unreachable_key(config, key, node.name):
         return refusal
+
     path = location_of(node, config.path)
-    old = change.old or ", ".join(each.shown for each in _below(config.settings, key) if operation == "set")
-    # the server still uses the value that is restored
-    is_in_use = any(each.key == key for each in separating_settings(cluster, node))
-    item = "a route" if key == ROUTES else "an entry"
-    doing, shown = {
-        "add": (f"add {item} to", f"+ {value}"),
-        "remove": (f"remove {item} from", f"- {value}"),
-        "replace": (f"replace {item} in", f"{old} -> {value}"),
-        "log-in": ("set the user and password in", f"the user and password of the routes, as on {value}"),
-        "copy": ("set", f"as on {value}"),
-        "set": ("set", f"{old or '(not set)'} -> {value}"),
-        "unset": ("remove", "removed"),
-    }[operation]
+    old_value = change.old
+    if not old_value and operation == "set":
+        old_value = _shown_values(_settings_under(config.settings, key))
+    verb, difference = _describe_nats_edit(key, operation, old_value, value)
+    # if the key was changed after the server loaded the file, the server still uses the value that is restored
+    needs_restart = all(setting.key != key for setting in separating_settings(cluster, node))
     return Step(
         action=SET,
         parameters=(
-            ("file", NATS_CONFIG), ("path", path), ("key", key), ("operation", operation), ("value", value),
-            ("old", old), ("node", node.name), *origin,
+            ("file", NATS_CONFIG),
+            ("path", path),
+            ("key", key),
+            ("operation", operation),
+            ("value", value),
+            ("old", old_value),
+            ("node", node.name),
+            *source_parameters,
         ),
-        title=f"In nats.config on {node.name}, {doing} {key}",
+        title=f"In nats.config on {node.name}, {verb} {key}",
         where=path,
-        changes=(f"{key}: {shown}", "the old file is kept next to it"),
+        changes=(f"{key}: {difference}", "the old file is kept next to it"),
         risk=Risk.SAFE,
-        afterwards=() if is_in_use else (Restart(node=node.name),),
-        waits=not is_in_use,
-    )  # fmt: skip
+        afterwards=(Restart(node=node.name),) if needs_restart else (),
+        waits=needs_restart,
+    )
 
 
-def _unread(node: Node, file: str) -> Refusal:
-    why = "was not read. Use --ssh or --node" if node.directory is None else "could not be read"
-    return Refusal(f"{file} on {node.name} {why}")
+def _nats_source_file(change: SettingChange, cluster: Cluster, node: Node) -> str | Refusal:
+    """Return the location of the nats.config from which a key is copied to ``node``. The change names its source."""
+    source = cluster.node(change.value)
+    # the routes differ too, but their user and password can be copied
+    is_node_specific = change.key in _NODE_SPECIFIC_KEYS and change.key != ROUTES
+    if source is None or source is node or is_node_specific:
+        return Refusal(f"{change.key} in nats.config must be different on each node")
+    if not isinstance(source.nats_config, Seen):
+        return _refuse_unread(source, NATS_CONFIG)
+    return location_of(source, source.nats_config.value.path)
 
 
-def _below(settings: tuple[Setting, ...], key: str) -> list[Setting]:
+def _describe_nats_edit(key: str, operation: str, old_value: str, value: str) -> tuple[str, str]:
+    """Return the verb for the title of an edit, and its difference for the plan. For a copy, ``value`` is a node."""
+    noun = "a route" if key == ROUTES else "an entry"
+    descriptions = {
+        "add": (f"add {noun} to", f"+ {value}"),
+        "remove": (f"remove {noun} from", f"- {value}"),
+        "replace": (f"replace {noun} in", f"{old_value} -> {value}"),
+        "log-in": ("set the user and password in", f"the user and password of the routes, as on {value}"),
+        "copy": ("set", f"as on {value}"),
+        "set": ("set", f"{old_value or '(not set)'} -> {value}"),
+        "unset": ("remove", "removed"),
+    }
+    return descriptions[operation]
+
+
+def _refuse_unread(node: Node, file: str) -> Refusal:
+    reason = "was not read. Use --ssh or --node" if node.directory is None else "could not be read"
+    return Refusal(f"{file} on {node.name} {reason}")
+
+
+def _settings_under(settings: tuple[Setting, ...], key: str) -> list[Setting]:
     """Return the setting of a key, or those in its block or list."""
-    return [each for each in settings if f"{each.key}.".startswith(f"{key}.")]
+    return [setting for setting in settings if setting.key == key or setting.key.startswith(f"{key}.")]
 
 
-def _out_of_reach(config: NatsConfig, key: str, node: str) -> Refusal | None:
+def _shown_values(settings: Sequence[Setting]) -> str:
+    """Return the values of some settings as one line, with fingerprints in place of secrets."""
+    return ", ".join(setting.shown for setting in settings)
+
+
+def _refuse_unreachable_key(config: NatsConfig, key: str, node: str) -> Refusal | None:
     """Refuse a key whose value does not come from nats.config itself, or whose block is missing."""
-    own = _below(config.settings, key)
-    (block, _, name) = key.rpartition(".")
-    if name == "port" and not own:
+    settings = _settings_under(config.settings, key)
+    block, _, name = key.rpartition(".")
+    if name == "port" and not settings:
         return Refusal(f"nats.config of {node} does not set the port with {key}")
     if block == "cluster" and config.cluster is None:
         return Refusal(f"nats.config of {node} has no cluster block. Add it by hand")
-    near = own or _below(config.settings, block)
-    if near and not any(f"{posixpath.basename(config.path)}:" in each.where for each in near):
-        return Refusal(f"{key} of {node} comes from an included file or a variable. Edit {near[0].where} by hand")
+    if not settings:
+        # a new key belongs in the file that has its block
+        settings = _settings_under(config.settings, block)
+    file_name = posixpath.basename(config.path)
+    is_in_main_file = any(f"{file_name}:" in setting.where for setting in settings)
+    if settings and not is_in_main_file:
+        return Refusal(f"{key} of {node} comes from an included file or a variable. Edit {settings[0].where} by hand")
     return None
 
 
-def _is_sound(key: str, operation: str, value: str) -> bool:
-    # another store or a lost key costs the data, so only a procedure changes them
+def _is_permitted_edit(key: str, operation: str, value: str) -> bool:
+    """Tell whether the doctor may make an edit of nats.config, other than a copy from another node."""
+    # another store or a lost encryption key costs the data, so only a procedure changes them
     if key.removeprefix("jetstream.") in {"store_dir", "key"}:
         return False
     if operation == "unset":
-        return key not in {*_OF_ONE_NODE, "jetstream"}
-    if not value or (any(character.isspace() for character in value) and not UNQUOTED_VALUE.fullmatch(value)):
+        return key not in _NODE_SPECIFIC_KEYS and key != "jetstream"
+    if not value:
+        return False
+    has_whitespace = any(character.isspace() for character in value)
+    if has_whitespace and not UNQUOTED_VALUE.fullmatch(value):
         return False
     if key == ROUTES:
-        return operation in LIST_OPERATIONS and "@" not in value and route_address(value) is not None
-    return operation in LIST_OPERATIONS or (operation == "set" and typed_value(key, value) is not None)
+        has_credentials = "@" in value
+        return operation in LIST_OPERATIONS and not has_credentials and route_address(value) is not None
+    if operation == "set":
+        return typed_value(key, value) is not None
+    return operation in LIST_OPERATIONS
 
 
-def _rename_refused(cluster: Cluster, node: Node, value: str) -> Refusal | None:
-    """Refuse to rename a server that holds data: it becomes a new peer and deletes its copy of every stream.
+def _refuse_unsafe_rename(cluster: Cluster, node: Node, new_name: str) -> Refusal | None:
+    """Refuse a server name that another node has, or with which a server would lose data.
 
-    Two names keep the data: the one that the server runs with, and its former name if that is still a peer.
+    A renamed server becomes a new peer, and deletes its copy of every stream.
     """
-    taken = {
-        other.server_name.value for other in cluster.nodes if other is not node and isinstance(other.server_name, Seen)
-    }
-    is_running_as = isinstance(node.server, Seen) and node.server.value.server_name == value
-    # a node whose name is unknown may be that peer
-    is_own = value == node.name or all(isinstance(each.server_name, Seen) for each in cluster.nodes if each is not node)
-    if value not in taken and (is_running_as or (is_own and peer_id(value) in _peers(cluster))):
+    other_names = [other.server_name for other in cluster.nodes if other is not node]
+    is_taken = any(isinstance(name, Seen) and name.value == new_name for name in other_names)
+    if not is_taken and _name_keeps_data(cluster, node, new_name):
         return None
-    directories = node.stream_directories
-    empty = (isinstance(directories, Seen) and not directories.value) or (
-        not isinstance(directories, Seen) and directories.is_absence
-    )
-    holds = isinstance(node.streams, Seen) and node.streams.value
-    if not empty or holds:
+    if _may_have_data(node):
         return Refusal(f"{node.name} may have data. With a new name, it would delete its replicas of all streams")
-    return Refusal(f"another node already has the name {value}") if value in taken else None
+    if is_taken:
+        return Refusal(f"another node already has the name {new_name}")
+    return None
 
 
-def _peers(cluster: Cluster) -> frozenset[str]:
+def _name_keeps_data(cluster: Cluster, node: Node, name: str) -> bool:
+    """Tell whether a server runs with this name already, or it is its former name and still a meta peer."""
+    if isinstance(node.server, Seen) and node.server.value.server_name == name:
+        return True
+    # a node whose name is unknown may be that peer
+    are_other_names_known = all(isinstance(other.server_name, Seen) for other in cluster.nodes if other is not node)
+    belongs_to_node = name == node.name or are_other_names_known
+    return belongs_to_node and peer_id(name) in _meta_peer_ids(cluster)
+
+
+def _may_have_data(node: Node) -> bool:
+    """Tell whether a node has streams, or its store could not be read to rule that out."""
+    if isinstance(node.streams, Seen) and node.streams.value:
+        return True
+    directories = node.stream_directories
+    if isinstance(directories, Seen):
+        return bool(directories.value)
+    return not directories.is_absence
+
+
+def _meta_peer_ids(cluster: Cluster) -> set[str]:
     """Return the ids of the meta group's peers, as any server or store has them."""
-    stored = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
-    return frozenset(
-        replica.peer or peer_id(replica.name) for view in meta_views(cluster).values() for replica in view.replicas
-    ).union(*(each.value.peers for each in stored if isinstance(each, Seen)))
+    peer_ids: set[str] = set()
+    for view in meta_views(cluster).values():
+        peer_ids.update(replica.peer or peer_id(replica.name) for replica in view.replicas)
+    for node in cluster.nodes:
+        if isinstance(node.store, Seen) and isinstance(node.store.value.meta, Seen):
+            peer_ids.update(node.store.value.meta.value.peers)
+    return peer_ids
 
 
 def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
+    """Return the step that sets, removes or copies one key in the symphony.config of a node, or a refusal."""
     key = change.key
     operation = change.operation
-    is_copy = change.operation == "copy"
-    source = cluster.node(change.value) if is_copy else node
+    source = cluster.node(change.value) if operation == "copy" else node
     if operation not in {"copy", "set", "unset"} or source is None:
         return Refusal(f"the doctor does not change {key} in symphony.config (operation: {operation})")
-    if not isinstance(node.symphony_config, Seen) or not isinstance(source.symphony_config, Seen):
-        return _unread(source if isinstance(node.symphony_config, Seen) else node, SYMPHONY_CONFIG)
-    here = node.symphony_config.value
-    there = source.symphony_config.value
-    old = _below(here.settings, key)
-    new = _below(there.settings, key)
-    # a name can contain dots
-    paths = {it.path[: at + 1] for it in new for at in range(len(it.path)) if ".".join(it.path[: at + 1]) == key}
-    if len(paths) > 1 or not (paths or operation == "set") or len({each.path for each in old}) < len(old):
+    if not isinstance(node.symphony_config, Seen):
+        return _refuse_unread(node, SYMPHONY_CONFIG)
+    if not isinstance(source.symphony_config, Seen):
+        return _refuse_unread(source, SYMPHONY_CONFIG)
+
+    old_settings = _settings_under(node.symphony_config.value.settings, key)
+    source_settings = _settings_under(source.symphony_config.value.settings, key)
+    key_path = _json_path(change, source_settings)
+    has_duplicates = len({setting.path for setting in old_settings}) < len(old_settings)
+    if key_path is None or has_duplicates:
         return Refusal(f"{key} is not exactly once in symphony.config")
-    if is_copy and any(each.path == _KEPT for each in new):
+    if operation == "copy" and any(setting.path == _UI_PORT_PATH for setting in source_settings):
         return Refusal("network.uiport is different on each node")
-    if any(_is_identity(each, node) for each in old) or any(_is_identity(each, source) for each in new):
+    if _contains_identity(old_settings, node) or _contains_identity(source_settings, source):
         return Refusal("the value is part of the identity. Copy the whole identity by hand, after a backup of storage/")
-    before, after = (", ".join(each.shown for each in settings) for settings in (old, new))
-    if is_copy and before == after:
-        return Refusal(f"{node.name} already has the value of {source.name}")
-    value = change.value if UNQUOTED_VALUE.fullmatch(change.value) else json.dumps(change.value.strip('"'))
-    doing, after = {
-        "copy": (f"set {key} to the value of {source.name}", after),
-        "set": (f"set {key}", value),
-        "unset": (f"remove {key}", "(not set)"),
-    }[operation]
-    path = location_of(node, here.path)
+
+    old_value = _shown_values(old_settings)
+    if operation == "copy":
+        new_value = _shown_values(source_settings)
+        if new_value == old_value:
+            return Refusal(f"{node.name} already has the value of {source.name}")
+        summary = f"set {key} to the value of {source.name}"
+        value_parameter = ("from", location_of(source, source.symphony_config.value.path))
+    else:
+        json_value = change.value if UNQUOTED_VALUE.fullmatch(change.value) else json.dumps(change.value.strip('"'))
+        new_value = json_value if operation == "set" else "(not set)"
+        summary = f"set {key}" if operation == "set" else f"remove {key}"
+        value_parameter = ("value", json_value)
+
+    path = location_of(node, node.symphony_config.value.path)
     return Step(
         action=SET,
         parameters=(
-            ("file", SYMPHONY_CONFIG), ("path", path), ("key", json.dumps(paths.pop() if paths else key.split("."))),
-            ("operation", operation), ("from", location_of(source, there.path)) if is_copy else ("value", value),
+            ("file", SYMPHONY_CONFIG),
+            ("path", path),
+            ("key", json.dumps(key_path)),
+            ("operation", operation),
+            value_parameter,
             ("node", node.name),
         ),
-        title=f"In symphony.config on {node.name}, {doing}",
+        title=f"In symphony.config on {node.name}, {summary}",
         where=path,
-        changes=(f"{key}: {before or '(not set)'} -> {after}", "the old file is kept next to it"),
+        changes=(f"{key}: {old_value or '(not set)'} -> {new_value}", "the old file is kept next to it"),
         risk=Risk.SAFE,
         afterwards=(Restart(node=node.name),),
         waits=True,
-    )  # fmt: skip
+    )
 
 
-def _is_identity(setting: Setting, node: Node) -> bool:
-    if setting.shown.strip('"').startswith("eyJ") or not isinstance(node.symphony_config, Seen):
-        return True
-    places = {seed.where for seed in node.symphony_config.value.seeds}
-    return setting.where in places | {token.where for token in node.symphony_config.value.tokens}
+def _json_path(change: SettingChange, settings: Sequence[Setting]) -> tuple[str, ...] | None:
+    """Return the nested JSON names that the dotted key of a change stands for; ``None`` if ambiguous or missing.
+
+    A name can contain dots, so the existing ``settings`` decide. Only a new key that is set is split at every dot.
+    """
+    paths = set()
+    for setting in settings:
+        for length in range(1, len(setting.path) + 1):
+            prefix = setting.path[:length]
+            if ".".join(prefix) == change.key:
+                paths.add(prefix)
+    if not paths and change.operation == "set":
+        return tuple(change.key.split("."))
+    return paths.pop() if len(paths) == 1 else None
+
+
+def _contains_identity(settings: Sequence[Setting], node: Node) -> bool:
+    """Tell whether any of these settings of a node's symphony.config is a JWT or a seed, or may be one."""
+    if not isinstance(node.symphony_config, Seen):
+        return bool(settings)
+    config = node.symphony_config.value
+    identity_places = {seed.where for seed in config.seeds} | {token.where for token in config.tokens}
+    for setting in settings:
+        looks_like_jwt = setting.shown.strip('"').startswith("eyJ")
+        if looks_like_jwt or setting.where in identity_places:
+            return True
+    return False
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
+    """Compute the edited file, write both digests to the journal, and replace the file. The old one is kept."""
     path = step["path"]
-    raw, changed = await read_and_edit(step, action_io)
-    action_io.began(
-        {"file": path, "digest": _digest(raw), "new_digest": _digest(changed), "kept": action_io.kept_name(path)}
-    )
-    await action_io.replace(path, raw, changed)
+    old_content, new_content = await read_and_edit(step, action_io)
+    before = {
+        "file": path,
+        "digest": _digest(old_content),
+        "new_digest": _digest(new_content),
+        "kept": action_io.kept_name(path),
+    }
+    action_io.began(before)
+    await action_io.replace(path, old_content, new_content)
     return f"changed {path}; the old file is {action_io.kept_name(path)}"
 
 
@@ -267,21 +391,25 @@ def _digest(content: bytes) -> str:
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+    """Restore a file from its backup and remove the backup, unless either was changed after the repair.
+
+    If the file already has its old content, as after an interrupted step, only the backup is removed.
+    """
     path = step["path"]
-    kept = str(before["kept"])
+    backup = str(before["kept"])
     current = await action_io.read(path)
-    old = await action_io.read(kept)
+    old_content = await action_io.read(backup)
     if current is not None and _digest(current) == before["digest"]:
-        if await action_io.discard(path, kept, str(before["digest"])):
+        if await action_io.discard(path, backup, str(before["digest"])):
             return f"{path} was not changed; removed the copy next to it"
         raise RepairRefused(f"nothing to undo: {path} has its former content")
     if current is None or _digest(current) != before["new_digest"]:
-        raise RepairRefused(f"{path} changed after the repair. Compare it with {kept} by hand")
-    if old is None or _digest(old) != before["digest"]:
-        raise RepairRefused(f"{kept}, the old file, was changed")
-    action_io.began({"file": path, "digest": _digest(current), "new_digest": _digest(old)})
-    await action_io.replace(path, current, old, keep=False)
-    await action_io.discard(path, kept, _digest(old))
+        raise RepairRefused(f"{path} changed after the repair. Compare it with {backup} by hand")
+    if old_content is None or _digest(old_content) != before["digest"]:
+        raise RepairRefused(f"{backup}, the old file, was changed")
+    action_io.began({"file": path, "digest": _digest(current), "new_digest": _digest(old_content)})
+    await action_io.replace(path, current, old_content, keep=False)
+    await action_io.discard(path, backup, _digest(old_content))
     return f"restored {path}"
 
 

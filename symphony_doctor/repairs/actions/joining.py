@@ -8,11 +8,12 @@ from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.repairs.actions._words import missing_parameters
+from symphony_doctor.repairs.actions._shared import missing_parameters
 from symphony_doctor.safety.server_files import untested, versions_in
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan one step that joins all other nodes to the ``primary``, whose identity and data they get."""
     lacking = missing_parameters(parameters, "primary")
     if lacking:
         return Refusal(lacking)
@@ -42,6 +43,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
+    """Join the nodes of a step into a cluster that keeps the data of the first one."""
     action_io.began({"nodes": step["nodes"]})
     return await action_io.join(step["nodes"].split(","))
 

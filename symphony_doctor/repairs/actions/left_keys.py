@@ -16,8 +16,8 @@ from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.words import plural
-from symphony_doctor.repairs.actions._words import (
-    account_words,
+from symphony_doctor.repairs.actions._shared import (
+    account_label,
     client_of,
     missing_parameters,
     operator_seed_file,
@@ -26,6 +26,7 @@ from symphony_doctor.repairs.actions._words import (
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan one removal for each account. The parameter ``keys`` has pairs ``ACCOUNT:KEY``, separated by commas."""
     if lacking := missing_parameters(parameters, "keys"):
         return Refusal(lacking)
     seed_file = operator_seed_file(cluster)
@@ -33,15 +34,16 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
         return seed_file
     pairs = (pair.partition(":") for pair in parameters["keys"].split(","))
     keys_of_accounts = by_key((account, key) for account, _, key in pairs)
-    return tuple(_step(account, keys, seed_file, cluster) for account, keys in keys_of_accounts.items())
+    return tuple(_removal_step(account, keys, seed_file, cluster) for account, keys in keys_of_accounts.items())
 
 
-def _step(account: str, keys: Sequence[str], seed_file: str, cluster: Cluster) -> Step:
+def _removal_step(account: str, keys: Sequence[str], seed_file: str, cluster: Cluster) -> Step:
+    """Return the step that removes signing keys from an account. ``seed_file`` contains a seed of the operator."""
     servers = str(len(running_nodes(cluster)))
     return Step(
         action="account.remove-keys",
         parameters=(("account", account), ("keys", ",".join(keys)), ("from", seed_file), ("servers", servers)),
-        title=f"Remove {plural(len(keys), 'temporary signing key')} from {account_words(cluster, account)}",
+        title=f"Remove {plural(len(keys), 'temporary signing key')} from {account_label(cluster, account)}",
         where="all resolvers",
         changes=("its other claims stay the same",),
         risk=Risk.SAFE,
@@ -50,6 +52,7 @@ def _step(account: str, keys: Sequence[str], seed_file: str, cluster: Cluster) -
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
+    """Back up the newest JWT of an account, and push it again without the temporary signing keys of the step."""
     seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
     async with editing(client_of(action_io), step["account"]) as edit:
         copies = await edit.read()
@@ -58,10 +61,10 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
             operator = operator_seed(jwt, seeds, copies.trusted)
         except JwtChangeError as error:
             raise RepairRefused(str(error)) from None
-        change = partial(without_temporary_keys, operator=operator, keys=step["keys"].split(","))
+        without_keys = partial(without_temporary_keys, operator=operator, keys=step["keys"].split(","))
         action_io.began({"kept": action_io.keep(jwt.text.encode())})
         try:
-            await edit.push(change(jwt), copies.servers, change, seeds)
+            await edit.push(without_keys(jwt), copies.servers, without_keys, seeds)
         except JwtChangeError as error:
             raise RepairFailed(str(error)) from None
     return "no resolver has the key any more"

@@ -13,16 +13,17 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, with_doctor_commands
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.jetstream import Replica
+from symphony_doctor.model.jetstream import MetaView, Replica
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.quorum import quorum_of
-from symphony_doctor.repairs.actions._words import (
-    DIAGNOSE,
-    SETTLE,
+from symphony_doctor.repairs.actions._shared import (
+    DIAGNOSE_AGAIN,
+    SETTLE_SECONDS,
     client_of,
     meta_views,
     missing_parameters,
     running_nodes,
+    split_names,
 )
 from symphony_doctor.safety.prediction import Prediction
 
@@ -31,38 +32,40 @@ _JSZ = "$SYS.REQ.SERVER.PING.JSZ"
 _PING = "$SYS.REQ.SERVER.PING"
 _REMOVE = "$JS.API.SERVER.REMOVE"
 _RESCUE = "$JS.API.META.RESCUE"
-_NO_ACCOUNT = "the system account is unknown. Run the doctor on a node, or use --node"
+_NO_SYSTEM_ACCOUNT = "the system account is unknown. Run the doctor on a node, or use --node"
 
-_REPLACE = "To replace the lost machines instead, see the `join` command of `symphony-doctor run --ssh`"
+_REPLACE_ADVICE = "To replace the lost machines instead, see the `join` command of `symphony-doctor run --ssh`"
 
 
 def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    lacking = missing_parameters(parameters, "peer")
+    """Plan the removal of a stale peer from the meta group. Refuse a peer that is a node, or that still responds."""
+    if lacking := missing_parameters(parameters, "peer"):
+        return Refusal(lacking)
     system = system_account(cluster)
-    if lacking or system is None:
-        return Refusal(lacking or _NO_ACCOUNT)
+    if system is None:
+        return Refusal(_NO_SYSTEM_ACCOUNT)
     name = parameters["peer"]
     peer_id = parameters.get("peer_id", "")
-    alive = _is_server(cluster, name)
-    if alive:
-        return Refusal(alive)
+    if reason := _why_not_stale(cluster, name):
+        return Refusal(reason)
+
     views = meta_views(cluster)
     if not views:
         # no server was asked; the step itself asks the leader before it removes the peer
         return (removal_step(name, peer_id, system, quorum_of(cluster).size),)
-    leaders = [(node, view) for node, view in views.items() if view.leader == _server_name(cluster, node)]
-    if len(leaders) != 1:
+    leader_views = [view for node, view in views.items() if view.leader == _server_name(cluster, node)]
+    if len(leader_views) != 1:
         return Refusal("no single meta leader confirms that the peer is offline. Start the nodes that are down")
-    replica = next((each for each in leaders[0][1].replicas if _is_peer(each.name, name, peer_id)), None)
-    if replica is None:
-        return Refusal(f"{peer_id or name} is not a peer of the meta group. {DIAGNOSE}")
-    if not _is_silent(replica):
+    leader_view = leader_views[0]
+    matching = [replica for replica in leader_view.replicas if _is_peer(replica.name, name, peer_id)]
+    if not matching:
+        return Refusal(f"{peer_id or name} is not a peer of the meta group. {DIAGNOSE_AGAIN}")
+    peer = matching[0]
+    if not _is_unreachable(peer):
         return Refusal(
-            f"the meta leader had contact with {name} {replica.active:.0f} s ago. Never remove a peer that still "
-            "responds"
+            f"the meta leader had contact with {name} {peer.active:.0f} s ago. Never remove a peer that still responds"
         )
-    size = leaders[0][1].size
-    return (removal_step(name, peer_id, system, size),)
+    return (removal_step(name, peer_id, system, leader_view.size),)
 
 
 def removal_step(name: str, peer_id: str, system: str, size: int) -> Step:
@@ -84,7 +87,7 @@ def removal_step(name: str, peer_id: str, system: str, size: int) -> Step:
     )
 
 
-def _is_server(cluster: Cluster, name: str) -> str | None:
+def _why_not_stale(cluster: Cluster, name: str) -> str | None:
     """Return the reason why a name belongs to a live server or a node; ``None`` if it belongs to neither."""
     for node in cluster.nodes:
         if name == node.name or name == _server_name(cluster, node.name):
@@ -95,177 +98,221 @@ def _is_server(cluster: Cluster, name: str) -> str | None:
     return None
 
 
-def _server_name(cluster: Cluster, node: str) -> str | None:
-    found = cluster.node(node)
-    return found.server_name.value if found is not None and isinstance(found.server_name, Seen) else None
+def _server_name(cluster: Cluster, node_name: str) -> str | None:
+    """Return the NATS server name of a node; ``None`` if it is unknown."""
+    node = cluster.node(node_name)
+    if node is None or not isinstance(node.server_name, Seen):
+        return None
+    return node.server_name.value
 
 
-def _is_peer(shown: str, name: str, peer_id: str) -> bool:
+def _is_peer(reported_name: str, name: str, peer_id: str) -> bool:
+    """Tell whether a name in the leader's list of peers stands for the peer with this name or id."""
     # a leader without contact to the peer since its start reports the peer id instead of the name
-    return shown == name or bool(peer_id and f"(peerID: {peer_id})" in shown)
+    return reported_name == name or bool(peer_id and f"(peerID: {peer_id})" in reported_name)
 
 
-def _is_silent(replica: Replica) -> bool:
+def _is_unreachable(replica: Replica) -> bool:
+    """Tell whether the leader has lost a replica: it is not current, and offline or without contact for too long."""
     return not replica.current and (replica.offline or replica.active > timing.LOST_QUORUM)
 
 
 async def _apply_remove(step: Step, action_io: ActionIO) -> str:
+    """Ask the servers again whether the peer is unreachable, and only then remove it from the meta group."""
     name = step["peer"]
     peer_id = step["peer_id"]
-    if await _answers(action_io, name):
+    if await _responds(action_io, name):
         raise RepairRefused(f"{name} responds now. Never remove a peer that still responds")
-    meta = _leader_of(await _metas(action_io))
-    peer = next((each for each in meta.replicas if _is_peer(each.name, name, peer_id)), None)
-    if peer is None:
+    view = _view_of_leader(await _read_meta_views(action_io))
+    matching = [replica for replica in view.replicas if _is_peer(replica.name, name, peer_id)]
+    if not matching:
         raise RepairRefused(f"the cluster changed since the plan: {peer_id or name} is not a peer of the meta group")
-    if peer.current or not (peer.offline or peer.active > timing.LOST_QUORUM * timing.NANOSECONDS):
+    peer = matching[0]
+    has_lost_contact = peer.offline or peer.active > timing.LOST_QUORUM * timing.NANOSECONDS
+    if peer.current or not has_lost_contact:
         raise RepairRefused(f"the meta leader has contact with {name}. Never remove a peer that still responds")
-    action_io.began({"peer": name, "peer_id": peer.peer, "cluster_size": meta.cluster_size})
-    await _remove(action_io, name, peer.peer)
+    action_io.began({"peer": name, "peer_id": peer.peer, "cluster_size": view.cluster_size})
+    await _remove_peer(action_io, name, peer.peer)
     return f"{name} is no longer a peer"
 
 
-async def _remove(action_io: ActionIO, name: str, peer_id: str) -> None:
+async def _remove_peer(action_io: ActionIO, name: str, peer_id: str) -> None:
+    """Ask the meta leader to remove a peer, by its id if that is known. Raises ``RepairFailed``."""
     body = {"peer_id": peer_id} if peer_id else {"peer": name}
-    if not (await client_of(action_io).change(_REMOVE, Confirmation, body)).success:
+    confirmation = await client_of(action_io).change(_REMOVE, Confirmation, body)
+    if not confirmation.success:
         raise RepairFailed(f"the meta leader did not confirm that it removed {name}")
 
 
 def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan a forced quorum among the running servers. The user must have declared all other peers ``lost``."""
     system = system_account(cluster)
-    alive = running_nodes(cluster)
-    views = meta_views(cluster)
     if system is None:
-        return Refusal(_NO_ACCOUNT)
+        return Refusal(_NO_SYSTEM_ACCOUNT)
+    views = meta_views(cluster)
     if any(view.leader for view in views.values()):
-        return Refusal(f"the meta group has a leader, so a rescue is not needed. {DIAGNOSE}")
-    way_out = with_doctor_commands(_REPLACE) if parameters.get("lost") else "Start a majority of the nodes"
-    unreachable = [node.name for node in alive if node.name not in views]
-    if unreachable or not views:
-        unread = ", ".join(unreachable) or "the servers"
-        return Refusal(f"the meta group state of {unread} was not read, which needs the system account. {way_out}")
-    old = [node.name for node in alive if not _can_rescue(node)]
-    if old:
-        return Refusal(f"{', '.join(old)}: servers before 2.15 do not support META.RESCUE. {way_out}")
+        return Refusal(f"the meta group has a leader, so a rescue is not needed. {DIAGNOSE_AGAIN}")
+
+    running = running_nodes(cluster)
+    advice = with_doctor_commands(_REPLACE_ADVICE) if parameters.get("lost") else "Start a majority of the nodes"
+    unread_nodes = [node.name for node in running if node.name not in views]
+    if unread_nodes or not views:
+        unread = ", ".join(unread_nodes) or "the servers"
+        return Refusal(f"the meta group state of {unread} was not read, which needs the system account. {advice}")
+    too_old = [node.name for node in running if not _supports_rescue(node)]
+    if too_old:
+        return Refusal(f"{', '.join(too_old)}: servers before 2.15 do not support META.RESCUE. {advice}")
+
     size = max(view.size for view in views.values())
-    names = {_server_name(cluster, node.name) for node in alive}
-    quorum = size // 2 + 1
-    lost = frozenset(filter(None, parameters.get("lost", "").split(",")))
-    gone = {replica.name for view in views.values() for replica in view.replicas} - names
-    gone |= {_server_name(cluster, node.name) or node.name for node in cluster.nodes if not node.is_up}
-    absent = sorted(name for name in gone if name)
-    refusal = _may_come_back(cluster, absent, lost, len(alive), quorum)
-    if refusal is not None:
+    old_quorum = size // 2 + 1
+    new_quorum = len(running) // 2 + 1
+    running_servers = {_server_name(cluster, node.name) for node in running}
+    absent = _absent_peers(cluster, views, running_servers)
+    declared_lost = frozenset(split_names(parameters.get("lost", "")))
+    if refusal := _refuse_if_recoverable(cluster, absent, declared_lost, len(running), old_quorum):
         return refusal
-    needed = len(alive) // 2 + 1
-    return (
-        Step(
-            action="meta.rescue",
-            parameters=(
-                ("lost", ",".join(absent)),
-                ("quorum_needed", str(needed)),
-                ("servers", ",".join(sorted(name for name in names if name))),
-            ),
-            title=f"Force a quorum of {needed} in the meta group and remove {', '.join(absent)} permanently",
-            where="the meta group",
-            changes=(
-                f"quorum of the meta group: {quorum} of {size} -> {needed} of {len(alive)}",
-                "writes that had not reached the remaining servers are lost",
-                f"{', '.join(absent)} must never start again with the present storage",
-                *_lost_streams(cluster, absent),
-            ),
-            risk=Risk.DESTRUCTIVE,
-            access=Access(system, (_JSZ, _PING, _REMOVE, _RESCUE)),
-            confirm=cluster.name,
+    step = Step(
+        action="meta.rescue",
+        parameters=(
+            ("lost", ",".join(absent)),
+            ("quorum_needed", str(new_quorum)),
+            ("servers", ",".join(sorted(name for name in running_servers if name))),
         ),
+        title=f"Force a quorum of {new_quorum} in the meta group and remove {', '.join(absent)} permanently",
+        where="the meta group",
+        changes=(
+            f"quorum of the meta group: {old_quorum} of {size} -> {new_quorum} of {len(running)}",
+            "writes that had not reached the remaining servers are lost",
+            f"{', '.join(absent)} must never start again with the present storage",
+            *_describe_lost_streams(cluster, absent),
+        ),
+        risk=Risk.DESTRUCTIVE,
+        access=Access(system, (_JSZ, _PING, _REMOVE, _RESCUE)),
+        confirm=cluster.name,
     )
+    return (step,)
 
 
-def _lost_streams(cluster: Cluster, lost: list[str]) -> tuple[str, ...]:
-    """Return a line for the plan that lists the streams whose only copies are on the lost nodes."""
-    streams = dict.fromkeys(each.name for each in Prediction(cluster).last_copies(lost))
-    return (f"streams that lose their only copy and come back empty: {', '.join(streams)}",) if streams else ()
+def _absent_peers(cluster: Cluster, views: Mapping[str, MetaView], running_servers: set[str | None]) -> list[str]:
+    """Return the sorted server names of the meta peers that do not run, and of the nodes that are not up."""
+    absent: set[str] = set()
+    for view in views.values():
+        absent.update(replica.name for replica in view.replicas if replica.name not in running_servers)
+    for node in cluster.nodes:
+        if not node.is_up:
+            absent.add(_server_name(cluster, node.name) or node.name)
+    return sorted(name for name in absent if name)
 
 
-def _can_rescue(node: Node) -> bool:
+def _describe_lost_streams(cluster: Cluster, lost: list[str]) -> tuple[str, ...]:
+    """Return a line for the plan that lists the streams whose only copies are on the lost nodes, if there are any."""
+    streams = dict.fromkeys(stream.name for stream in Prediction(cluster).last_copies(lost))
+    if not streams:
+        return ()
+    return (f"streams that lose their only copy and come back empty: {', '.join(streams)}",)
+
+
+def _supports_rescue(node: Node) -> bool:
+    """Tell whether a server is known to run a version that has META.RESCUE."""
     version = node.server.value.version if isinstance(node.server, Seen) else ""
     match = re.match(r"(\d+)\.(\d+)", version)
-    return match is not None and (int(match[1]), int(match[2])) >= _RESCUE_SINCE
+    if match is None:
+        return False
+    major, minor = match.groups()
+    return (int(major), int(minor)) >= _RESCUE_SINCE
 
 
-def _may_come_back(
-    cluster: Cluster, absent: list[str], lost: frozenset[str], alive: int, quorum: int
+def _refuse_if_recoverable(
+    cluster: Cluster, absent: list[str], declared_lost: frozenset[str], running_count: int, quorum: int
 ) -> Refusal | None:
-    if alive >= quorum:
-        return Refusal(f"{alive} servers are up, which is a majority. Wait for their election, or repair the routes")
-    unknown = sorted(lost - set(absent))
+    """Refuse a rescue if a majority is up or could come back, or if ``--lost`` names a peer that is not absent."""
+    if running_count >= quorum:
+        return Refusal(
+            f"{running_count} servers are up, which is a majority. Wait for their election, or repair the routes"
+        )
+    unknown = sorted(declared_lost - set(absent))
     if unknown:
         return Refusal(f"--lost {', '.join(unknown)}: no node of that name is down. Correct the option")
-    at_hand = sorted(
-        node.name
-        for node in cluster.nodes
-        if not node.is_up and (isinstance(node.stream_directories, Seen) or isinstance(node.nats_config, Seen))
-    )
-    if at_hand:
-        return Refusal(
-            f"{', '.join(at_hand)} still {'has' if len(at_hand) == 1 else 'have'} files. Start it, because a majority "
-            "could still come back"
-        )
-    open_ = [name for name in absent if name not in lost]
-    if open_:
+    startable = sorted(node.name for node in cluster.nodes if not node.is_up and _has_readable_files(node))
+    if startable:
+        verb = "has" if len(startable) == 1 else "have"
+        return Refusal(f"{', '.join(startable)} still {verb} files. Start it, because a majority could still come back")
+    missing_options = [f"--lost {name}" for name in absent if name not in declared_lost]
+    if missing_options:
         return Refusal(
             f"a majority could still come back. Start {', '.join(absent)}. If a node and its storage are permanently "
-            f"lost, use {' '.join(f'--lost {name}' for name in open_)}"
+            f"lost, use {' '.join(missing_options)}"
         )
     return None
 
 
+def _has_readable_files(node: Node) -> bool:
+    return isinstance(node.stream_directories, Seen) or isinstance(node.nats_config, Seen)
+
+
 async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
+    """Lower the quorum of the meta group, wait for a leader, and remove the lost peers."""
     lost = step["lost"].split(",")
     servers = set(step["servers"].split(","))
-    for name in lost:
-        if await _answers(action_io, name):
-            raise RepairRefused(f"{name} responds now, so a majority can come back")
-    metas = await _metas(action_io)
-    if set(metas) != servers:
-        raise RepairRefused(
-            f"the cluster changed since the plan: responses from {', '.join(sorted(metas)) or 'no server'}"
-        )
-    if any(meta.leader for meta in metas.values()):
-        raise RepairRefused("the cluster changed since the plan: the meta group has a leader")
+    views = await _confirm_outage(action_io, lost, servers)
     # without a leader every server lists all peers, itself too
-    ids = {each.name: each.peer for meta in metas.values() for each in meta.replicas}
-    unforeseen = set(ids) - servers - set(lost)
+    peer_ids = {}
+    for view in views.values():
+        for replica in view.replicas:
+            peer_ids[replica.name] = replica.peer
+    unforeseen = set(peer_ids) - servers - set(lost)
     if unforeseen:
         raise RepairRefused(f"the cluster changed since the plan: {', '.join(sorted(unforeseen))} is also a peer")
-    action_io.began({"peers": ids, "quorum_needed": {name: meta.quorum_needed for name, meta in metas.items()}})
+
+    old_quorums = {name: view.quorum_needed for name, view in views.items()}
+    action_io.began({"peers": peer_ids, "quorum_needed": old_quorums})
     body = {"quorum_needed": int(step["quorum_needed"])}
     confirmed, errors = await client_of(action_io).change_all(_RESCUE, body, len(servers))
     if not confirmed:
         raise RepairFailed(f"no server applied the rescue: {'; '.join(errors) or 'no response'}")
-    if not await until(lambda: _has_leader(action_io), SETTLE):
-        raise RepairFailed(f"no meta leader was elected within {SETTLE:g} s")
-    for name in (each for each in lost if each in ids):
-        await _remove(action_io, name, ids[name])
+    if not await until(lambda: _has_leader(action_io), SETTLE_SECONDS):
+        raise RepairFailed(f"no meta leader was elected within {SETTLE_SECONDS:g} s")
+    for name in lost:
+        if name in peer_ids:
+            await _remove_peer(action_io, name, peer_ids[name])
     return f"the meta group has a leader again, and {', '.join(lost)} {'is' if len(lost) == 1 else 'are'} removed"
 
 
+async def _confirm_outage(action_io: ActionIO, lost: list[str], servers: set[str]) -> dict[str, Group]:
+    """Check that exactly the planned ``servers`` respond, and have no leader. Return their views of the meta group."""
+    for name in lost:
+        if await _responds(action_io, name):
+            raise RepairRefused(f"{name} responds now, so a majority can come back")
+    views = await _read_meta_views(action_io)
+    if set(views) != servers:
+        responders = ", ".join(sorted(views)) or "no server"
+        raise RepairRefused(f"the cluster changed since the plan: responses from {responders}")
+    if any(view.leader for view in views.values()):
+        raise RepairRefused("the cluster changed since the plan: the meta group has a leader")
+    return views
+
+
 async def _has_leader(action_io: ActionIO) -> bool:
-    return any(meta.leader for meta in (await _metas(action_io)).values())
+    """Tell whether any server reports a leader of the meta group."""
+    views = await _read_meta_views(action_io)
+    return any(view.leader for view in views.values())
 
 
-async def _answers(action_io: ActionIO, name: str) -> bool:
-    return name in await client_of(action_io).servers(_PING, object, enough=lambda found: name in found)
+async def _responds(action_io: ActionIO, name: str) -> bool:
+    """Ping all servers, and return true if the one with this name responds."""
+    responses = await client_of(action_io).servers(_PING, object, enough=lambda received: name in received)
+    return name in responses
 
 
-async def _metas(action_io: ActionIO) -> dict[str, Group]:
+async def _read_meta_views(action_io: ActionIO) -> dict[str, Group]:
     """Ask every server for its view of the meta group, by server name."""
-    found = await client_of(action_io).servers(_JSZ, Jsz)
-    return {name: each.meta_cluster for name, each in found.items() if each and each.meta_cluster}
+    responses = await client_of(action_io).servers(_JSZ, Jsz)
+    return {name: jsz.meta_cluster for name, jsz in responses.items() if jsz and jsz.meta_cluster}
 
 
-def _leader_of(metas: Mapping[str, Group]) -> Group:
-    leaders = [meta for name, meta in metas.items() if meta.leader == name]
+def _view_of_leader(views: Mapping[str, Group]) -> Group:
+    """Return the meta group as its leader sees it. Raises ``RepairRefused`` unless exactly one server leads."""
+    leaders = [view for name, view in views.items() if view.leader == name]
     if len(leaders) != 1:
         raise RepairRefused("the cluster changed since the plan: the meta group has no single leader")
     return leaders[0]

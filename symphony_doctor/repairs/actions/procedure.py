@@ -52,17 +52,19 @@ from symphony_doctor.repairs.actions._owners import former_owners, restore_owner
 from symphony_doctor.repairs.actions._procedure_steps import (
     Executable,
     Replaced,
+    changed_node,
     compose_contents,
     execute_step,
     marked_path,
     paths_to_replace,
     restore_paths,
 )
+from symphony_doctor.repairs.actions._shared import split_names
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.server_files import ONLY_TESTED, untested, versions_in
 
-_EDITS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
+_EDIT_OPERATIONS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
 _IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:streams|_js_))(?:/|$)")
 _NO_VERSION: Final = (
     f"no server responds, so the NATS version is unknown. {ONLY_TESTED}. If the log shows one of these, run the "
@@ -78,41 +80,47 @@ class FormerOwners(Struct, frozen=True):
     kept: str
 
 
-def _stays_down(nodes: Sequence[str]) -> str:
-    state = f"{nodes[0]} stays stopped, because its store may still be torn"
+def _explain_stopped(nodes: Sequence[str]) -> str:
+    """Return the message for nodes that the doctor leaves stopped, because a store may still be torn."""
     if len(nodes) > 1:
         state = f"{join_names(nodes)} stay stopped, because a store may still be torn"
+    else:
+        state = f"{nodes[0]} stays stopped, because its store may still be torn"
     return f"{state}. {doctor_command('run')} shows the next step"
 
 
-def is_repeatable(steps: str) -> bool:
-    """Tell whether a new plan continues the encoded steps of a procedure, wherever they were interrupted.
+def is_repeatable(encoded_steps: str) -> bool:
+    """Tell whether a new plan can continue a procedure, wherever it was interrupted.
 
     That holds for the rebuild of one node, which leaves no step half done and moves nothing that it needs later.
     """
     try:
-        every = _decoded(steps)
+        steps = _decode_steps(encoded_steps)
     except msgspec.DecodeError:
         return False
-    copies = [step for step in every if isinstance(step, CopyFiles)]
-    is_adding = all(step.members for step in copies)
-    return (
-        is_adding and len(_nodes(every)) == 1 and not any(isinstance(step, Move | CopyConfiguration) for step in every)
-    )
+    for step in steps:
+        copies_whole_directory = isinstance(step, CopyFiles) and not step.members
+        if copies_whole_directory or isinstance(step, Move | CopyConfiguration):
+            return False
+    return len(_changed_nodes(steps)) == 1
 
 
-def is_irreversible(steps: str) -> bool:
-    """Tell whether the encoded steps of a procedure replace vanished stores, which an undo would empty again."""
+def is_irreversible(encoded_steps: str) -> bool:
+    """Tell whether a procedure replaces vanished stores, which an undo would empty again.
+
+    Such a procedure moves torn parts of a store aside, and is more than the repeatable rebuild of one node.
+    """
     try:
-        return _moves_torn_parts(_decoded(steps)) and not is_repeatable(steps)
+        steps = _decode_steps(encoded_steps)
     except msgspec.DecodeError:
         return False
+    return _moves_torn_parts(steps) and not is_repeatable(encoded_steps)
 
 
-def _nodes(steps: Iterable[Executable]) -> tuple[str, ...]:
+def _changed_nodes(steps: Iterable[Executable]) -> tuple[str, ...]:
     """Return the nodes that some steps change. A node that is only copied from keeps running, also during an undo."""
-    names = (step.to if isinstance(step, CopyFiles) else step.node for step in steps)
-    return tuple(dict.fromkeys(filter(None, names)))
+    unique_names = dict.fromkeys(changed_node(step) for step in steps)
+    return tuple(name for name in unique_names if name)
 
 
 def is_procedure(remedy: Remedy) -> bool:
@@ -120,37 +128,38 @@ def is_procedure(remedy: Remedy) -> bool:
     steps = remedy.procedure
     if remedy.action is not None or not steps:
         return False
-    return all(isinstance(each, Wait) and each.codes for each in steps) or any(
-        isinstance(each, Stop | Move | MoveTorn | ChangeOwner | MakeDirectory | CopyFiles | CopyConfiguration)
-        for each in steps
-    )
+    if all(isinstance(step, Wait) and step.codes for step in steps):
+        return True
+    changing_types = (Stop, Move, MoveTorn, ChangeOwner, MakeDirectory, CopyFiles, CopyConfiguration)
+    return any(isinstance(step, changing_types) for step in steps)
 
 
 def parameters_of(remedy: Remedy) -> dict[str, str]:
     """Return the parameters of the action for a remedy: its steps, or why a person must take them."""
-    found: list[Executable] = []
+    executable: list[Executable] = []
     for step in remedy.procedure:
         if reason := _why_by_hand(step):
             return {"refused": reason}
         if isinstance(step, Executable):
-            found.append(replace(step, heading="", discards=None))
+            executable.append(replace(step, heading="", discards=None))
     try:
-        steps = msgspec.json.encode(found).decode()
+        steps = msgspec.json.encode(executable).decode()
     except UnicodeEncodeError:
         return {"refused": "a file name is not valid UTF-8. Do this by hand"}
     return {"title": remedy.title, "risk": remedy.risk, "steps": steps, REBUILDS: remedy.rebuilds}
 
 
 def _why_by_hand(step: AnyStep) -> str:
+    """Return why the doctor cannot execute a step of a remedy; empty if it can, or may skip the step."""
     if isinstance(step, OkToStop):
         return step.refusal
-    if isinstance(step, Edit) and (step.change is None or step.change.operation not in _EDITS):
+    if isinstance(step, Edit) and (step.change is None or step.change.operation not in _EDIT_OPERATIONS):
         return f"edit {' and '.join(step.files)} by hand"
     if isinstance(step, Verbatim):
         command = step.command
-        return command.withheld or (
-            "the doctor does not run its commands. Run them by hand" if command.arguments else ""
-        )
+        if command.withheld:
+            return command.withheld
+        return "the doctor does not run its commands. Run them by hand" if command.arguments else ""
     if isinstance(step, Executable) or step.only_reads:
         return ""
     return f"do this by hand: {step.heading}" if step.heading else "one of its commands needs a person"
@@ -158,48 +167,59 @@ def _why_by_hand(step: AnyStep) -> str:
 
 def steps_in(step: Step) -> tuple[Executable, ...]:
     """Return the typed steps of a planned step; none unless it is a procedure."""
-    return _decoded(step["steps"]) if step.action == PROCEDURE else ()
+    return _decode_steps(step["steps"]) if step.action == PROCEDURE else ()
 
 
-def _decoded(text: str) -> tuple[Executable, ...]:
+def _decode_steps(text: str) -> tuple[Executable, ...]:
     return msgspec.json.decode(text, type=tuple[Executable, ...])
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan all steps of a procedure as one step. It is destructive if its stops lose the only copy of some data."""
     if "steps" not in parameters:
         return Refusal(parameters.get("refused", "the remedy has no steps"))
-    every = _decoded(parameters["steps"])
-    nodes = _nodes(every)
-    unknown = [name for name in (*nodes, *(each.node for each in every)) if name and cluster.node(name) is None]
-    if unknown:
-        return Refusal(f"{unknown[0]} is not a node of the cluster")
-    if any(map(_changes_part_of_store, every)):
-        versions = versions_in(cluster)
-        if reason := untested(versions) if versions else _NO_VERSION:
-            return Refusal(reason)
-    running = [node.name for node in cluster.nodes if node.is_up]
-    lost = Holdings(cluster).lost_in_turn((each.operation, each.node) for each in every if each.operation and each.node)
-    risk = Risk.DESTRUCTIVE if any(isinstance(each, OnlyCopy) for each in lost) else Risk(parameters["risk"])
-    costs = (f"loses {each.words}" if isinstance(each, OnlyCopy) else danger_words(each) for each in lost)
+    steps = _decode_steps(parameters["steps"])
+    if obstacle := _obstacle(steps, cluster):
+        return Refusal(obstacle)
+
+    operations = [(step.operation, step.node) for step in steps if step.operation and step.node]
+    losses = Holdings(cluster).lost_in_turn(operations)
+    loses_only_copy = any(isinstance(loss, OnlyCopy) for loss in losses)
+    risk = Risk.DESTRUCTIVE if loses_only_copy else Risk(parameters["risk"])
+    changes: list[str] = []
+    for step in steps:
+        prefix = f"{step.node}: " if step.node else ""
+        changes.extend(prefix + line for line in _describe_step(step))
+    changes.extend(f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses)
+
+    nodes = _changed_nodes(steps)
+    running = [node.name for node in cluster.nodes if node.is_up and node.name in nodes]
+    step_parameters = [("nodes", ",".join(nodes)), ("running", ",".join(running)), ("steps", parameters["steps"])]
+    if parameters.get(REBUILDS):
+        step_parameters.append((REBUILDS, parameters[REBUILDS]))
     return (
         Step(
             action=PROCEDURE,
-            parameters=(
-                ("nodes", ",".join(nodes)),
-                ("running", ",".join(name for name in running if name in nodes)),
-                ("steps", parameters["steps"]),
-                *([(REBUILDS, parameters[REBUILDS])] if parameters.get(REBUILDS) else []),
-            ),
+            parameters=tuple(step_parameters),
             title=parameters["title"],
             where=", ".join(nodes) or "the cluster",
-            changes=(
-                *(f"{each.node}: {text}" if each.node else text for each in every for text in _words(each)),
-                *costs,
-            ),
+            changes=tuple(changes),
             risk=risk,
             confirm=nodes[0] if risk is Risk.DESTRUCTIVE else "",
         ),
     )
+
+
+def _obstacle(steps: Sequence[Executable], cluster: Cluster) -> str:
+    """Return why steps must not run: an unknown node, or an untested NATS version for a change inside a store."""
+    step_nodes = [step.node for step in steps]
+    for name in (*_changed_nodes(steps), *step_nodes):
+        if name and cluster.node(name) is None:
+            return f"{name} is not a node of the cluster"
+    if not any(_changes_part_of_store(step) for step in steps):
+        return ""
+    versions = versions_in(cluster)
+    return untested(versions) if versions else _NO_VERSION
 
 
 def _changes_part_of_store(step: Executable) -> bool:
@@ -207,71 +227,108 @@ def _changes_part_of_store(step: Executable) -> bool:
     if isinstance(step, MoveTorn):
         return True
     if isinstance(step, CopyFiles):
-        return any(_IN_STORE.search(f"{marked_path(step.target)}/{each}") for each in step.members or ("",))
-    return isinstance(step, Move) and any(_IN_STORE.search(marked_path(each)) for each in (step.path, step.target))
+        # without members, the target directory itself is written
+        members = step.members or ("",)
+        paths = [f"{marked_path(step.target)}/{member}" for member in members]
+    elif isinstance(step, Move):
+        paths = [marked_path(step.path), marked_path(step.target)]
+    else:
+        return False
+    return any(_IN_STORE.search(path) for path in paths)
 
 
-def _words(step: Executable) -> Iterator[str]:  # noqa: C901 - one case for each type
-    """Yield the description of a step for the plan."""
+def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case for each type
+    """Yield the lines that describe a step in the plan."""
     if isinstance(step, Stop | Start | Restart):
-        yield f"{'start' if isinstance(step, Start) else step.operation} Symphony"
+        verb = "start" if isinstance(step, Start) else step.operation
+        yield f"{verb} Symphony"
     elif isinstance(step, Move):
         yield f"move {step.path} to {marked_path(step.target)}"
     elif isinstance(step, MoveTorn):
-        yield f"move what is left of {plural(len(step.parts), 'torn part')} of {step.store} to {marked_path(step.target)}"
+        parts = plural(len(step.parts), "torn part")
+        yield f"move what is left of {parts} of {step.store} to {marked_path(step.target)}"
     elif isinstance(step, ChangeOwner):
         yield f"give {step.path}{' and its content' if step.is_tree else ''} to user {step.user}"
     elif isinstance(step, CopyFiles):
-        what = f"{', '.join(step.members)} in " if step.members not in {(), (".",)} else ""
-        yield f"copy {what}{marked_path(step.path)} to {marked_path(step.target)} on {step.to}"
+        copies_everything = step.members in {(), (".",)}
+        members = "" if copies_everything else f"{', '.join(step.members)} in "
+        yield f"copy {members}{marked_path(step.path)} to {marked_path(step.target)} on {step.to}"
     elif isinstance(step, CopyConfiguration):
         yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
     elif isinstance(step, DeriveConfiguration):
-        yield from (f"derive {damaged.file} from {join_names(damaged.sources)}" for damaged in step.files)
-    elif isinstance(step, Edit) and (change := step.change):
-        yield f"{step.files[0]}: {change.operation} {change.key} {change.value}"
+        for damaged in step.files:
+            yield f"derive {damaged.file} from {join_names(damaged.sources)}"
+    elif isinstance(step, Edit) and step.change:
+        yield f"{step.files[0]}: {step.change.operation} {step.change.key} {step.change.value}"
     elif isinstance(step, Wait):
         yield f"wait up to {step.minutes}m until {step.codes} finds no problem"
     elif isinstance(step, Pause):
         yield f"wait {step.seconds} s"
 
 
-async def _apply(step: Step, action_io: ActionIO) -> str:
-    every = _decoded(step["steps"])
-    if all(isinstance(each, Wait) for each in every):
-        for each in every:
-            await execute_step(each, {}, action_io)
+async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
+    """Compose the files of a procedure, write the state for its undo to the journal, and execute its steps."""
+    steps = _decode_steps(procedure_step["steps"])
+    if all(isinstance(step, Wait) for step in steps):
+        for step in steps:
+            await execute_step(step, {}, action_io)
         return "the servers repaired it by themselves"
+
     # compose all files first, so that an error comes before any change
-    contents = await compose_contents(every, action_io)
-    replaced = await paths_to_replace(every, contents, action_io)
-    nodes, running = (tuple(filter(None, step[name].split(","))) for name in ("nodes", "running"))
-    owners = [await _record_owners(each, action_io) for each in every if isinstance(each, ChangeOwner)]
+    files_of_steps = await compose_contents(steps, action_io)
+    replaced = await paths_to_replace(steps, files_of_steps, action_io)
+    nodes = split_names(procedure_step["nodes"])
+    running = split_names(procedure_step["running"])
+    owners = [await _record_owners(step, action_io) for step in steps if isinstance(step, ChangeOwner)]
     before = {"replaced": replaced, "owners": owners, "nodes": nodes, "running": running}
     action_io.began(msgspec.to_builtins(before))
-    # another node may need a repair of its own, which comes next
-    awaited = nodes[0] if is_repeatable(step["steps"]) else ""
-    has_started = False
-    stopped = list[str]()
+
+    # a rebuild waits only for its node, because another node may need a repair too, which comes next
+    awaited_node = nodes[0] if is_repeatable(procedure_step["steps"]) else ""
+    may_have_started_node = False
+    stopped: list[str] = []
     try:
-        for each, files in zip(every, contents, strict=True):
-            has_started |= isinstance(each, Start | Restart)
-            await execute_step(each, files, action_io, awaited)
-            stopped += [each.node or ""] if isinstance(each, Stop) else []
+        for step, files in zip(steps, files_of_steps, strict=True):
+            if isinstance(step, Start | Restart):
+                may_have_started_node = True
+            await execute_step(step, files, action_io, awaited_node)
+            if isinstance(step, Stop):
+                stopped.append(step.node or "")
     except DoctorError as error:
-        if has_started:
-            raise RepairFailed(f"{error}. {doctor_command('fix undo', action_io.mark)} restores all files") from None
-        if isinstance(error, GateRefused):
-            nodes, running = tuple(stopped), tuple(name for name in running if name in stopped)
-        if stopped and _moves_torn_parts(every):
-            raise RepairFailed(f"{error}. {_stays_down(stopped)}") from None
-        if replaced or stopped:
-            await restore_paths(replaced, nodes, running, action_io)
-        raise RepairFailed(f"{error}; all files were restored" if replaced else str(error)) from None
-    return _result(every, replaced)
+        if may_have_started_node:
+            message = f"{error}. {doctor_command('fix undo', action_io.mark)} restores all files"
+        elif stopped and _moves_torn_parts(steps):
+            message = f"{error}. {_explain_stopped(stopped)}"
+        else:
+            message = await _roll_back(error, replaced, action_io, nodes=nodes, running=running, stopped=stopped)
+        raise RepairFailed(message) from None
+    return _describe_result(steps, replaced)
 
 
-def _result(steps: Sequence[Executable], replaced: Sequence[Replaced]) -> str:
+async def _roll_back(
+    error: DoctorError,
+    replaced: Sequence[Replaced],
+    action_io: ActionIO,
+    *,
+    nodes: Sequence[str],
+    running: Sequence[str],
+    stopped: Sequence[str],
+) -> str:
+    """Restore the files of a procedure that failed before it started a node. Return the message for the failure.
+
+    Of its ``nodes``, those that were ``running`` before it start again. ``stopped`` are those that it has stopped.
+    """
+    if isinstance(error, GateRefused):
+        # the gate forbids further stops, so the other nodes stay as they are
+        nodes = stopped
+        running = [name for name in running if name in stopped]
+    if replaced or stopped:
+        await restore_paths(replaced, action_io, stop=nodes, start=running)
+    return f"{error}; all files were restored" if replaced else str(error)
+
+
+def _describe_result(steps: Sequence[Executable], replaced: Sequence[Replaced]) -> str:
+    """Return the message for a procedure that has succeeded."""
     results = []
     if any(isinstance(step, ChangeOwner) for step in steps):
         results.append("corrected the owner of the data")
@@ -287,36 +344,44 @@ def _moves_torn_parts(steps: Iterable[Executable]) -> bool:
 
 
 async def _record_owners(step: ChangeOwner, action_io: ActionIO) -> FormerOwners:
+    """Store the present owners of the entries that a step will change next to the journal, for the undo."""
     name = step.node or ""
     node = action_io.node(name)
-    return FormerOwners(name, node.path(step.path), action_io.keep(await former_owners(node, step)))
+    path = node.path(step.path)
+    listing = await former_owners(node, step)
+    return FormerOwners(name, path, kept=action_io.keep(listing))
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+    """Restore the paths and the owners that a procedure has changed. Torn parts of a store never come back."""
     replaced = msgspec.convert(before["replaced"], type=tuple[Replaced, ...])
     owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
-    is_refilled = is_repeatable(step["steps"]) and _moves_torn_parts(_decoded(step["steps"]))
+    had_torn_store = is_repeatable(step["steps"]) and _moves_torn_parts(_decode_steps(step["steps"]))
     if is_irreversible(step["steps"]):
         raise RepairRefused("an undo would start these nodes with empty stores, which can outvote the data")
-    if not replaced and not owners and not is_refilled:
+    if not (replaced or owners or had_torn_store):
         raise RepairRefused("nothing to undo: no file was replaced")
+
     action_io.began(before)
     nodes = before["nodes"]
-    running = before["running"]
+    running_before = before["running"]
     results = []
     if replaced:
-        await restore_paths(replaced, nodes, () if is_refilled else running, action_io)
+        await restore_paths(replaced, action_io, stop=nodes, start=() if had_torn_store else running_before)
         results.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
-    elif owners and not running:
-        await restore_paths((), nodes, (), action_io)
-    for former in reversed(owners):
-        await restore_owners(action_io.node(former.node), former.path, await action_io.read(former.kept) or b"")
+    elif owners and not running_before:
+        # the nodes were down with their former owners, so they only need to stop again
+        await restore_paths((), action_io, stop=nodes, start=())
+    for directory in reversed(owners):
+        node = action_io.node(directory.node)
+        listing = await action_io.read(directory.kept)
+        await restore_owners(node, directory.path, listing or b"")
     if owners:
         results.append(f"restored the former owners on {', '.join(nodes)}")
-    if is_refilled:
+    if had_torn_store:
         results.append("the torn parts of the store stay aside, because a server could lead with them")
-    if is_refilled and replaced:
-        results.append(_stays_down(nodes))
+        if replaced:
+            results.append(_explain_stopped(nodes))
     return "; ".join(results)
 
 

@@ -13,11 +13,12 @@ from symphony_doctor.jetstream.requests import REQUESTS, Target
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk
+from symphony_doctor.repairs.actions._shared import client_of
 from symphony_doctor.repairs.actions._streams import find_stream, stream_info, stream_step
-from symphony_doctor.repairs.actions._words import client_of
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan the ``request`` of a remedy for a stream, or for its ``consumer``. ``values`` are new settings, as JSON."""
     stream = find_stream(parameters, cluster, "request", "values", "risk")
     if isinstance(stream, Refusal):
         return stream
@@ -27,41 +28,80 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
         risk = Risk.DESTRUCTIVE if kind.deletes else Risk(parameters["risk"])
     except (KeyError, TypeError, ValueError):
         return Refusal("the request of the remedy is not valid. Correct the check")
+
     consumer = parameters.get("consumer", "")
-    old = stream.config.shown
-    what = f"consumer {consumer} of stream {stream.name}" if consumer else f"stream {stream.name}"
-    step = stream_step(request.name, stream, cluster, kind.title.format(what))
-    changes = [f"{key}: {f'{old[key]} -> ' if key in old else ''}{json.dumps(new)}" for key, new in values.items()]
-    changes += ["messages beyond the new limit are lost"] if risk is Risk.DESTRUCTIVE and not kind.deletes else []
-    return (
-        replace(
-            step,
-            parameters=(*step.parameters, *((it, parameters.get(it, "")) for it in ("consumer", "request", "values"))),
-            changes=(*changes, kind.effect),
-            risk=risk,
-            access=Access(stream.account, tuple(f"$JS.{each.format(stream.name)}" for each in kind.subjects)),
-            confirm=(consumer or stream.name) if risk is Risk.DESTRUCTIVE else "",
+    changes = _describe_values(stream.config.shown, values)
+    name_to_confirm = ""
+    if risk is Risk.DESTRUCTIVE:
+        name_to_confirm = consumer or stream.name
+        if not kind.deletes:
+            changes.append("messages beyond the new limit are lost")
+
+    target = f"consumer {consumer} of stream {stream.name}" if consumer else f"stream {stream.name}"
+    subjects = tuple(f"$JS.{template.format(stream.name)}" for template in kind.subjects)
+    step = stream_step(request.name, stream, cluster, kind.title.format(target))
+    step = replace(
+        step,
+        parameters=(
+            *step.parameters,
+            ("consumer", consumer),
+            ("request", parameters["request"]),
+            ("values", parameters["values"]),
         ),
+        changes=(*changes, kind.effect),
+        risk=risk,
+        access=Access(stream.account, subjects),
+        confirm=name_to_confirm,
     )
+    return (step,)
+
+
+def _describe_values(old_values: Mapping[str, object], new_values: Mapping[str, object]) -> list[str]:
+    """Return a line of the plan for each new value, with the old value if there is one."""
+    lines = []
+    for key, value in new_values.items():
+        if key in old_values:
+            lines.append(f"{key}: {old_values[key]} -> {json.dumps(value)}")
+        else:
+            lines.append(f"{key}: {json.dumps(value)}")
+    return lines
 
 
 def _target(step: Step, action_io: ActionIO) -> Target:
-    def backup() -> Path:
-        return Path(action_io.keep(f"{action_io.mark}\n".encode())).with_suffix(".backup")
+    """Return the stream or consumer of a step, with the client, values and journal that its request needs."""
+
+    def backup_path() -> Path:
+        """Return a path for a backup next to the journal, named after a new marker file with the id of the step."""
+        marker_file = action_io.keep(f"{action_io.mark}\n".encode())
+        return Path(marker_file).with_suffix(".backup")
 
     values = json.loads(step["values"])
-    return Target(client_of(action_io), step["stream"], step["consumer"], values, action_io.began, backup)
+    return Target(
+        client=client_of(action_io),
+        stream=step["stream"],
+        consumer=step["consumer"],
+        values=values,
+        began=action_io.began,
+        backup=backup_path,
+    )
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
-    return await REQUESTS[step["request"]].apply(_target(step, action_io), await stream_info(step, action_io))
+    """Read the stream from its leader, and send the request of the step."""
+    kind = REQUESTS[step["request"]]
+    target = _target(step, action_io)
+    info = await stream_info(step, action_io)
+    return await kind.apply(target, info)
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+    """Reverse the request of a step. Raises ``RepairRefused`` for a deletion that has no undo."""
     kind = REQUESTS[step["request"]]
-    if kind.undo is None and kind.deletes:
+    if kind.undo is not None:
+        return await kind.undo(_target(step, action_io), before)
+    if kind.deletes:
         raise RepairRefused(f"the servers cannot reverse a {step['request']} request")
-    return await kind.undo(_target(step, action_io), before) if kind.undo else "nothing to undo"
+    return "nothing to undo"
 
 
 request: Action = Action(

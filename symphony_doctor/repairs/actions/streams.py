@@ -17,73 +17,79 @@ from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in, mark_of
+from symphony_doctor.repairs.actions._shared import DIAGNOSE_AGAIN, SETTLE_SECONDS, client_of, running_nodes
 from symphony_doctor.repairs.actions._streams import find_stream, stream_info, stream_step
-from symphony_doctor.repairs.actions._words import DIAGNOSE, SETTLE, client_of, running_nodes
 from symphony_doctor.safety.scaling import is_staged, needs_hold, stream_obstacle
 
 _MAX_REPLICAS = 5
 
 
 def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = find_stream(parameters, cluster, "replicas")
-    if isinstance(found, Refusal):
-        return found
+    """Plan to scale a stream to the number of ``replicas`` in the parameters of a remedy."""
+    stream = find_stream(parameters, cluster, "replicas")
+    if isinstance(stream, Refusal):
+        return stream
     if not parameters["replicas"].isascii() or not parameters["replicas"].isdigit():
         return Refusal("the number of replicas is not a number. Correct the check")
-    had = found.config.num_replicas
+    old_count = stream.config.num_replicas
     wanted = int(parameters["replicas"])
-    if wanted == had:
-        return Refusal(f"stream {found.name} already has {had} replicas. {DIAGNOSE}")
+    if wanted == old_count:
+        return Refusal(f"stream {stream.name} already has {old_count} replicas. {DIAGNOSE_AGAIN}")
     if not 1 <= wanted <= _MAX_REPLICAS:
         return Refusal(f"a stream can have 1 to {_MAX_REPLICAS} replicas. Correct the check")
-    return _scaling(
+    return _plan_scaling(
         "stream.set-replicas",
-        found,
+        stream,
         cluster,
-        (had, wanted),
-        f"Scale stream {found.name} from {had} to {wanted} replicas",
-        f"num_replicas: {had} -> {wanted}; the other settings stay the same",
+        old_count=old_count,
+        wanted=wanted,
+        title=f"Scale stream {stream.name} from {old_count} to {wanted} replicas",
+        change=f"num_replicas: {old_count} -> {wanted}; the other settings stay the same",
     )
 
 
-def _scaling(
-    action: str, stream: Stream, cluster: Cluster, replicas: tuple[int, int], title: str, change: str
+def _plan_scaling(
+    action: str, stream: Stream, cluster: Cluster, *, old_count: int, wanted: int, title: str, change: str
 ) -> tuple[Step, ...] | Refusal:
-    """Return the step that scales a stream, or a refusal if that is unsafe. ``replicas`` is (current, wanted)."""
-    had, wanted = replicas
-    if (up := len(running_nodes(cluster))) < wanted:
-        return Refusal(f"{wanted} replicas need {wanted} servers, but only {up} are up. Start the others first")
-    behind = [each.name for each in (stream.state.replicas if stream.state else ()) if each.offline or not each.current]
+    """Return the step that scales a stream from ``old_count`` to ``wanted`` replicas. Refuse if that is unsafe."""
+    running = len(running_nodes(cluster))
+    if running < wanted:
+        return Refusal(f"{wanted} replicas need {wanted} servers, but only {running} are up. Start the others first")
+    replicas = stream.state.replicas if stream.state else ()
+    behind = [replica.name for replica in replicas if replica.offline or not replica.current]
     if behind:
         return Refusal(f"the replica on {', '.join(behind)} is not current. Wait until it is, or repair JS003 first")
-    effects = _effects(stream, cluster) if wanted > had else ()
+    effects = _scaling_effects(stream, cluster) if wanted > old_count else ()
     if isinstance(effects, Refusal):
         return effects
     step = stream_step(action, stream, cluster, title)
-    return (
-        replace(
-            step,
-            parameters=(*step.parameters, ("had", str(had)), ("replicas", str(wanted))),
-            changes=(change, *effects),
-            risk=Risk.SAFE if wanted >= had else Risk.DISRUPTIVE,
-            access=Access(stream.account, scaling.subjects(stream.name)),
-        ),
+    step = replace(
+        step,
+        parameters=(*step.parameters, ("had", str(old_count)), ("replicas", str(wanted))),
+        changes=(change, *effects),
+        risk=Risk.SAFE if wanted >= old_count else Risk.DISRUPTIVE,
+        access=Access(stream.account, scaling.subjects(stream.name)),
     )
+    return (step,)
 
 
-def _effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
+def _scaling_effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
     """Return what clients notice while a stream gets replicas, or why these servers cannot add them safely."""
     retention = setting(stream.config, "retention")
     versions = {node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)}
-    staged = set(map(is_staged, versions))
-    if retention == "interest" and len(staged) > 1:
+    # these versions scale a stream before its consumers
+    staged_versions = {version for version in versions if is_staged(version)}
+    are_versions_mixed = bool(staged_versions) and staged_versions != versions
+    may_be_staged = bool(staged_versions) or not versions
+    if retention == "interest" and are_versions_mixed:
         return Refusal("an interest stream can lose messages while only some servers run 2.15. Upgrade the others")
     if reason := stream_obstacle(stream, sorted(versions)):
         return Refusal(reason)
+
     effects = []
-    if any(needs_hold({"retention": retention}, each) for each in versions):
+    if any(needs_hold({"retention": retention}, version) for version in versions):
         effects.append("retention is limits until all replicas have the consumers, then interest again")
-    if retention == "workqueue" and staged != {False}:
+    if retention == "workqueue" and may_be_staged:
         effects.append("publishers and consumers can wait for about 20 s")
     if stream.config.mirror or stream.config.sources:
         effects.append("its leader is changed if it stops following its origin")
@@ -91,6 +97,7 @@ def _effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
 
 
 async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
+    """Scale a stream, unless its number of replicas has changed since the plan."""
     info = await stream_info(step, action_io)
     if info.replicas != int(step["had"]):
         raise RepairRefused(f"the cluster changed since the plan: {step['stream']} has {info.replicas} replicas")
@@ -98,17 +105,22 @@ async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
 
 
 async def _undo_replicas(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+    """Scale a stream back to the number of replicas in the journal, unless it was scaled again after the repair."""
     info = await stream_info(step, action_io)
-    had = int(before["config"]["num_replicas"])
+    old_count = int(before["config"]["num_replicas"])
     # an interrupted step may not have sent its change
-    if info.replicas not in {had, int(step["replicas"])}:
+    if info.replicas not in {old_count, int(step["replicas"])}:
         raise RepairRefused(
             f"{step['stream']} changed after the repair: it has {info.replicas} replicas, not {step['replicas']}"
         )
-    return await _scale(action_io, info, had)
+    return await _scale(action_io, info, old_count)
 
 
 async def _scale(action_io: ActionIO, info: StreamInfo, wanted: int, only_on: str = "") -> str:
+    """Write a stream's configuration to the journal, and scale it to ``wanted`` replicas.
+
+    With ``only_on``, the copy on that server replaces all others.
+    """
     name = info.name
     action_io.began({"config": info.config})
     await scaling.scale(client_of(action_io), name, wanted, only_on=only_on, info=info)
@@ -116,25 +128,27 @@ async def _scale(action_io: ActionIO, info: StreamInfo, wanted: int, only_on: st
 
 
 def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = find_stream(parameters, cluster)
-    if isinstance(found, Refusal):
-        return found
-    mark = mark_in(found.config)
+    """Plan to finish an interrupted scaling. A mark in the metadata of the stream has its goal."""
+    stream = find_stream(parameters, cluster)
+    if isinstance(stream, Refusal):
+        return stream
+    mark = mark_in(stream.config)
     if mark is None:
-        return Refusal(f"no scaling of stream {found.name} is unfinished. {DIAGNOSE}")
-    step = stream_step("stream.finish-scaling", found, cluster, f"Finish the scaling of stream {found.name}")
+        return Refusal(f"no scaling of stream {stream.name} is unfinished. {DIAGNOSE_AGAIN}")
+    step = stream_step("stream.finish-scaling", stream, cluster, f"Finish the scaling of stream {stream.name}")
     restored = "retention: limits -> interest; " if mark.is_held else ""
     return (
         replace(
             step,
             parameters=(*step.parameters, ("replicas", str(mark.replicas))),
             changes=(f"num_replicas: {mark.replicas}; {restored}the mark is removed from its metadata",),
-            access=Access(found.account, scaling.subjects(found.name)),
+            access=Access(stream.account, scaling.subjects(stream.name)),
         ),
     )
 
 
 async def _apply_finish(step: Step, action_io: ActionIO) -> str:
+    """Finish an interrupted scaling, if the mark in the metadata of the stream still has the planned goal."""
     info = await stream_info(step, action_io)
     mark = mark_of(info.config)
     if mark is None or mark.replicas != int(step["replicas"]):
@@ -143,113 +157,143 @@ async def _apply_finish(step: Step, action_io: ActionIO) -> str:
 
 
 def _plan_resubmit(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = find_stream(parameters, cluster)
-    if isinstance(found, Refusal):
-        return found
-    down = [node.name for node in cluster.nodes if node.is_down and found.state and _is_member(found, node.name)]
+    """Plan to reapply the configuration of a stream, unless a node with one of its replicas is down."""
+    stream = find_stream(parameters, cluster)
+    if isinstance(stream, Refusal):
+        return stream
+    down = [node.name for node in cluster.nodes if node.is_down and _has_replica_on(stream, node.name)]
     if down:
         return Refusal(f"{', '.join(down)} is down. Start it first")
-    step = stream_step("stream.resubmit", found, cluster, f"Reapply the unchanged configuration of stream {found.name}")
+    step = stream_step(
+        "stream.resubmit", stream, cluster, f"Reapply the unchanged configuration of stream {stream.name}"
+    )
     return (replace(step, changes=("the configuration stays the same; servers create their missing replicas",)),)
 
 
 def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = find_stream(parameters, cluster)
-    if isinstance(found, Refusal):
-        return found
-    wanted = found.config.num_replicas
-    had = wanted - found.unplaced if found.by_leader else len(found.assigned)
-    if had >= wanted:
-        return Refusal(f"stream {found.name} has a server for each of its {wanted} replicas. {DIAGNOSE}")
-    return _scaling(
+    """Plan to add replicas to a stream that has fewer servers than its configuration demands."""
+    stream = find_stream(parameters, cluster)
+    if isinstance(stream, Refusal):
+        return stream
+    wanted = stream.config.num_replicas
+    old_count = wanted - stream.unplaced if stream.by_leader else len(stream.assigned)
+    if old_count >= wanted:
+        return Refusal(f"stream {stream.name} has a server for each of its {wanted} replicas. {DIAGNOSE_AGAIN}")
+    return _plan_scaling(
         "stream.add-missing-replicas",
-        found,
+        stream,
         cluster,
-        (had, wanted),
-        f"Add the missing replicas of stream {found.name}",
-        f"replicas: {had} -> {wanted}; the configuration stays the same",
+        old_count=old_count,
+        wanted=wanted,
+        title=f"Add the missing replicas of stream {stream.name}",
+        change=f"replicas: {old_count} -> {wanted}; the configuration stays the same",
     )
 
 
 async def _apply_missing(step: Step, action_io: ActionIO) -> str:
+    """Add the missing replicas of a stream, if its configured and its actual number are still as planned."""
     info = await stream_info(step, action_io)
-    had = int(step["had"])
+    old_count = int(step["had"])
     wanted = int(step["replicas"])
     members = info.members
-    if (info.replicas, members) != (wanted, had):
+    if info.replicas != wanted or members != old_count:
         raise RepairRefused(f"the cluster changed since the plan: {step['stream']} has {members} replicas")
     return await _scale(action_io, info, wanted)
 
 
 def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = find_stream(parameters, cluster)
-    if isinstance(found, Refusal):
-        return found
-    account = cluster.account(found.account)
-    wanted = found.config.num_replicas
-    if account is not None and min((each.replicas for each in account.token.tiers), default=0) > 1:
+    """Plan to replace all replicas of a stream by copies from one server: down to one replica, and up again."""
+    stream = find_stream(parameters, cluster)
+    if isinstance(stream, Refusal):
+        return stream
+    account = cluster.account(stream.account)
+    tiers = account.token.tiers if account is not None else ()
+    if tiers and all(tier.replicas > 1 for tier in tiers):
         return Refusal("writes would fail while the stream has one replica. Add the tier R1 to its account first")
-    # the replicas that are replaced need not be current
-    state = found.state and replace(found.state, replicas=tuple(it for it in found.state.replicas if it.offline))
-    leader = parameters.get("leader") or (state.leader if state else "its leader")
-    title = f"Copy stream {found.name} again from {leader}"
-    change = f"replicas: {wanted} -> 1 -> {wanted}"
-    steps = _scaling("stream.refill", replace(found, state=state), cluster, (1, wanted), title, change)
+
+    present_leader = "its leader"
+    if stream.state:
+        present_leader = stream.state.leader
+        # the replicas that are replaced need not be current, so only offline ones may prevent the scaling
+        offline = tuple(replica for replica in stream.state.replicas if replica.offline)
+        stream = replace(stream, state=replace(stream.state, replicas=offline))
+    leader = parameters.get("leader") or present_leader
+    wanted = stream.config.num_replicas
+    steps = _plan_scaling(
+        "stream.refill",
+        stream,
+        cluster,
+        old_count=1,
+        wanted=wanted,
+        title=f"Copy stream {stream.name} again from {leader}",
+        change=f"replicas: {wanted} -> 1 -> {wanted}",
+    )
     if isinstance(steps, Refusal):
         return steps
-    more = ("leader", leader), ("nodes", parameters.get("nodes", ""))
-    return tuple(replace(it, parameters=(*it.parameters, *more), risk=Risk.DISRUPTIVE) for it in steps)
+    (step,) = steps
+    step_parameters = (*step.parameters, ("leader", leader), ("nodes", parameters.get("nodes", "")))
+    return (replace(step, parameters=step_parameters, risk=Risk.DISRUPTIVE),)
 
 
 async def _apply_refill(step: Step, action_io: ActionIO) -> str:
+    """Make the planned server the leader of the stream, and replace all other replicas by copies from it."""
     await _apply_leader(step, action_io)
-    return await _scale(action_io, await stream_info(step, action_io), int(step["replicas"]), step["leader"])
+    info = await stream_info(step, action_io)
+    return await _scale(action_io, info, int(step["replicas"]), only_on=step["leader"])
 
 
-def _is_member(stream: Stream, name: str) -> bool:
-    return stream.state is not None and name in {stream.state.leader, *(each.name for each in stream.state.replicas)}
+def _has_replica_on(stream: Stream, server: str) -> bool:
+    """Tell whether a server is known to be the leader or a follower of a stream."""
+    if stream.state is None:
+        return False
+    return server == stream.state.leader or any(replica.name == server for replica in stream.state.replicas)
 
 
 async def _apply_resubmit(step: Step, action_io: ActionIO) -> str:
+    """Reapply the unchanged configuration of a stream, and wait for its replicas. A timeout is not a failure."""
     info = await stream_info(step, action_io)
     action_io.began({"config": info.config})
     # not ``update_stream``: the configuration cannot show whether this request was lost
     await client_of(action_io).change(f"$JS.API.STREAM.UPDATE.{info.name}", object, info.config)
     with suppress(RepairFailed):
-        await scaling.settle(client_of(action_io), info, info.replicas, SETTLE, is_fresh=False)
+        await scaling.settle(client_of(action_io), info, info.replicas, SETTLE_SECONDS, is_fresh=False)
         return "reapplied the configuration; all replicas are current"
     return "reapplied the configuration; not all replicas are current"
 
 
 def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    found = find_stream(parameters, cluster, "leader")
-    if isinstance(found, Refusal):
-        return found
-    wanted = parameters["leader"]
-    state = found.state
-    if state and not any(each.name == wanted and each.current and not each.offline for each in state.replicas):
-        return Refusal(f"{wanted} has no replica of {found.name} that is in sync. Wait until it has caught up")
-    step = stream_step("stream.move-leader", found, cluster, f"Make {wanted} the leader of {found.name}")
-    subjects = (f"$JS.API.STREAM.INFO.{found.name}", f"$JS.API.STREAM.LEADER.STEPDOWN.{found.name}")
+    """Plan to make the server in the parameter ``leader`` lead a stream. Its replica must be in sync."""
+    stream = find_stream(parameters, cluster, "leader")
+    if isinstance(stream, Refusal):
+        return stream
+    new_leader = parameters["leader"]
+    state = stream.state
+    if state:
+        in_sync = {replica.name for replica in state.replicas if replica.current and not replica.offline}
+        if new_leader not in in_sync:
+            return Refusal(f"{new_leader} has no replica of {stream.name} that is in sync. Wait until it has caught up")
+    step = stream_step("stream.move-leader", stream, cluster, f"Make {new_leader} the leader of {stream.name}")
+    subjects = (f"$JS.API.STREAM.INFO.{stream.name}", f"$JS.API.STREAM.LEADER.STEPDOWN.{stream.name}")
     return (
         replace(
             step,
-            parameters=(*step.parameters, ("leader", wanted)),
-            changes=(f"leader: {state.leader if state else 'unknown'} -> {wanted}",),
-            access=Access(found.account, subjects),
+            parameters=(*step.parameters, ("leader", new_leader)),
+            changes=(f"leader: {state.leader if state else 'unknown'} -> {new_leader}",),
+            access=Access(stream.account, subjects),
             waits=True,
         ),
     )
 
 
 async def _apply_leader(step: Step, action_io: ActionIO) -> str:
-    name = step["stream"]
-    wanted = step["leader"]
+    """Write the present leader of a stream to the journal, and make the planned server the leader."""
+    stream = step["stream"]
+    new_leader = step["leader"]
     info = await stream_info(step, action_io)
     action_io.began({"leader": info.cluster.leader})
-    if not await leadership.move_leader(client_of(action_io), name, to=wanted, seconds=SETTLE):
-        raise RepairFailed(f"{wanted} did not become the leader within {SETTLE:g} s")
-    return f"{wanted} leads it"
+    if not await leadership.move_leader(client_of(action_io), stream, to=new_leader, seconds=SETTLE_SECONDS):
+        raise RepairFailed(f"{new_leader} did not become the leader within {SETTLE_SECONDS:g} s")
+    return f"{new_leader} leads it"
 
 
 set_replicas = Action(

@@ -45,7 +45,7 @@ def test_only_the_server_that_was_meant_counts(start: Callable[..., Lab]) -> Non
         async with lab.system_client() as system:
             session = FakeSession(lab.root)
             action_io = StepIO(JetStream(system), Change(session), session.access, session.journal.step("", "", ""))
-            assert list(await asyncio.gather(*(meta._answers(action_io, each) for each in ("node", "node1")))) == [
+            assert list(await asyncio.gather(*(meta._responds(action_io, each) for each in ("node", "node1")))) == [
                 False,
                 True,
             ]

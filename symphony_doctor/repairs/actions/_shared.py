@@ -15,16 +15,16 @@ from symphony_doctor.model.lookup import account_name, meta_view
 from symphony_doctor.repairs.action_requests import ActionRequests
 from symphony_doctor.sources.remote.host import split_location
 
-SETTLE = 30.0
+SETTLE_SECONDS = 30.0
 """Seconds within which a change must take effect."""
 
-DIAGNOSE = "Diagnose the cluster again"
+DIAGNOSE_AGAIN = "Diagnose the cluster again"
 """The next step after a refusal because the finding is out of date."""
 
 NOT_ALL_UP = Refusal("a node that is not up may have another JWT of the account. Start all nodes first")
 
 
-def account_words(cluster: Cluster, key: str) -> str:
+def account_label(cluster: Cluster, key: str) -> str:
     """Return an account's name and shortened key, for messages."""
     name = account_name(cluster, key)
     return f"account {name} ({key[:6]}…{key[-4:]})" if name else f"account {key}"
@@ -32,16 +32,28 @@ def account_words(cluster: Cluster, key: str) -> str:
 
 def location_of(node: Node, path: str) -> str:
     """Return the location of a node's file: its path, prefixed with the host if that is remote."""
-    return f"{split_location(node.directory or '')[0]}{path}"
+    host, _ = split_location(node.directory or "")
+    return f"{host}{path}"
 
 
 def operator_seed_file(cluster: Cluster) -> str | Refusal:
     """Return the location of a symphony.config with which the doctor can sign for the operator, if all nodes are up."""
     for node in cluster.nodes:
         config = node.symphony_config
-        if isinstance(config, Seen) and trusted_signers(cluster) & {seed.public_key for seed in config.value.seeds}:
-            return location_of(node, config.value.path) if all(each.is_up for each in cluster.nodes) else NOT_ALL_UP
+        if not isinstance(config, Seen):
+            continue
+        public_keys = {seed.public_key for seed in config.value.seeds}
+        if public_keys.isdisjoint(trusted_signers(cluster)):
+            continue
+        if not all(peer.is_up for peer in cluster.nodes):
+            return NOT_ALL_UP
+        return location_of(node, config.value.path)
     return Refusal("no symphony.config has the seed of a key that the operator lists. Use nsc")
+
+
+def split_names(text: str) -> tuple[str, ...]:
+    """Return the names in a parameter that separates them by commas; none for an empty one."""
+    return tuple(name for name in text.split(",") if name)
 
 
 def running_nodes(cluster: Cluster) -> tuple[Node, ...]:
@@ -51,7 +63,11 @@ def running_nodes(cluster: Cluster) -> tuple[Node, ...]:
 
 def meta_views(cluster: Cluster) -> dict[str, MetaView]:
     """Return the meta group as each server sees it, by node."""
-    return {node.name: view for node in cluster.nodes if (view := meta_view(node))}
+    views = {}
+    for node in cluster.nodes:
+        if view := meta_view(node):
+            views[node.name] = view
+    return views
 
 
 def missing_parameters(parameters: Mapping[str, str], *names: str) -> str | None:
