@@ -87,7 +87,8 @@ class Step(Struct, frozen=True):
     @property
     def stops(self) -> tuple[str, ...]:
         """Return the nodes that the step takes out of service, which needs ``--restart``: its parameter ``nodes``."""
-        return tuple(filter(None, dict(self.parameters).get("nodes", "").split(",")))
+        names = dict(self.parameters).get("nodes", "").split(",")
+        return tuple(name for name in names if name)
 
     @property
     def rebuilds(self) -> str:

@@ -17,10 +17,10 @@ from symphony_doctor.polling import poll
 
 
 class ActionRequests:
-    """An untyped face on the client. ``before_change`` raises if the step may not change anything yet."""
+    """Untyped requests through a client. ``before_change`` raises if the step may not change anything yet."""
 
     def __init__(self, client: JetStream | None, seconds: float, before_change: Callable[[], None]) -> None:
-        self._client = client and replace(client, seconds=seconds, before_change=before_change)
+        self._client = None if client is None else replace(client, seconds=seconds, before_change=before_change)
         self._before_change = before_change
 
     @property
@@ -33,7 +33,8 @@ class ActionRequests:
     async def ask(self, subject: str, body: object = None) -> dict[str, Any]:
         """Send a request, and return the response as a JSON object."""
         try:
-            return msgspec.json.decode(await self.client.request(subject, encode(body)), type=dict[str, Any])
+            response = await self.client.request(subject, encode(body))
+            return msgspec.json.decode(response, type=dict[str, Any])
         except RequestUncertain as error:
             raise RepairUncertain(str(error)) from None  # for a plugin, it must not be a RepairFailed too
         except (msgspec.DecodeError, ValueError, RecursionError):
@@ -42,7 +43,10 @@ class ActionRequests:
     async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
         """Send a request to all servers, and return up to ``expect`` responses that arrive in time."""
         seconds = min(WINDOW, self.client.seconds)
-        return tuple(await self.client.broadcast(subject, body, lambda got: len(got) >= expect, seconds, repeats=False))
+        responses = await self.client.broadcast(
+            subject, body, lambda received: len(received) >= expect, seconds, repeats=False
+        )
+        return tuple(responses)
 
     async def change(self, subject: str, body: object) -> dict[str, Any]:
         """Send a change."""
@@ -55,7 +59,10 @@ class ActionRequests:
         return await self.ask_all(subject, body, expect)
 
     async def until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Poll until the condition holds or ``seconds`` have passed, also through requests without a response."""
+        """Poll until the condition holds or ``seconds`` have passed. Return true if it holds.
+
+        A request without a response counts as a failed poll. Raises ``RepairUncertain`` once the connection is closed.
+        """
         async for _ in poll(seconds):
             with suppress(RepairUncertain):
                 if await condition():

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from symphony_doctor.jetstream import ledger
 from symphony_doctor.jetstream.concurrency import AT_ONCE
-from symphony_doctor.model.action import Access, Action
+from symphony_doctor.model.action import Access, Action, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import PlannedStep
@@ -14,51 +14,75 @@ from symphony_doctor.model.plan import PlannedStep
 _MAX_BATCH_STEPS = 100
 """Maximum steps in one batch, because a temporary user is valid for only some minutes."""
 
-_MAX_STREAMS = 1000
+_MAX_SCALING_STEPS = 1000
 """Maximum streams in one scaling batch. Its user lasts longer, and each diagnosis between batches reads all streams."""
 
 _MAX_SUBJECTS = 8
 
-_SMALL_BYTES = 1_000_000
+_SMALL_STREAM_BYTES = 1_000_000
 
 
 def batches(steps: Iterable[PlannedStep], actions: Mapping[str, Action]) -> list[list[PlannedStep]]:
-    """Group the steps that can be verified together: safe ones with the same action, account and cause."""
-    found: list[list[PlannedStep]] = []
-    open_: dict[tuple[str, str | None, str | None], list[PlannedStep]] = {}
+    """Group the steps that can be verified together: safe ones with the same action, account and cause.
+
+    Every other step is alone in its batch. The batches are in the order of their first steps.
+    """
+    all_batches: list[list[PlannedStep]] = []
+    open_batches: dict[tuple[str, str | None, str | None], list[PlannedStep]] = {}
     for planned in steps:
         step = planned.step
         action = actions[step.action]
-        key = step.action, step.access.account if step.access else None, planned.cause
-        can_wait = step.risk is Risk.SAFE and (step.access is not None or step.waits or action.is_batchable)
-        batch = open_.get(key) if can_wait else None
-        if batch is None or len(batch) >= (_MAX_STREAMS if action.scales else _MAX_BATCH_STEPS):
+        if not _can_share_batch(step, action):
+            all_batches.append([planned])
+            continue
+
+        account = step.access.account if step.access else None
+        key = (step.action, account, planned.cause)
+        max_steps = _MAX_SCALING_STEPS if action.scales else _MAX_BATCH_STEPS
+        batch = open_batches.get(key)
+        if batch is None or len(batch) >= max_steps:
             batch = []
-            found.append(batch)
-            if can_wait:
-                open_[key] = batch
+            all_batches.append(batch)
+            open_batches[key] = batch
         batch.append(planned)
-    return found
+    return all_batches
+
+
+def _can_share_batch(step: Step, action: Action) -> bool:
+    """Tell whether the verification of a step can wait until similar steps are applied too."""
+    if step.risk is not Risk.SAFE:
+        return False
+    return step.access is not None or step.waits or action.is_batchable
 
 
 def scaled_at_once(batch: Iterable[PlannedStep], cluster: Cluster) -> int:
     """Return how many streams to scale concurrently. Small ones mostly wait for timers, so more of them fit."""
-    streams = (cluster.stream(each.step["account"], each.step["stream"]) for each in batch)
-    large = sum(not each or not each.state or each.state.stored_bytes > _SMALL_BYTES for each in streams)
-    return AT_ONCE if large > AT_ONCE else 2 * AT_ONCE
+    large_streams = 0
+    for planned in batch:
+        stream = cluster.stream(planned.step["account"], planned.step["stream"])
+        state = stream.state if stream else None
+        # an unknown size counts as large
+        if state is None or state.stored_bytes > _SMALL_STREAM_BYTES:
+            large_streams += 1
+    return AT_ONCE if large_streams > AT_ONCE else 2 * AT_ONCE
 
 
-def merge_access(every: Sequence[Access]) -> Access:
+def merge_access(accesses: Sequence[Access]) -> Access:
     """Merge the permissions of several steps of one account. For many streams, wildcards replace their names."""
-    subjects = tuple(dict.fromkeys(subject for each in every for subject in each.publish))
+    all_subjects: list[str] = []
+    for access in accesses:
+        all_subjects.extend(access.publish)
+    subjects = tuple(dict.fromkeys(all_subjects))
     if len(subjects) > _MAX_SUBJECTS:
         # a server accepts no login that is longer than a control line
-        subjects = tuple(dict.fromkeys(map(_of_any_stream, subjects)))
-    return Access(every[0].account, subjects)
+        subjects = tuple(dict.fromkeys(_with_stream_wildcard(subject) for subject in subjects))
+    return Access(accesses[0].account, subjects)
 
 
-def _of_any_stream(subject: str) -> str:
+def _with_stream_wildcard(subject: str) -> str:
+    """Replace the stream name in an API subject by ``*``. It is the last token, or the one before a final ``.*``."""
     if subject == ledger.ACCOUNT_INFO:
         return subject
-    request = subject.removesuffix(".*")
-    return f"{request.rpartition('.')[0]}.*{subject.removeprefix(request)}"
+    consumer_wildcard = ".*" if subject.endswith(".*") else ""
+    prefix, _, _stream = subject.removesuffix(".*").rpartition(".")
+    return f"{prefix}.*{consumer_wildcard}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 
 from msgspec import Struct
@@ -29,63 +29,58 @@ from symphony_doctor.model.action import (
     RepairRefused,
     RepairUncertain,
     Step,
+    UndoFunction,
 )
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.finding import Risk, Severity
+from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.model.steps import Restart
 from symphony_doctor.repairs.batching import (
     batches,
     merge_access,
     scaled_at_once,
 )
 from symphony_doctor.repairs.plan import lack_of_room, repair_of
-from symphony_doctor.repairs.scaling_guard import ScalingGuard
+from symphony_doctor.repairs.scaling_guard import Audit, ScalingGuard
 from symphony_doctor.repairs.step_io import Compose, Join, StepIO
 from symphony_doctor.repairs.verification import (
     AppliedStep,
     has_unread_files,
-    outcome_of,
-    revealed_fault_test,
+    verify_batch,
 )
 from symphony_doctor.safety.prediction import Prediction
 
-SETTLE = 20.0
+SETTLE_SECONDS = 20.0
 """Seconds within which the cluster's reports must show the effect of a repair."""
 
 
-_SCALING_LASTS = 6 * 3600.0
+_SCALING_USER_SECONDS = 6 * 3600.0
 """Lifetime in seconds of a user for scaling. Servers disconnect expired users, and large streams take hours."""
 
-_ALL_STREAMS = 30.0
+_LIST_STREAMS_SECONDS = 30.0
 """Seconds in which a server must list all streams of an account."""
 
-_ATTEMPTS = 2
+_MAX_FAILURES = 2
 """Failures of one kind of repair after which the others of that kind are skipped."""
 
-_FAILS = "the same repair failed for others"
+_FAILED_FOR_OTHERS = "the same repair failed for others"
 
 
 class Undone(Struct, frozen=True):
     """The result of undoing one step, in a sentence."""
 
     step: str
-    words: str
+    message: str
     has_failed: bool = False
 
 
-def _kind(planned: PlannedStep) -> tuple[str, str, str | None]:
+def _kind_of(planned: PlannedStep) -> tuple[str, str, str | None]:
     """Return the check, the action and the account of a step. Steps that share these tend to fail together."""
     access = planned.step.access
     return planned.code, planned.step.action, access.account if access else None
-
-
-def _alike(planned: PlannedStep, outcomes: Iterable[Outcome]) -> list[Verdict]:
-    """Return the verdicts of the steps of the same kind."""
-    return [each.verdict for each in outcomes if _kind(each.planned) == _kind(planned)]
 
 
 def _has_worked(verdicts: Iterable[Verdict]) -> bool:
@@ -93,10 +88,34 @@ def _has_worked(verdicts: Iterable[Verdict]) -> bool:
     return not {Verdict.FIXED, Verdict.WRITTEN}.isdisjoint(verdicts)
 
 
-def _left_out(alike: Sequence[Verdict]) -> str:
-    """Return the reason to skip a step, or an empty string. ``alike`` are the verdicts of earlier steps of its kind."""
-    failed = sum(map(alike.count, (Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED)))
-    return _FAILS if failed >= _ATTEMPTS and not _has_worked(alike) else ""
+def _keeps_failing(verdicts: Sequence[Verdict]) -> bool:
+    """Tell whether steps of one kind have failed repeatedly, and none of them has worked."""
+    failures = [verdict for verdict in verdicts if verdict in {Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED}]
+    return len(failures) >= _MAX_FAILURES and not _has_worked(verdicts)
+
+
+def _is_unrepaired(finding_id: str | None, outcomes: Iterable[Outcome]) -> bool:
+    """Tell whether any step for a finding has ended without repairing it."""
+    verdicts = (outcome.verdict for outcome in outcomes if outcome.planned.finding == finding_id)
+    return any(verdict not in {Verdict.FIXED, Verdict.NOT_NEEDED} for verdict in verdicts)
+
+
+def _steps_at_once(
+    batch: Sequence[PlannedStep], cluster: Cluster, client: JetStream | None, guard: ScalingGuard | None
+) -> int:
+    """Return how many steps of a batch may run concurrently. Without a client they change files, one at a time."""
+    if client is None:
+        return 1
+    if guard is not None:
+        return scaled_at_once(batch, cluster)
+    return AT_ONCE
+
+
+def _with_audit(undone: Undone, audit: Audit | None) -> Undone:
+    """Add the comparison of a stream to the result of its undo, which has failed if differences remain."""
+    if audit is None:
+        return undone
+    return Undone(undone.step, f"{undone.message}; {audit.message}", has_failed=bool(audit.differences))
 
 
 class Executor(Struct, frozen=True):
@@ -106,7 +125,7 @@ class Executor(Struct, frozen=True):
     actions: Mapping[str, Action]
     repair_access: RepairAccess
     tell_outcome: Callable[[Outcome], None] = lambda _: None
-    settle: float = SETTLE
+    settle: float = SETTLE_SECONDS
     compose: Compose | None = None
     join: Join | None = None
 
@@ -116,27 +135,15 @@ class Executor(Struct, frozen=True):
         return self.change.session
 
     async def carry_out(self, plan: Plan) -> tuple[Outcome, ...]:
-        """Apply the steps in order, and return the outcome of each step."""
-        self.session.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
+        """Apply a plan batch by batch, and return the outcomes in the order of its steps.
+
+        A batch that does harm or is rolled back ends the plan. The steps after it get no outcome.
+        """
+        entries = [self._record(planned).entry(journals.PLANNED) for planned in plan.steps]
+        self.session.journal.append(*entries)
         outcomes: dict[str, Outcome] = {}
         for batch in batches(plan.steps, self.actions):
-            # the steps of a batch have the same cause
-            earlier = {
-                kind: _alike(each, outcomes.values()) for kind, each in {_kind(each): each for each in batch}.items()
-            }
-            is_blocked = any(
-                each.planned.finding == batch[0].cause and each.verdict not in {Verdict.FIXED, Verdict.NOT_NEEDED}
-                for each in outcomes.values()
-            )
-            chosen = []
-            for planned in batch:
-                reason = "its cause is not repaired" if is_blocked else _left_out(earlier[_kind(planned)])
-                if reason:
-                    outcomes[planned.id] = Outcome(planned, Verdict.LEFT_OUT, reason)
-                else:
-                    chosen.append(planned)
-            if chosen:
-                outcomes |= await self._take(chosen, is_proven=_has_worked(earlier[_kind(chosen[0])]))
+            outcomes.update(await self._run_batch(batch, earlier=outcomes.values()))
             for planned in batch:
                 self.tell_outcome(outcomes[planned.id])
             if any(outcomes[planned.id].verdict in {Verdict.WORSE, Verdict.ROLLED_BACK} for planned in batch):
@@ -144,276 +151,351 @@ class Executor(Struct, frozen=True):
                 break
         return tuple(outcomes[planned.id] for planned in plan.steps if planned.id in outcomes)
 
-    async def _take(self, batch: Sequence[PlannedStep], *, is_proven: bool) -> dict[str, Outcome]:
-        """Apply the steps that are still valid, and return their outcomes."""
+    async def _run_batch(self, batch: Sequence[PlannedStep], earlier: Collection[Outcome]) -> dict[str, Outcome]:
+        """Skip the steps that the ``earlier`` outcomes make hopeless, and run the others. Return outcomes by step."""
+        # the steps of a batch have the same cause
+        if _is_unrepaired(batch[0].cause, earlier):
+            return {planned.id: Outcome(planned, Verdict.LEFT_OUT, "its cause is not repaired") for planned in batch}
+
+        verdicts_by_kind = by_key((_kind_of(outcome.planned), outcome.verdict) for outcome in earlier)
         outcomes: dict[str, Outcome] = {}
-        report = self.session.report
-        cluster = self.session.cluster
-        ready = []
-        findings = {each.id: each for each in report.findings}
-        refusals = {planned.id: self._changed(planned, findings.get(planned.finding), cluster) for planned in batch}
-        lacking = lack_of_room((each.step for each in batch if not refusals[each.id]), cluster, self.actions)
+        steps_to_run = []
         for planned in batch:
-            refusal = refusals[planned.id]
-            if planned.step in lacking:
-                refusal = Outcome(
-                    planned, Verdict.REFUSED, f"the cluster changed since the plan: {lacking[planned.step]}"
-                )
-            if refusal is None:
-                ready.append(planned)
-                continue
-            outcomes[planned.id] = refusal
-            self._note(journals.REFUSED, (planned, refusal.words))
-        made: list[AppliedStep] = []
-        for each in await self._apply_all(ready, cluster, is_proven=is_proven):
-            if isinstance(each, Outcome):
-                outcomes[each.planned.id] = each
+            if _keeps_failing(verdicts_by_kind.get(_kind_of(planned), [])):
+                outcomes[planned.id] = Outcome(planned, Verdict.LEFT_OUT, _FAILED_FOR_OTHERS)
             else:
-                made.append(each)
-        judged = await self._judge(made, report, cluster) if made else []
-        failed = {each.planned.id for each in made if each.has_failed}
-        outcomes |= {each.planned.id: each for each in judged}
-        done = (each for each in judged if each.planned.id not in failed and each.verdict is not Verdict.ROLLED_BACK)
-        self._note(journals.DONE, *((each.planned, f"{each.verdict}: {each.words}") for each in done))
+                steps_to_run.append(planned)
+        if steps_to_run:
+            is_proven = _has_worked(verdicts_by_kind.get(_kind_of(steps_to_run[0]), []))
+            outcomes.update(await self._apply_and_verify(steps_to_run, is_proven=is_proven))
         return outcomes
 
-    async def _apply_all(
+    async def _apply_and_verify(self, batch: Sequence[PlannedStep], *, is_proven: bool) -> dict[str, Outcome]:
+        """Apply the steps that are still valid, and verify them. Return the outcomes of all steps, by id.
+
+        With ``is_proven``, an earlier step of the same kind has worked.
+        """
+        report_before = self.session.report
+        cluster_before = self.session.cluster
+        outcomes = self._reject_outdated(batch, report_before, cluster_before)
+        valid_steps = [planned for planned in batch if planned.id not in outcomes]
+
+        applied_steps: list[AppliedStep] = []
+        for result in await self._apply_batch(valid_steps, cluster_before, is_proven=is_proven):
+            if isinstance(result, AppliedStep):
+                applied_steps.append(result)
+            else:
+                outcomes[result.planned.id] = result
+        if not applied_steps:
+            return outcomes
+
+        action = self.actions[batch[0].step.action]
+        verified = await verify_batch(
+            self.session,
+            applied_steps,
+            action,
+            report_before=report_before,
+            cluster_before=cluster_before,
+            seconds=self.settle,
+        )
+        completed = []
+        for applied, outcome in zip(applied_steps, verified, strict=True):
+            outcomes[outcome.planned.id] = outcome
+            # a failure and a rollback already have their last journal entry
+            if not applied.has_failed and outcome.verdict is not Verdict.ROLLED_BACK:
+                completed.append((outcome.planned, f"{outcome.verdict}: {outcome.words}"))
+        self._write_journal(journals.DONE, *completed)
+        return outcomes
+
+    def _reject_outdated(self, batch: Sequence[PlannedStep], report: Report, cluster: Cluster) -> dict[str, Outcome]:
+        """Return an outcome, by id, for each step that a fresh diagnosis rules out. Write these to the journal."""
+        findings = {reported.id: reported for reported in report.findings}
+        rejections: dict[str, Outcome] = {}
+        for planned in batch:
+            rejection = self._plan_again(planned, findings.get(planned.finding), cluster)
+            if rejection is not None:
+                rejections[planned.id] = rejection
+
+        valid_steps = [planned.step for planned in batch if planned.id not in rejections]
+        shortages = lack_of_room(valid_steps, cluster, self.actions)
+        for planned in batch:
+            if planned.step in shortages:
+                message = f"the cluster changed since the plan: {shortages[planned.step]}"
+                rejections[planned.id] = Outcome(planned, Verdict.REFUSED, message)
+            if planned.id in rejections:
+                self._write_journal(journals.REFUSED, (planned, rejections[planned.id].words))
+        return rejections
+
+    def _plan_again(self, planned: PlannedStep, reported: ReportedFinding | None, cluster: Cluster) -> Outcome | None:
+        """Plan a step's finding from fresh evidence. Return ``None`` if the step is still right, else its outcome.
+
+        ``reported`` is the finding in that evidence; ``None`` if it is absent.
+        """
+        if reported is None:
+            if has_unread_files(planned, self.session.report):
+                return Outcome(planned, Verdict.REFUSED, "the files of its node could not be read in time")
+            return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
+
+        steps = repair_of(reported, cluster, self.actions, self.repair_access, self.session.options.parameters)
+        if isinstance(steps, DeclinedStep):
+            return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
+        if planned.step in steps:
+            return None
+        if planned.cause is not None:
+            return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
+        has_same_action = any(step.action == planned.step.action for step in steps)
+        reason = "the step is no longer correct" if has_same_action else "a different repair is needed"
+        return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {reason}", is_outdated=True)
+
+    async def _apply_batch(
         self, batch: Sequence[PlannedStep], cluster: Cluster, *, is_proven: bool
     ) -> list[AppliedStep | Outcome]:
-        """Apply the steps of a batch with one login: streams concurrently, files one at a time.
-
-        Unless this kind of repair ``is_proven``, single steps are tried first.
-        """
+        """Log in once, apply the steps, and audit the scaled streams. A refused or skipped step gets its outcome."""
         if not batch:
             return []
+        steps = [planned.step for planned in batch]
         async with AsyncExitStack() as stack:
             try:
-                client, guard = await self._open(stack, [each.step for each in batch], cluster)
+                client, guard = await self._connect(stack, steps, cluster)
             except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
-                return [self._refused(each, str(error)) for each in batch]
-            turns = asyncio.Semaphore(1 if client is None else scaled_at_once(batch, cluster) if guard else AT_ONCE)
+                return [self._refuse(planned, str(error)) for planned in batch]
 
-            async def one(planned: PlannedStep) -> AppliedStep | Outcome:
-                async with turns:
-                    return await self._attempt(planned, client, guard)
-
-            # one at a time until one works: the cause of one failure often affects all steps
-            results: list[AppliedStep | Outcome] = []
-            while not is_proven and len(results) < min(_ATTEMPTS, len(batch)):
-                results.append(last := await one(batch[len(results)]))
-                # a refusal because of one stream's state does not predict failures of the others
-                is_proven = not last.has_failed if isinstance(last, AppliedStep) else guard is not None
-            left = batch[len(results) :]
-            results += (
-                await asyncio.gather(*map(one, left))
-                if is_proven
-                else (Outcome(each, Verdict.LEFT_OUT, _FAILS) for each in left)
-            )
+            results = await self._attempt_all(batch, cluster, client, guard, is_proven=is_proven)
             if guard is None:
                 return results
             if client is not None and client.is_closed:
-                # requests sent before the connection closed may have taken effect
+                # requests sent before the connection closed may have taken effect, so the audit needs a new one
                 with suppress(RepairRefused, DoctorError):
-                    guard.ledger = await self._open_ledger(stack, [each.step for each in batch], cluster)
-            return await self._audited(results, guard)
+                    guard.ledger = await self._open_ledger(stack, steps, cluster)
+            return await self._audit_streams(results, guard)
 
-    async def _open(
-        self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
-    ) -> tuple[JetStream | None, ScalingGuard | None]:
-        """Log in for steps of one action and one account. Those that scale streams get a guard."""
-        if not self.actions[steps[0].action].scales:
-            accesses = [each.access for each in steps if each.access]
-            return await self._log_in(stack, merge_access(accesses), cluster, LIFETIME) if accesses else None, None
-        book = await self._open_ledger(stack, steps, cluster)
-        return book.account, ScalingGuard(book, steps[0]["account"], await ledger.read_full(book.account, book.servers))
-
-    async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster) -> ledger.Ledger:
-        access = merge_access([Access(each["account"], ledger.subjects(each["stream"])) for each in steps])
-        client = await self._log_in(stack, access, cluster, _SCALING_LASTS)
-        servers = None
-        system = system_account(cluster)
-        if system is not None and self.repair_access.has_key(system, cluster):
-            user = await self._log_in(stack, Access(system, ledger.SYSTEM_SUBJECTS), cluster, _SCALING_LASTS)
-            seconds = max(self.session.request.seconds, _ALL_STREAMS)
-            servers = ledger.Servers(user, sum(node.is_up for node in cluster.nodes), seconds)
-        return ledger.Ledger(
-            client, servers, allows_deletion=True, tell=self.session.dialogue.warn, seconds=self.settle
-        )
-
-    async def _audited(
-        self, results: Sequence[AppliedStep | Outcome], guard: ScalingGuard
+    async def _attempt_all(
+        self,
+        batch: Sequence[PlannedStep],
+        cluster: Cluster,
+        client: JetStream | None,
+        guard: ScalingGuard | None,
+        *,
+        is_proven: bool,
     ) -> list[AppliedStep | Outcome]:
-        """Compare the streams of all steps that changed something, and roll back where that removes a difference."""
-        made = {each.planned.step["stream"]: each for each in results if isinstance(each, AppliedStep)}
-        audits = await guard.audit(
-            made, failed={name for name, each in made.items() if each.has_failed}, rolls_back=True
-        )
-        undone = ((made[name].planned, f"rolled back: {it.words}") for name, it in audits.items() if it.is_rolled_back)
-        self._note(journals.UNDONE, *undone)
-        return [
-            replace(each, audit=audits.get(each.planned.step["stream"])) if isinstance(each, AppliedStep) else each
-            for each in results
-        ]
+        """Apply steps concurrently, once this kind of repair ``is_proven`` to work.
+
+        Until then they are tried one at a time, because the cause of one failure often affects all steps.
+        After repeated failures the rest is skipped.
+        """
+        semaphore = asyncio.Semaphore(_steps_at_once(batch, cluster, client, guard))
+
+        async def attempt_in_turn(planned: PlannedStep) -> AppliedStep | Outcome:
+            async with semaphore:
+                return await self._attempt(planned, client, guard)
+
+        # a scaling is refused for the state of its own stream, which does not predict failures of the others
+        is_refusal_harmless = guard is not None
+        results: list[AppliedStep | Outcome] = []
+        for planned in batch[:_MAX_FAILURES]:
+            if is_proven:
+                break
+            result = await attempt_in_turn(planned)
+            results.append(result)
+            is_proven = not result.has_failed if isinstance(result, AppliedStep) else is_refusal_harmless
+
+        remaining = batch[len(results) :]
+        if is_proven:
+            results.extend(await asyncio.gather(*map(attempt_in_turn, remaining)))
+        else:
+            results.extend(Outcome(planned, Verdict.LEFT_OUT, _FAILED_FOR_OTHERS) for planned in remaining)
+        return results
 
     async def _attempt(
         self, planned: PlannedStep, client: JetStream | None, guard: ScalingGuard | None
     ) -> AppliedStep | Outcome:
+        """Apply one step, and write its result to the journal. Return a refusal as an outcome if it changed nothing."""
         step = planned.step
+        action = self.actions[step.action]
         action_io = self._action_io(client, self._record(planned))
         self.session.dialogue.warn(f"{planned.id}: {step.title} ...")
 
         try:
             if guard is not None:
                 await guard.record(step["stream"], int(step["replicas"]))
-            words = await self.actions[step.action].apply(step, action_io)
-            if guard is not None and self.actions[step.action].replaces_replicas:
+            message = await action.apply(step, action_io)
+            if guard is not None and action.replaces_replicas:
                 guard.copied_from(step["stream"], step["leader"])
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
-            words = str(error)
+            message = str(error)
             # a refusal precedes the change, or comes from a file operation that changed nothing
-            if not action_io.has_begun or not isinstance(error, RepairFailed | RepairUncertain):
-                return self._refused(planned, words)
+            may_have_changed = action_io.has_begun and isinstance(error, RepairFailed | RepairUncertain)
+            if not may_have_changed:
+                return self._refuse(planned, message)
             if isinstance(error, RepairUncertain):
-                words += "; it is unknown whether the change was made"
-            self._note(journals.FAILED, (planned, words))
-            return AppliedStep(planned, words, has_failed=True)
+                message += "; it is unknown whether the change was made"
+            self._write_journal(journals.FAILED, (planned, message))
+            return AppliedStep(planned, message, has_failed=True)
         except BaseException:
             if action_io.has_begun:
                 self.session.dialogue.warn(f"{planned.id}: interrupted; {doctor_command('fix log')} shows the changes")
             raise
-        self._note(journals.DONE, (planned, words))
-        return AppliedStep(planned, words)
+        self._write_journal(journals.DONE, (planned, message))
+        return AppliedStep(planned, message)
 
-    def _refused(self, planned: PlannedStep, words: str) -> Outcome:
-        self._note(journals.REFUSED, (planned, words))
-        return Outcome(planned, Verdict.REFUSED, f"{words}. Nothing was changed")
+    def _refuse(self, planned: PlannedStep, message: str) -> Outcome:
+        """Write the refusal of a step to the journal, and return it as an outcome."""
+        self._write_journal(journals.REFUSED, (planned, message))
+        return Outcome(planned, Verdict.REFUSED, f"{message}. Nothing was changed")
 
-    def _changed(self, planned: PlannedStep, found: ReportedFinding | None, cluster: Cluster) -> Outcome | None:
-        """Return an outcome if fresh evidence makes the step unneeded or invalid, else ``None``.
+    async def _audit_streams(
+        self, results: Sequence[AppliedStep | Outcome], guard: ScalingGuard
+    ) -> list[AppliedStep | Outcome]:
+        """Compare each scaled stream with its former state, and add that audit to the result of its step.
 
-        ``found`` is the step's finding in that evidence.
+        A scaling is rolled back if that removes a difference.
         """
-        if found is None and has_unread_files(planned, self.session.report):
-            return Outcome(planned, Verdict.REFUSED, "the files of its node could not be read in time")
-        if found is None:
-            return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
-        steps = repair_of(found, cluster, self.actions, self.repair_access, self.session.options.parameters)
-        if planned.cause is not None and not isinstance(steps, DeclinedStep) and planned.step not in steps:
-            return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
-        if isinstance(steps, DeclinedStep):
-            return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
-        if all(each.action != planned.step.action for each in steps):
-            change = "a different repair is needed"
-        elif planned.step not in steps:
-            change = "the step is no longer correct"
-        else:
-            return None
-        return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {change}", is_outdated=True)
+        by_stream = {result.planned.step["stream"]: result for result in results if isinstance(result, AppliedStep)}
+        failed_streams = {stream for stream, applied in by_stream.items() if applied.has_failed}
+        audits = await guard.audit(by_stream, failed=failed_streams, rolls_back=True)
+
+        rolled_back = []
+        for stream, audit in audits.items():
+            if audit.is_rolled_back:
+                rolled_back.append((by_stream[stream].planned, f"rolled back: {audit.message}"))
+        self._write_journal(journals.UNDONE, *rolled_back)
+
+        audited: list[AppliedStep | Outcome] = []
+        for result in results:
+            if isinstance(result, AppliedStep):
+                audited.append(replace(result, audit=audits.get(result.planned.step["stream"])))
+            else:
+                audited.append(result)
+        return audited
+
+    async def undo(self, entries: Sequence[tuple[Entry, Entry]]) -> list[Undone]:
+        """Undo steps of one action and one account. Each is a pair of its last journal entry and its ``began`` entry.
+
+        Raises ``RepairRefused`` if none can be undone.
+        """
+        cluster = self.session.cluster
+        steps = [step_of(last) for last, _ in entries]
+        undo_function = self._require_undo(steps[0].action, cluster)
+        semaphore = asyncio.Semaphore(AT_ONCE)
+        async with AsyncExitStack() as stack:
+            client = None
+            guard = None
+            # an undo that only restores files has not read the cluster, and needs no server
+            if cluster.nodes:
+                client, guard = await self._connect(stack, steps, cluster)
+            undos = [self._undo_step(last, began, undo_function, client, guard, semaphore) for last, began in entries]
+            results = await asyncio.gather(*undos)
+            if guard is None:
+                return results
+            stream_results = [(step["stream"], undone) for step, undone in zip(steps, results, strict=True)]
+            audits = await guard.audit([stream for stream, undone in stream_results if not undone.has_failed])
+        return [_with_audit(undone, audits.get(stream)) for stream, undone in stream_results]
+
+    def _require_undo(self, action_name: str, cluster: Cluster) -> UndoFunction:
+        """Return the undo of an action. Raises ``RepairRefused`` if it has none, or the cluster's state forbids it."""
+        action = self.actions.get(action_name)
+        if action is None:
+            raise RepairRefused(f"unknown action {action_name}")
+        if action.undo is None:
+            raise RepairRefused(action.why_no_undo)
+        if cluster.nodes:
+            prediction = Prediction(cluster)
+            obstacle = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
+            if obstacle:
+                raise RepairRefused(obstacle)
+        return action.undo
+
+    async def _undo_step(
+        self,
+        last: Entry,
+        began: Entry,
+        undo_function: UndoFunction,
+        client: JetStream | None,
+        guard: ScalingGuard | None,
+        semaphore: asyncio.Semaphore,
+    ) -> Undone:
+        """Undo the step with these journal entries, and mark it as undone. The undo is a separate journal step."""
+        journal = self.session.journal
+        step = step_of(last)
+        undo_id = f"undo-{last.step}-{secrets.token_hex(2)}"
+        record = journal.step_of_action(undo_id, replace(step, title=f"undo {last.step}"), last.finding)
+        stopped_together = began.before["nodes"] if self.actions[step.action].undo_stops_all_nodes else ()
+        action_io = self._action_io(client, record, stopped_together)
+        async with semaphore:
+            try:
+                if guard is not None:
+                    former_replicas = int(step["had"])
+                    await guard.record(step["stream"], former_replicas)
+                message = await undo_function(step, began.before, action_io)
+            except (RepairRefused, RepairFailed, RepairUncertain) as error:
+                return Undone(last.step, f"{last.step} was not undone: {error}", has_failed=True)
+        StepRecord(journal, last).write(journals.UNDONE, message)
+        return Undone(last.step, message)
+
+    async def _connect(
+        self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
+    ) -> tuple[JetStream | None, ScalingGuard | None]:
+        """Log in for steps of one action and one account, if they need it. Those that scale streams get a guard."""
+        if self.actions[steps[0].action].scales:
+            account_ledger = await self._open_ledger(stack, steps, cluster)
+            client = account_ledger.account
+            reached_limits = await ledger.read_full(client, account_ledger.servers)
+            return client, ScalingGuard(account_ledger, steps[0]["account"], reached_limits)
+
+        accesses = [step.access for step in steps if step.access]
+        if not accesses:
+            return None, None
+        client = await self._log_in(stack, merge_access(accesses), cluster, LIFETIME)
+        return client, None
+
+    async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster) -> ledger.Ledger:
+        """Log in for the ledger, which compares the streams of some steps before and after their scaling.
+
+        If the system account is available, the ledger can ask every server. Otherwise it sees only the leaders.
+        """
+        access = merge_access([Access(step["account"], ledger.subjects(step["stream"])) for step in steps])
+        client = await self._log_in(stack, access, cluster, _SCALING_USER_SECONDS)
+        servers = None
+        system = system_account(cluster)
+        if system is not None and self.repair_access.has_key(system, cluster):
+            system_access = Access(system, ledger.SYSTEM_SUBJECTS)
+            system_client = await self._log_in(stack, system_access, cluster, _SCALING_USER_SECONDS)
+            running = [node for node in cluster.nodes if node.is_up]
+            seconds = max(self.session.request.seconds, _LIST_STREAMS_SECONDS)
+            servers = ledger.Servers(system_client, len(running), seconds)
+        return ledger.Ledger(
+            client, servers, allows_deletion=True, tell=self.session.dialogue.warn, seconds=self.settle
+        )
 
     async def _log_in(self, stack: AsyncExitStack, access: Access, cluster: Cluster, lifetime: float) -> JetStream:
+        """Return a client that is closed with ``stack``. A temporary user is valid for ``lifetime`` seconds."""
         keys = replace(self.session.keys, repair_access=self.repair_access)
         clients = await stack.enter_async_context(keys.clients(cluster, lifetime))
         return await stack.enter_async_context(clients.client(access))
 
-    def _action_io(self, client: JetStream | None, record: StepRecord, together: Sequence[str] = ()) -> StepIO:
+    def _action_io(self, client: JetStream | None, record: StepRecord, stopped_together: Sequence[str] = ()) -> StepIO:
+        """Return the requests, files and services that an action gets for the step of a journal record."""
+        action = self.actions[record.template.action]
         return StepIO(
             client,
             self.change,
             self.repair_access,
             record,
-            together=together,
-            stops_are_gated=self.actions[record.template.action].stops_are_gated,
+            stopped_together=stopped_together,
+            stops_are_gated=action.stops_are_gated,
             join=self.join,
             compose=self.compose,
         )
 
-    async def _judge(self, made: Sequence[AppliedStep], before: Report, former: Cluster) -> list[Outcome]:
-        """Diagnose until the findings are gone or the time is over. ``before`` is the report on ``former``."""
-        known = {found.id for found in before.findings}
-        reveals_faults = self.actions[made[0].planned.step.action].reveals_faults
-        is_uncovered = revealed_fault_test([each.planned.step for each in made], before, former)
-        awaited = [each for each in made if each.audit is None or not each.audit.is_rolled_back]
-        repaired = {each.planned.finding for each in awaited}
-        # a server that gets the JWT of an account misses its streams until the restart that follows
-        of_accounts = (each.planned.step for each in made if "account" in dict(each.planned.step.parameters))
-        pending = {it.node for step in of_accounts if step.waits for it in step.afterwards if isinstance(it, Restart)}
-
-        def is_new(found: ReportedFinding) -> bool:
-            if found.finding.nodes and pending.issuperset(found.finding.nodes):
-                return False
-            if reveals_faults and is_uncovered(found, self.session.cluster):
-                return False
-            # a finding that an earlier fault explains can appear late; the step did not cause it
-            return found.severity >= Severity.ERROR and found.id not in known and found.cause not in known
-
-        settles = any(not (each.planned.step.waits or each.has_failed) for each in awaited)
-        await self.session.wait_for(
-            lambda report: not any(is_new(each) or each.id in repaired for each in report.findings),
-            self.settle if settles else 0.0,
-        )
-        there = {each.id: each for each in self.session.report.findings}
-        new = "; ".join([f"{each.code} {each.finding.title}" for each in there.values() if is_new(each)][:3])
-
-        def is_gone(planned: PlannedStep) -> bool:
-            return planned.finding not in there and not has_unread_files(planned, self.session.report)
-
-        return [
-            outcome_of(each, self.actions[each.planned.step.action], is_gone=is_gone(each.planned), new=new)
-            for each in made
-        ]
-
-    async def undo(self, steps: Sequence[tuple[Entry, Entry]]) -> list[Undone]:
-        """Undo steps of one action and one account. Each is a pair of its last journal entry and its ``began`` entry.
-
-        Raises ``RepairRefused`` if none can be undone.
-        """
-        first = step_of(steps[0][0])
-        cluster = self.session.cluster
-        journal = self.session.journal
-        action = self.actions.get(first.action)
-        if action is None or (put_back := action.undo) is None:
-            raise RepairRefused(action.why_no_undo if action else f"unknown action {first.action}")
-        needs = {"needs_quorum": action.needs_quorum, "repairs_identity": action.repairs_identity}
-        obstacle = Prediction(cluster).obstacle(**needs) if cluster.nodes else ""
-        if obstacle:
-            raise RepairRefused(obstacle)
-        turns = asyncio.Semaphore(AT_ONCE)
-
-        async def one(entry: Entry, before: Entry) -> Undone:
-            step = step_of(entry)
-            number = f"undo-{entry.step}-{secrets.token_hex(2)}"
-            record = journal.step_of_action(number, replace(step, title=f"undo {entry.step}"), entry.finding)
-            action_io = self._action_io(client, record, before.before["nodes"] if action.undo_stops_all_nodes else ())
-            async with turns:
-                try:
-                    if guard is not None:
-                        await guard.record(step["stream"], int(step["had"]))
-                    words = await put_back(step, before.before, action_io)
-                except (RepairRefused, RepairFailed, RepairUncertain) as error:
-                    return Undone(entry.step, f"{entry.step} was not undone: {error}", has_failed=True)
-            StepRecord(journal, entry).write(journals.UNDONE, words)
-            return Undone(entry.step, words)
-
-        async with AsyncExitStack() as stack:
-            # an undo that only restores files needs no server
-            opened = [step_of(entry) for entry, _ in steps]
-            client, guard = await self._open(stack, opened, cluster) if cluster.nodes else (None, None)
-            results = await asyncio.gather(*(one(*each) for each in steps))
-            if guard is None:
-                return results
-            names = [each["stream"] for each in opened]
-            audits = await guard.audit([name for name, each in zip(names, results, strict=True) if not each.has_failed])
-        return [
-            Undone(each.step, f"{each.words}; {audit.words}", has_failed=bool(audit.differences)) if audit else each
-            for each, audit in zip(results, map(audits.get, names), strict=True)
-        ]
-
     def _record(self, planned: PlannedStep) -> StepRecord:
+        """Return the record through which the journal entries of a step are written."""
         return self.session.journal.step_of_action(planned.id, planned.step, planned.finding)
 
-    def _note(self, phase: str, *results: tuple[PlannedStep, str]) -> None:
+    def _write_journal(self, phase: str, *results: tuple[PlannedStep, str]) -> None:
+        """Append an entry for each step and its message. Only warn if the journal cannot be written."""
         try:
-            self.session.journal.append(*(self._record(planned).entry(phase, words) for planned, words in results))
+            entries = [self._record(planned).entry(phase, message) for planned, message in results]
+            self.session.journal.append(*entries)
         except JournalError as error:
             # not fatal: the journal already has the replaced state, which is enough to trace the step
             self.session.dialogue.warn(str(error))
@@ -422,4 +504,12 @@ class Executor(Struct, frozen=True):
 def step_of(entry: Entry) -> Step:
     """Rebuild a step from a journal entry, with the fields that an undo needs."""
     access = Access(entry.access["account"], tuple(entry.access["publish"])) if entry.access else None
-    return Step(entry.action, tuple(entry.parameters.items()), entry.title, entry.where, (), Risk.SAFE, access)
+    return Step(
+        action=entry.action,
+        parameters=tuple(entry.parameters.items()),
+        title=entry.title,
+        where=entry.where,
+        changes=(),
+        risk=Risk.SAFE,
+        access=access,
+    )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from msgspec import Struct
@@ -36,19 +36,27 @@ class PastStep(Struct, frozen=True):
     @property
     def can_be_undone(self) -> bool:
         """Tell whether the step made a change that has not been undone."""
-        is_made = self.last.phase in {journals.DONE, journals.FAILED, journals.BEGAN}
-        return self.before is not None and is_made and not self.is_unchanged
+        has_begun = self.last.phase in {journals.DONE, journals.FAILED, journals.BEGAN}
+        return self.before is not None and has_begun and not self.is_unchanged
 
 
 def history(entries: tuple[Entry, ...]) -> tuple[PastStep, ...]:
     """Return every planned step, oldest first. An undo is not listed separately from the step that it undoes."""
-    began = {entry.step: (at, entry) for at, entry in enumerate(entries) if entry.phase == journals.BEGAN}
-    return tuple(
-        PastStep(last, before, _state(last, before), last.phase == journals.FAILED and _is_unchanged(before), at)
-        for step, last in last_of_each(entries).items()
-        if not is_undo(step)
-        for at, before in [began.get(step, (0, None))]
-    )
+    began_lines = {entry.step: line for line, entry in enumerate(entries) if entry.phase == journals.BEGAN}
+    steps = []
+    for step_id, last in last_of_each(entries).items():
+        if is_undo(step_id):
+            continue
+        began = entries[began_lines[step_id]] if step_id in began_lines else None
+        past = PastStep(
+            last=last,
+            before=began,
+            state=_describe_state(last, began),
+            is_unchanged=last.phase == journals.FAILED and _has_old_content(began),
+            position=began_lines.get(step_id, 0),
+        )
+        steps.append(past)
+    return tuple(steps)
 
 
 def is_undo(step: str) -> bool:
@@ -62,89 +70,129 @@ def plan_of(step: str) -> str:
     return plan if number.isdecimal() else step
 
 
-def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, final: frozenset[str]) -> list[PastStep]:
+def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, irreversible: frozenset[str]) -> list[PastStep]:
     """Return the named step or plan's steps, else those of the last plan that can be undone. Raises ``UsageError``.
 
-    The steps are in the order in which to undo them. ``final`` are the actions without an undo. For a plan, their steps
-    are returned too.
+    The steps are in the order in which to undo them. ``irreversible`` are the actions without an undo. For a plan,
+    their steps are returned too.
     """
-    every = list(past)
-    if found := next((each for each in every if each.last.step == wanted), None):
-        if not found.can_be_undone:
-            raise UsageError(f"{wanted} cannot be undone: {found.state}")
-        return [found]
-    made = [each for each in reversed(every) if each.can_be_undone]
-    plans = [plan_of(each.last.step) for each in made if each.last.action not in final]
-    if wanted is None and not plans:
-        hint = "" if os.geteuid() == 0 else ". If the repair ran as root on this machine, add --sudo"
-        raise UsageError(f"the journal has no step that can be undone; see {doctor_command('fix log')}{hint}")
-    if wanted is not None and wanted not in plans:
-        is_known = any(plan_of(each.last.step) == wanted for each in every)
-        reason = f"plan {wanted} has no step that can be undone" if is_known else f"the journal has no step {wanted!r}"
-        raise UsageError(f"{reason}; see {doctor_command('fix log')}")
-    steps = [each for each in made if plan_of(each.last.step) == (wanted or plans[0])]
+    all_steps = list(past)
+    for step in all_steps:
+        if step.last.step == wanted:
+            if not step.can_be_undone:
+                raise UsageError(f"{wanted} cannot be undone: {step.state}")
+            return [step]
+
+    newest_first = [step for step in reversed(all_steps) if step.can_be_undone]
+    plans = [plan_of(step.last.step) for step in newest_first if step.last.action not in irreversible]
+    has_plan = bool(plans) if wanted is None else wanted in plans
+    if not has_plan:
+        raise UsageError(_why_nothing_to_undo(all_steps, wanted))
+    plan = wanted or plans[0]
+    steps = [step for step in newest_first if plan_of(step.last.step) == plan]
     # batches do not keep the order of the plan
-    return sorted(steps, key=lambda each: each.position, reverse=True)
+    return sorted(steps, key=lambda step: step.position, reverse=True)
 
 
-def folders_of(before: Entry) -> tuple[Path, ...]:
+def _why_nothing_to_undo(steps: Sequence[PastStep], wanted: str | None) -> str:
+    """Return the error for a journal in which the ``wanted`` plan, or else any plan, has nothing to undo."""
+    if wanted is None:
+        hint = "" if os.geteuid() == 0 else ". If the repair ran as root on this machine, add --sudo"
+        return f"the journal has no step that can be undone; see {doctor_command('fix log')}{hint}"
+    is_known = any(plan_of(step.last.step) == wanted for step in steps)
+    reason = f"plan {wanted} has no step that can be undone" if is_known else f"the journal has no step {wanted!r}"
+    return f"{reason}; see {doctor_command('fix log')}"
+
+
+def folders_of(began: Entry) -> tuple[Path, ...]:
     """Return the directories on this machine of the files that a step replaced."""
-    return tuple(dict.fromkeys(Path(path).parent for path in _replaced(before) if not split_location(path)[0]))
+    folders = []
+    for location in _replaced_files(began):
+        host, _ = split_location(location)
+        if not host:
+            folders.append(Path(location).parent)
+    return tuple(dict.fromkeys(folders))
 
 
-def remote_folders_of(before: Entry) -> tuple[NodeDirectory, ...]:
+def remote_folders_of(began: Entry) -> tuple[NodeDirectory, ...]:
     """Return the remote directories of the files that a step replaced, with the same SSH or container access."""
-    found: dict[str, NodeDirectory] = {}
-    for location in _replaced(before):
+    directories: dict[str, NodeDirectory] = {}
+    for location in _replaced_files(began):
         url, path = split_location(location)
-        if url:
-            folder = Path(path).parent
-            host = parse_container(location)[0] if is_container(location) else _ssh_host(url, before)
-            found[f"{url}{folder}"] = NodeDirectory(folder, host=host)
-    return tuple(found.values())
+        if not url:
+            continue
+        folder = Path(path).parent
+        if is_container(location):
+            container, _ = parse_container(location)
+            directory = NodeDirectory(folder, host=container)
+        else:
+            directory = NodeDirectory(folder, host=_ssh_host(url, began))
+        directories[f"{url}{folder}"] = directory
+    return tuple(directories.values())
 
 
-def _ssh_host(url: str, before: Entry) -> SshHost:
+def _ssh_host(url: str, began: Entry) -> SshHost:
     """Return a host with the sudo and the jump host by which a step has reached it."""
-    host, _ = parse(url, sudo=url in (before.before.get("sudo") or ()))
-    jump = (before.before.get("jump") or {}).get(url)
-    return replace(host, jump=parse(f"{SCHEME}{jump}")[0].address) if jump else host
+    sudo_urls = began.before.get("sudo") or ()
+    jumps = began.before.get("jump") or {}
+    host, _ = parse(url, sudo=url in sudo_urls)
+    jump = jumps.get(url)
+    if not jump:
+        return host
+    jump_host, _ = parse(f"{SCHEME}{jump}")
+    return replace(host, jump=jump_host.address)
 
 
-def _replaced(before: Entry) -> list[str]:
-    files = before.before.get("files")
-    paths = [before.before.get("file"), *(files if isinstance(files, dict) else ())]
-    return [path for path in paths if isinstance(path, str)]
+def _replaced_files(began: Entry) -> list[str]:
+    """Return the locations that a journal entry has under ``file``, and as the keys of ``files``."""
+    locations = [began.before.get("file")]
+    files = began.before.get("files")
+    if isinstance(files, dict):
+        locations.extend(files)
+    return [location for location in locations if isinstance(location, str)]
 
 
-def _state(last: Entry, before: Entry | None) -> str:
+def _describe_state(last: Entry, began: Entry | None) -> str:
+    """Return the state of a step for display: its last phase, or that it was interrupted if it only began."""
     if last.phase != journals.BEGAN:
         return last.phase
-    return f"interrupted: {_file_now(before)}" if before is not None and before.before.get("file") else "interrupted"
+    if began is not None and began.before.get("file"):
+        return f"interrupted: {_describe_interrupted_file(began)}"
+    return "interrupted"
 
 
-def _is_unchanged(before: Entry | None) -> bool:
-    if before is None or not before.before.get("file"):
+def _has_old_content(began: Entry | None) -> bool:
+    """Tell whether the file that a step was replacing is unchanged. False if it has no file, or that is unreadable."""
+    if began is None or not began.before.get("file"):
         return False
+    path = Path(str(began.before["file"]))
     try:
-        return digest(read(Path(str(before.before["file"])))) == before.before.get("digest")
+        return digest(read(path)) == began.before.get("digest")
     except RepairRefused:
         return False
 
 
-def _file_now(before: Entry) -> str:
-    path, old, new = (str(before.before.get(key)) for key in ("file", "digest", "new_digest"))
-    if split_location(path)[0]:
-        return f"compare {path} with {before.before.get('kept')}, or use {doctor_command('fix undo', before.step)}"
+def _describe_interrupted_file(began: Entry) -> str:
+    """Describe which content an interrupted step has left in its file, and the effect of an undo on the backup."""
+    path = str(began.before.get("file"))
+    old_digest = str(began.before.get("digest"))
+    new_digest = str(began.before.get("new_digest"))
+    backup = began.before.get("kept")
+    host, _ = split_location(path)
+    if host:
+        return f"compare {path} with {backup}, or use {doctor_command('fix undo', began.step)}"
     try:
-        now = digest(read(Path(path)))
+        current_digest = digest(read(Path(path)))
     except RepairRefused as refused:
         return str(refused)
-    which = {old: "the complete old file", new: "the complete new file"}.get(
-        str(now), "neither the old nor the new file"
-    )
-    kept = before.before.get("kept")
-    if not isinstance(kept, str) or not os.path.lexists(kept):
-        return f"{path} is {which}"
-    does = "removes" if now == old else "restores"
-    return f"{path} is {which}; {doctor_command('fix undo', before.step)} {does} {kept}"
+
+    if str(current_digest) == new_digest:
+        content = "the complete new file"
+    elif str(current_digest) == old_digest:
+        content = "the complete old file"
+    else:
+        content = "neither the old nor the new file"
+    if not isinstance(backup, str) or not os.path.lexists(backup):
+        return f"{path} is {content}"
+    undo_effect = "removes" if current_digest == old_digest else "restores"
+    return f"{path} is {content}; {doctor_command('fix undo', began.step)} {undo_effect} {backup}"

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -27,7 +28,15 @@ from symphony_doctor.sources.remote.host import split_location
 from symphony_doctor.steps.earlier_commands import typed
 from symphony_doctor.steps.render import Renderer
 
-_RISKS = {Risk.SAFE: 0, Risk.DISRUPTIVE: 1, Risk.DESTRUCTIVE: 2}
+_RISK_RANKS = {Risk.SAFE: 0, Risk.DISRUPTIVE: 1, Risk.DESTRUCTIVE: 2}
+
+
+class _Repair(NamedTuple):
+    """The steps that repair one finding. ``root_id`` is its root cause, which can be the finding itself."""
+
+    reported: ReportedFinding
+    root_id: str
+    steps: tuple[Step, ...]
 
 
 def make_plan(
@@ -45,123 +54,241 @@ def make_plan(
     planned if the repair of its cause waits for a person. ``extra`` are parameters from the user, such as the lost
     nodes.
     """
-    by_name = {action.name: action for action in actions}
-    by_id = {found.id: found for found in report.findings}
-    roots = {found.id: _root_of(found, by_id) for found in report.findings}
-    taken: list[tuple[ReportedFinding, tuple[Step, ...]]] = []
+    actions_by_name = {action.name: action for action in actions}
+    repairs, declined = _plan_findings(report, cluster, actions_by_name, repair_access, extra or {})
+    repairs, declined_for_room = _fit_into_room(repairs, cluster, actions_by_name)
+    steps = _number_steps(name, _sorted_by_risk(repairs, report))
+    return Plan(name, steps, (*declined, *declined_for_room))
+
+
+def _plan_findings(
+    report: Report,
+    cluster: Cluster,
+    actions: Mapping[str, Action],
+    repair_access: RepairAccess,
+    extra: Mapping[str, str],
+) -> tuple[list[_Repair], list[DeclinedStep]]:
+    """Return the accepted repairs, and the root causes whose repair is declined.
+
+    A symptom is planned only if its root cause is repaired without a restart and without a destructive step.
+    """
+    findings = {reported.id: reported for reported in report.findings}
+    root_ids = {reported.id: _root_cause_id(reported, findings) for reported in report.findings}
+    repairs: list[_Repair] = []
     declined: list[DeclinedStep] = []
-    repaired: set[str] = set()
+    repaired_at_once: set[str] = set()
     steps_of_root: dict[str, tuple[Step, ...]] = {}
-    for found in report.findings:
-        root = roots[found.id]
-        if root != found.id and root not in repaired:
+    for reported in report.findings:
+        root_id = root_ids[reported.id]
+        is_root = root_id == reported.id
+        if not is_root and root_id not in repaired_at_once:
             continue
-        steps = repair_of(found, cluster, by_name, repair_access, extra or {})
-        # a symptom can have the remedy of its cause, which must run only once
-        if not steps or steps == steps_of_root.get(root):
-            continue
+        steps = repair_of(reported, cluster, actions, repair_access, extra)
         if isinstance(steps, DeclinedStep):
-            # only root causes are listed as declined
-            declined += [steps] if root == found.id else []
-        else:
-            taken.append((found, steps))
-            steps_of_root.setdefault(root, steps)
-            if not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps):
-                repaired.add(found.id)
-    lacking = lack_of_room((step for _, steps in taken for step in steps), cluster, by_name)
-    declined += (
-        DeclinedStep(found.id, found.code, found.finding.title, step.action, lacking[step])
-        for found, steps in taken
-        for step in steps
-        if step in lacking
-    )
-    refused = {found.id for found, steps in taken if not lacking.keys().isdisjoint(steps)}
-    taken = [(found, steps) for found, steps in taken if refused.isdisjoint((found.id, roots[found.id]))]
-    risk_of_root = {found.id: max(_RISKS[step.risk] for step in steps) for found, steps in taken}
-    order = {found.id: at for at, found in enumerate(report.findings)}
-    taken.sort(key=lambda item: (risk_of_root.get(roots[item[0].id], 0), order[item[0].id]))
-    planned: list[PlannedStep] = []
-    for found, steps in taken:
-        problem = f"{found.finding.title}. The repair is your decision" if is_choice(found) else found.finding.title
+            if is_root:
+                declined.append(steps)
+            continue
+        # a symptom can have the remedy of its cause, which must run only once
+        if not steps or steps == steps_of_root.get(root_id):
+            continue
+        repairs.append(_Repair(reported, root_id, steps))
+        steps_of_root.setdefault(root_id, steps)
+        if not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps):
+            repaired_at_once.add(reported.id)
+    return repairs, declined
+
+
+def _root_cause_id(reported: ReportedFinding, findings: Mapping[str, ReportedFinding]) -> str:
+    """Follow the causes of a finding as far as ``findings`` has them, or until they repeat. Return the last ID."""
+    visited: set[str] = set()
+    current = reported
+    while current.id not in visited:
+        visited.add(current.id)
+        if current.cause is None or current.cause not in findings:
+            break
+        current = findings[current.cause]
+    return current.id
+
+
+def _fit_into_room(
+    repairs: Sequence[_Repair], cluster: Cluster, actions: Mapping[str, Action]
+) -> tuple[list[_Repair], list[DeclinedStep]]:
+    """Drop the repairs whose new replicas do not fit, with their symptoms. Return the others and the refusals."""
+    all_steps: list[Step] = []
+    for repair in repairs:
+        all_steps.extend(repair.steps)
+    shortages = lack_of_room(all_steps, cluster, actions)
+
+    declined: list[DeclinedStep] = []
+    for reported, _, steps in repairs:
+        declined.extend(decline(reported, shortages[step], step.action) for step in steps if step in shortages)
+    declined_ids = {refusal.finding for refusal in declined}
+    fitting = [repair for repair in repairs if declined_ids.isdisjoint((repair.reported.id, repair.root_id))]
+    return fitting, declined
+
+
+def _sorted_by_risk(repairs: Sequence[_Repair], report: Report) -> list[_Repair]:
+    """Sort repairs by the riskiest step for their root cause, safest first, and then as in the report."""
+    risk_ranks = {}
+    for repair in repairs:
+        risk_ranks[repair.reported.id] = max(_RISK_RANKS[step.risk] for step in repair.steps)
+    positions = {reported.id: position for position, reported in enumerate(report.findings)}
+    return sorted(repairs, key=lambda repair: (risk_ranks.get(repair.root_id, 0), positions[repair.reported.id]))
+
+
+def _number_steps(plan_name: str, repairs: Iterable[_Repair]) -> tuple[PlannedStep, ...]:
+    """Return the steps of all repairs with their findings, and with the ids ``NAME-1``, ``NAME-2`` and so on."""
+    numbered: list[PlannedStep] = []
+    for reported, root_id, steps in repairs:
+        problem = reported.finding.title
+        if is_choice(reported):
+            problem = f"{problem}. The repair is your decision"
+        cause = None if root_id == reported.id else root_id
         for step in steps:
-            cause = roots[found.id] if roots[found.id] != found.id else None
-            number = f"{name}-{len(planned) + 1}"
-            planned.append(PlannedStep(number, found.id, found.code, problem, step, cause))
-    return Plan(name, tuple(planned), tuple(declined))
+            planned = PlannedStep(
+                id=f"{plan_name}-{len(numbered) + 1}",
+                finding=reported.id,
+                code=reported.code,
+                problem=problem,
+                step=step,
+                cause=cause,
+            )
+            numbered.append(planned)
+    return tuple(numbered)
+
+
+def decline(reported: ReportedFinding, reason: str, action: str = "") -> DeclinedStep:
+    """Return the entry of a plan that explains why a finding is not repaired."""
+    return DeclinedStep(
+        finding=reported.id, code=reported.code, problem=reported.finding.title, action=action, reason=reason
+    )
+
+
+def decline_step(planned: PlannedStep, reason: str) -> DeclinedStep:
+    """Return the entry of a plan that explains why a step was taken out of it again."""
+    return DeclinedStep(finding=planned.finding, code=planned.code, problem=planned.problem, action="", reason=reason)
 
 
 def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, Action]) -> dict[Step, str]:
-    """Return the scaling steps that do not fit after the earlier ones, each with the reason."""
-    by_stream = by_key(((step["account"], step["stream"]), step) for step in steps if actions[step.action].scales)
-    if not by_stream:
+    """Return the scaling steps whose replicas do not fit after those of the earlier ones, each with the reason."""
+    scaling_steps = [step for step in steps if actions[step.action].scales]
+    if not scaling_steps:
         return {}
+    steps_by_stream = by_key(((step["account"], step["stream"]), step) for step in scaling_steps)
     room = Room.of_cluster(cluster)
-    # Symphony cannot work without its own buckets, so they get the room first
-    keys = sorted(by_stream, key=lambda key: not key[1].startswith("KV_symphony_"))
-    changes = (Change(room.streams[key], max(int(each["replicas"]) for each in by_stream[key])) for key in keys)
-    needed = [
-        each for each in changes if each.replicas != each.stream.replicas or each.replicas > len(each.stream.nodes)
-    ]
-    return {
-        step: verdict.reason
-        for verdict in preflight(room, needed)
-        if not verdict.fits
-        for step in by_stream[verdict.change.stream.account, verdict.change.stream.name]
-        if not (step.is_provisional and verdict.is_unknown)
-    }
+
+    changes = []
+    for key in sorted(steps_by_stream, key=_symphony_buckets_first):
+        stream = room.streams[key]
+        replicas = max(int(step["replicas"]) for step in steps_by_stream[key])
+        if replicas != stream.replicas or replicas > len(stream.nodes):
+            changes.append(Change(stream, replicas))
+
+    shortages = {}
+    for verdict in preflight(room, changes):
+        if verdict.fits:
+            continue
+        stream = verdict.change.stream
+        for step in steps_by_stream[stream.account, stream.name]:
+            # a provisional step is planned again once the state of its stream is known
+            if not (step.is_provisional and verdict.is_unknown):
+                shortages[step] = verdict.reason
+    return shortages
 
 
-def first_remedy(found: ReportedFinding) -> Remedy | None:
-    """Return the first remedy of a finding, with only its own restarts."""
-    return _rebuild_of(found) or next((each.alone or each for each in found.finding.remedies), None)
+def _symphony_buckets_first(account_and_stream: tuple[str, str]) -> int:
+    """Return a sort key by which the buckets of Symphony get the room first, because it cannot work without them."""
+    _, stream = account_and_stream
+    return 0 if stream.startswith("KV_symphony_") else 1
 
 
-def _rebuild_of(found: ReportedFinding) -> Remedy | None:
-    """Return the rebuild among the remedies of a finding. It is there only if no smaller repair fits."""
-    return next((remedy for remedy in found.finding.remedies if remedy.rebuilds), None)
+def first_remedy(reported: ReportedFinding) -> Remedy | None:
+    """Return the rebuild for a finding, else its first remedy without the restarts that only other findings need."""
+    if rebuild := _rebuild_of(reported):
+        return rebuild
+    if not reported.finding.remedies:
+        return None
+    remedy = reported.finding.remedies[0]
+    return remedy.alone or remedy
 
 
-def proposals(found: ReportedFinding, value_of: str = "") -> list[Remedy]:
-    """Return the remedies to try in turn: the first one if it is a procedure, the first action, and safe actions."""
-    remedies = [each.alone or each for each in found.finding.remedies]
-    if chosen := [remedy for remedy in remedies if value_of in remedy.values_of]:
+def _rebuild_of(reported: ReportedFinding) -> Remedy | None:
+    """Return the remedy that derives a node from its peers. A finding has one only if no smaller repair fits."""
+    for remedy in reported.finding.remedies:
+        if remedy.rebuilds:
+            return remedy
+    return None
+
+
+def proposals(reported: ReportedFinding, value_of: str = "") -> list[Remedy]:
+    """Return the remedies to try in turn. Those that use the values of the node ``value_of`` win, and then a rebuild.
+
+    Otherwise the doctor never falls back from a repair or a restart to a remedy that the operator must choose.
+    """
+    remedies = [remedy.alone or remedy for remedy in reported.finding.remedies]
+    chosen = [remedy for remedy in remedies if value_of in remedy.values_of]
+    if chosen:
         return chosen
-    if rebuild := _rebuild_of(found):
+    if rebuild := _rebuild_of(reported):
         return [rebuild]
-    actions = [each for each in remedies if each.action or each.refused_action]
-    procedures = [each for each in remedies[:1] if each not in actions and is_procedure(each)]
-    every = [*procedures, *actions[:1], *(each for each in actions[1:] if each.risk is Risk.SAFE)]
-    # never fall back from a repair or a restart to a remedy that the operator must choose
-    restarts = remedies[:1] != every[:1] and any(step.operation for step in remedies[0].procedure)
-    restarts &= not found.finding.decision  # then the restart is a choice too
-    return [each for at, each in enumerate(every) if not (each.is_choice and (at or restarts))]
+
+    candidates = _automatic_remedies(remedies)
+    if not candidates:
+        return []
+    preferred = candidates[0]
+    fallbacks = [remedy for remedy in candidates[1:] if not remedy.is_choice]
+    restart_comes_first = preferred != remedies[0] and any(step.operation for step in remedies[0].procedure)
+    # if the finding is a decision, its restart is a choice too
+    if preferred.is_choice and restart_comes_first and not reported.finding.decision:
+        return fallbacks
+    return [preferred, *fallbacks]
 
 
-def is_choice(found: ReportedFinding) -> bool:
+def _automatic_remedies(remedies: Sequence[Remedy]) -> list[Remedy]:
+    """Return the first remedy if it is a procedure, then the first one with an action, then further safe actions."""
+    if not remedies:
+        return []
+    with_action = [remedy for remedy in remedies if remedy.action or remedy.refused_action]
+    candidates = []
+    if remedies[0] not in with_action and is_procedure(remedies[0]):
+        candidates.append(remedies[0])
+    if with_action:
+        candidates.append(with_action[0])
+        candidates.extend(remedy for remedy in with_action[1:] if remedy.risk is Risk.SAFE)
+    return candidates
+
+
+def is_choice(reported: ReportedFinding) -> bool:
     """Tell whether the repair of a finding is a decision of the operator."""
-    return any(each.is_choice for each in proposals(found))
+    return any(remedy.is_choice for remedy in proposals(reported))
 
 
 def repair_of(
-    found: ReportedFinding,
+    reported: ReportedFinding,
     cluster: Cluster,
     actions: Mapping[str, Action],
     repair_access: RepairAccess,
     extra: Mapping[str, str],
 ) -> tuple[Step, ...] | DeclinedStep:
-    """Return the steps of the first remedy that is accepted, else the refusal of the first action."""
-    refusals: list[tuple[str, str]] = []
-    for remedy in proposals(found, extra.get("value_of", "")):
+    """Return the steps of the first remedy that is accepted; no steps if the finding has no remedy to try.
+
+    If all are refused, return the first refusal. That of a remedy which names an action is preferred.
+    """
+    refusals: list[DeclinedStep] = []
+    for remedy in proposals(reported, extra.get("value_of", "")):
         if remedy.refused_action is not None:
-            refusals.append((remedy.refused_action, remedy.title))
+            # the check has refused it already, and the title has the reason
+            refusals.append(decline(reported, remedy.title, remedy.refused_action))
             break
         steps = steps_of(remedy, cluster, actions, repair_access, extra)
         if not isinstance(steps, Refusal):
             return steps
-        refusals.append((remedy.action or PROCEDURE, steps.reason))
-    if not refusals:
-        return ()
-    return DeclinedStep(found.id, found.code, found.finding.title, *min(refusals, key=lambda it: it[0] == PROCEDURE))
+        refusals.append(decline(reported, steps.reason, remedy.action or PROCEDURE))
+
+    for refusal in refusals:
+        if refusal.action != PROCEDURE:
+            return refusal
+    return refusals[0] if refusals else ()
 
 
 def steps_of(
@@ -171,107 +298,124 @@ def steps_of(
     repair_access: RepairAccess,
     extra: Mapping[str, str],
 ) -> tuple[Step, ...] | Refusal:
-    """Return the steps for a remedy, or the reason why it is refused."""
+    """Return the steps for a remedy, or the reason why it is refused. A remedy without an action is a procedure."""
     action = actions.get(remedy.action or PROCEDURE)
     if action is None:
         return Refusal(f"unknown action {remedy.action}")
     prediction = Prediction(cluster)
     obstacle = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
-    obstacle = obstacle or ("" if remedy.action else _not_in_containers(remedy, cluster))
+    if not obstacle and not remedy.action:
+        obstacle = _container_obstacle(remedy, cluster)
     if obstacle:
         return Refusal(obstacle)
+
     parameters = dict(remedy.parameters) if remedy.action else parameters_of(remedy)
     steps = action.plan({**extra, **parameters}, cluster)
     if isinstance(steps, Refusal):
         return steps
     for step in steps:
-        if step.access is not None and not repair_access.can(step.access.account, cluster):
-            return Refusal(missing_credentials(step.access.account, cluster))
-        involved = (dict(step.parameters).get("node"), dict(remedy.parameters).get("from"))
-        away = [name for name in involved if name is not None and not repair_access.has_files(name)]
-        if step.access is None and away:
-            return Refusal(_not_here(away[0], cluster))
-        if step.access is None and (reason := _unchangeable(step, cluster)):
-            return Refusal(reason)
-        if uncontrolled := [name for name in step.stops if name not in repair_access.shells]:
-            return Refusal(_not_controlled(uncontrolled, repair_access))
-    steps = tuple(_with_key(step, actions.get(step.action), repair_access, cluster) for step in steps)
-    judged = [_with_cost(step, prediction, () if remedy.action else remedy.procedure) for step in steps]
-    refused = next((each for each in judged if isinstance(each, Refusal)), None)
-    return refused or tuple(each for each in judged if isinstance(each, Step))
+        if obstacle := _access_obstacle(step, remedy, cluster, repair_access):
+            return Refusal(obstacle)
+
+    procedure = () if remedy.action else remedy.procedure
+    accepted = []
+    for step in steps:
+        with_notes = _with_jwt_notes(step, actions.get(step.action), repair_access, cluster)
+        with_costs = _with_costs(with_notes, prediction, procedure)
+        if isinstance(with_costs, Refusal):
+            return with_costs
+        accepted.append(with_costs)
+    return tuple(accepted)
 
 
-def _with_key(step: Step, action: Action | None, repair_access: RepairAccess, cluster: Cluster) -> Step:
+def _access_obstacle(step: Step, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
+    """Return why the doctor cannot reach the files, the account or the services of a step; empty if it can."""
+    if step.access is None:
+        edited_node = dict(step.parameters).get("node")
+        source_node = dict(remedy.parameters).get("from")
+        for name in (edited_node, source_node):
+            if name is not None and not repair_access.has_files(name):
+                return _why_files_unreachable(name, cluster)
+        if reason := _why_file_unchangeable(step, cluster):
+            return reason
+    elif not repair_access.can(step.access.account, cluster):
+        return missing_credentials(step.access.account, cluster)
+
+    uncontrolled = [name for name in step.stops if name not in repair_access.shells]
+    return _why_cannot_stop(uncontrolled, repair_access) if uncontrolled else ""
+
+
+def _with_jwt_notes(step: Step, action: Action | None, repair_access: RepairAccess, cluster: Cluster) -> Step:
     """Add notes to a step's changes if it needs a temporary signing key, or pushes a JWT itself."""
+    notes = []
     if step.access is not None and not repair_access.has_key(step.access.account, cluster):
-        note = f"account {step.access.account} gets a temporary signing key, which is removed afterwards"
-        return replace(step, changes=(*step.changes, note, *push_cost([step.access.account], cluster)))
-    pushed = [step["account"]] if action is not None and action.pushes_jwt else []
-    return replace(step, changes=(*step.changes, *push_cost(pushed, cluster)))
+        notes.append(f"account {step.access.account} gets a temporary signing key, which is removed afterwards")
+        notes.extend(push_cost([step.access.account], cluster))
+    elif action is not None and action.pushes_jwt:
+        notes.extend(push_cost([step["account"]], cluster))
+    return replace(step, changes=(*step.changes, *notes))
 
 
-def _not_here(name: str, cluster: Cluster) -> str:
+def _why_files_unreachable(name: str, cluster: Cluster) -> str:
+    """Return the refusal for a node whose files the doctor cannot change, with the next thing to do."""
     node = cluster.node(name)
     if node is None or node.directory is None:
         return f"the files of {name} are not on this machine. Use --ssh or --node, or run the doctor there"
-    where = f"the doctor does not change the files of {name} at {node.directory}"
-    return f"{where}. On that machine, run the commands of the finding, or the doctor"
+    reason = f"the doctor does not change the files of {name} at {node.directory}"
+    return f"{reason}. On that machine, run the commands of the finding, or the doctor"
 
 
-def _unchangeable(step: Step, cluster: Cluster) -> str:
-    """Return why the file of a step cannot be changed in its container."""
+def _why_file_unchangeable(step: Step, cluster: Cluster) -> str:
+    """Return why the file of a step cannot be changed in its container; empty if nothing shows an obstacle."""
     parameters = dict(step.parameters)
     node = cluster.node(parameters.get("node", ""))
-    path = split_location(parameters.get("path", ""))[1]
-    if node is None or not path or not is_in_container(node) or not isinstance(node.pod, Seen):
+    _, path = split_location(parameters.get("path", ""))
+    if node is None or not path:
         return ""
-    return why_unchangeable(node.pod.value, path)
+    if is_in_container(node) and isinstance(node.pod, Seen):
+        return why_unchangeable(node.pod.value, path)
+    return ""
 
 
-def _not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
-    """Return why a procedure cannot be executed in the containers of its nodes."""
+def _container_obstacle(remedy: Remedy, cluster: Cluster) -> str:
+    """Return why a procedure cannot be executed in the containers of its nodes; empty if it can."""
     renderer = Renderer(cluster)
-    for each in remedy.procedure:
-        node = cluster.node(each.node or "")
+    for step in remedy.procedure:
+        node = cluster.node(step.node or "")
         if node is None or not is_in_container(node):
             continue
         if not isinstance(node.pod, Seen):
             return f"the volumes of {node.name} are unknown: {node.pod.why}"
-        for file in each.files if isinstance(each, Edit) else ():
-            if reason := why_unchangeable(node.pod.value, renderer.path(node.name, file)):
-                return reason
+        if isinstance(step, Edit):
+            for file in step.files:
+                if reason := why_unchangeable(node.pod.value, renderer.path(node.name, file)):
+                    return reason
     return renderer.obstacle(remedy.procedure)
 
 
-def _not_controlled(names: list[str], repair_access: RepairAccess) -> str:
+def _why_cannot_stop(names: list[str], repair_access: RepairAccess) -> str:
+    """Return the refusal for nodes that the repair must stop, with the option that is missing."""
     if not repair_access.shells:
         return "the repair stops nodes or their replicas. Use --restart"
     return f"the directory of {', '.join(sorted(names))} is missing. Use --ssh or --node"
 
 
-def _with_cost(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]) -> Step | Refusal:
-    """Add the affected streams to a step's changes, or refuse it with the same message as a report."""
-    wanted = operations((*typed(step.afterwards), *procedure))
+def _with_costs(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]) -> Step | Refusal:
+    """Add to a step's changes the streams that suffer when it stops, restarts or removes nodes.
+
+    If such an operation endangers data, refuse the step with the same message as a report.
+    """
+    nodes_by_operation = operations((*typed(step.afterwards), *procedure))
     if step.operation is not None:
-        wanted[step.operation] = (*wanted.get(step.operation, ()), *step.targets)
+        other_nodes = nodes_by_operation.get(step.operation, ())
+        nodes_by_operation[step.operation] = (*other_nodes, *step.targets)
     costs = []
-    for operation, nodes in wanted.items():
-        if why := objection(operation, prediction.forecast(operation, nodes)):
-            return Refusal(why)
-        streams = dict.fromkeys(each.name for each in prediction.affected(operation, nodes))
+    for operation, nodes in nodes_by_operation.items():
+        if reason := objection(operation, prediction.forecast(operation, nodes)):
+            return Refusal(reason)
+        streams = dict.fromkeys(stream.name for stream in prediction.affected(operation, nodes))
         if streams:
-            costs.append(f"{_COSTS.get(operation, _UNAVAILABLE)}: {', '.join(streams)}")
+            is_permanent = operation in {Operation.REMOVE, Operation.REPLACE}
+            effect = "lose a replica" if is_permanent else "cannot be used while the node restarts"
+            costs.append(f"{effect}: {', '.join(streams)}")
     return replace(step, changes=(*step.changes, *costs))
-
-
-_UNAVAILABLE = "cannot be used while the node restarts"
-_COSTS = dict.fromkeys((Operation.REMOVE, Operation.REPLACE), "lose a replica")
-
-
-def _root_of(found: ReportedFinding, by_id: Mapping[str, ReportedFinding]) -> str:
-    seen: set[str] = set()
-    at = found
-    while at.cause is not None and at.cause in by_id and at.id not in seen:
-        seen.add(at.id)
-        at = by_id[at.cause]
-    return at.id

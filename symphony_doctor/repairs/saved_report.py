@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -17,7 +15,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.sources.files.reading import read_text
 
 _SCHEMA = "symphony-doctor/report/v1"
-_LIMIT = 256 * 1024 * 1024
+_MAX_BYTES = 256 * 1024 * 1024
 
 
 class _Remedy(msgspec.Struct):
@@ -42,11 +40,11 @@ class SavedReport(msgspec.Struct):
 
 def read_saved(path: Path) -> SavedReport:
     """Read a report that ``run --format json`` wrote; raise ``InputError``."""
-    found = read_text(path, _LIMIT)
-    if isinstance(found, Missing):
-        raise InputError(f"--report: {found.why}")
+    text = read_text(path, _MAX_BYTES)
+    if isinstance(text, Missing):
+        raise InputError(f"--report: {text.why}")
     try:
-        saved = msgspec.json.decode(found.value, type=SavedReport)
+        saved = msgspec.json.decode(text.value, type=SavedReport)
     except (*NOT_JSON, ValueError) as error:
         raise InputError(f"--report: {path} is not a report of this doctor: {error}") from None
     if saved.schema != _SCHEMA:
@@ -55,25 +53,40 @@ def read_saved(path: Path) -> SavedReport:
 
 
 def limit_to_saved(report: Report, saved: SavedReport) -> tuple[Report, tuple[DeclinedStep, ...]]:
-    """Limit a fresh report to the findings of the saved one. Also return why its other findings are not repaired."""
-    fresh = {found.id: found for found in report.findings}
-    kept: list[ReportedFinding] = []
+    """Limit a fresh report to the findings of the saved one that still need the same repair.
+
+    Also return why the other saved findings with an action are not repaired.
+    """
+    fresh_findings = {reported.id: reported for reported in report.findings}
+    kept_ids: set[str] = set()
     declined: list[DeclinedStep] = []
     for finding in saved.findings:
-        proposed = next((each for each in finding.remedies if each.action is not None), None)
-        now = fresh.get(finding.id)
-        if now is not None and (proposed is None or _proposes(now, proposed.action, proposed.parameters)):
-            kept.append(now)
-        elif proposed is not None and proposed.action is not None:
-            reason = (
-                "the finding no longer exists"
-                if now is None
-                else f"the cluster changed since the report of {saved.generated_at}: it now needs a different repair"
-            )
-            declined.append(DeclinedStep(finding.id, finding.code, finding.title, proposed.action, reason))
-    ids = {found.id for found in kept}
-    return replace(report, findings=tuple(found for found in report.findings if found.id in ids)), tuple(declined)
+        action, parameters = _first_action(finding)
+        fresh = fresh_findings.get(finding.id)
+        is_still_proposed = fresh is not None and _proposes(fresh, action, parameters)
+        if action is None or is_still_proposed:
+            kept_ids.add(finding.id)
+            continue
+        if fresh is None:
+            reason = "the finding no longer exists"
+        else:
+            reason = f"the cluster changed since the report of {saved.generated_at}: it now needs a different repair"
+        declined.append(
+            DeclinedStep(finding=finding.id, code=finding.code, problem=finding.title, action=action, reason=reason)
+        )
+    findings = tuple(reported for reported in report.findings if reported.id in kept_ids)
+    return replace(report, findings=findings), tuple(declined)
 
 
-def _proposes(found: ReportedFinding, action: str | None, parameters: Mapping[str, Any]) -> bool:
-    return any(each.action == action and dict(each.parameters) == dict(parameters) for each in found.finding.remedies)
+def _first_action(finding: _Finding) -> tuple[str | None, dict[str, str]]:
+    """Return the action and the parameters of the first remedy that names an action."""
+    for remedy in finding.remedies:
+        if remedy.action is not None:
+            return remedy.action, remedy.parameters
+    return None, {}
+
+
+def _proposes(reported: ReportedFinding, action: str | None, parameters: dict[str, str]) -> bool:
+    """Tell whether a finding has a remedy with exactly this action and these parameters."""
+    remedies = reported.finding.remedies
+    return any(remedy.action == action and dict(remedy.parameters) == parameters for remedy in remedies)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from msgspec import Struct
@@ -17,45 +17,50 @@ from symphony_doctor.model.scaling_mark import mark_of
 from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 
 _CURED_BY_FEWER_REPLICAS = frozenset({Kind.FULL, Kind.MESSAGES, Kind.POSITION})
-_MAX_SHOWN = 3
-_AGREE = 5.0
+_MAX_SHOWN_DIFFERENCES = 3
+_AGREE_SECONDS = 5.0
 """Seconds in which replicas that are in use must agree."""
 
 
 class Audit(Struct, frozen=True):
     """The result of the comparison for one stream. ``differences`` are those that remain."""
 
-    words: str
+    message: str
     differences: tuple[str, ...] = ()
     is_rolled_back: bool = False
 
 
 class ScalingGuard:
-    """A guard of streams in the account with the public key ``account``. ``full`` are the limits already reached."""
+    """A guard of streams in the account with the public key ``account``.
 
-    def __init__(self, ledger: Ledger, account: str, full: tuple[str, ...]) -> None:
+    ``reached_limits`` are the limits that were already reached before any scaling.
+    """
+
+    def __init__(self, ledger: Ledger, account: str, reached_limits: tuple[str, ...]) -> None:
         self.ledger = ledger
-        self._empty = Record(account, (), full)
+        self._empty_record = Record(account, (), reached_limits)
         self._before: dict[str, StreamCopy] = {}
-        self._replicas: dict[str, int] = {}
+        self._target_replicas: dict[str, int] = {}
 
     async def record(self, stream: str, replicas: int) -> None:
         """Record a stream before it is scaled to ``replicas``.
 
         Raises ``RepairRefused`` if that would remove a copy that may have more data than the remaining one.
         """
-        before = await record_stream(self.ledger.account, stream, _AGREE)
+        before = await record_stream(self.ledger.account, stream, _AGREE_SECONDS)
         if replicas < len(before.members):
             if self.ledger.servers is None:
                 raise RepairRefused(
                     "replicas are removed only after they were compared with the leader. Use --creds with "
                     "system-account credentials"
                 )
-            for each in await replace(self.ledger, seconds=_AGREE).compare(self._record_of([before]), {}):
-                if each.leader_lacks or (each.server and each.kind is Kind.UNKNOWN):
-                    raise RepairRefused(f"{each.text}. Only the leader's copy is sure to stay")
+            quick_ledger = replace(self.ledger, seconds=_AGREE_SECONDS)
+            for difference in await quick_ledger.compare(self._record_of([before]), {}):
+                is_replica_unknown = difference.server and difference.kind is Kind.UNKNOWN
+                if difference.leader_lacks or is_replica_unknown:
+                    raise RepairRefused(f"{difference.text}. Only the leader's copy is sure to stay")
         self._before[stream] = before
-        self._replicas[stream] = replicas
+        self._target_replicas[stream] = replicas
 
     def copied_from(self, stream: str, server: str) -> None:
         """Note that one server's copy has replaced all others, so the ledger may repeat that."""
@@ -64,62 +69,88 @@ class ScalingGuard:
     async def audit(
         self, streams: Iterable[str], *, failed: Collection[str] = (), rolls_back: bool = False
     ) -> dict[str, Audit]:
-        """Compare recorded streams after their steps, and repair differences.
+        """Compare recorded streams after their steps, and repair differences. Return the results by stream.
 
-        Streams whose step ``failed`` without changing them are skipped.
+        Streams whose step ``failed`` without changing them are skipped. With ``rolls_back``, a stream loses its new
+        replicas again if that can remove a remaining difference.
         """
-        changed = [self._before[name] for name in streams if name not in failed or await self._has_changed(name)]
+        changed = []
+        for name in streams:
+            if name in failed and not await self._has_changed(name):
+                continue
+            changed.append(self._before[name])
         if not changed:
             return {}
-        found = await self.ledger.verify(self._record_of(changed), self._replicas)
-        audits = {each.name: self._audit_of(_concerning(found, each.name)) for each in changed}
-        if found and rolls_back:
-            results = await for_each(lambda it: self._roll_back(it, _concerning(found, it.name)), changed)
-            back = [each for each, is_back in zip(changed, results, strict=True) if is_back]
-            left = await self.ledger.compare(self._record_of(back), {}) if back else []
-            for each in back:
-                cause = audits[each.name].words
-                had = each.config["num_replicas"]
-                words = f"{cause}; the stream has {had} replica{'s' if had != 1 else ''} again"
-                if still := self._audit_of(_concerning(left, each.name)).differences:
-                    audits[each.name] = Audit(f"{words}, but {still[0]}", still)
-                else:
-                    audits[each.name] = Audit(words, is_rolled_back=True)
+        differences = await self.ledger.verify(self._record_of(changed), self._target_replicas)
+        audits = {stream.name: self._audit_of(_concerning(differences, stream.name)) for stream in changed}
+        if differences and rolls_back:
+            audits.update(await self._roll_back_all(changed, differences, audits))
         return audits
 
+    async def _roll_back_all(
+        self, streams: Sequence[StreamCopy], differences: Sequence[Difference], audits: Mapping[str, Audit]
+    ) -> dict[str, Audit]:
+        """Roll back the streams for which that helps, and compare them again. Return new audits for only these."""
+        results = await for_each(lambda stream: self._roll_back(stream, _concerning(differences, stream.name)), streams)
+        rolled_back = [stream for stream, is_rolled_back in zip(streams, results, strict=True) if is_rolled_back]
+        if not rolled_back:
+            return {}
+
+        differences_after = await self.ledger.compare(self._record_of(rolled_back), {})
+        new_audits = {}
+        for stream in rolled_back:
+            cause = audits[stream.name].message
+            replicas = stream.config["num_replicas"]
+            message = f"{cause}; the stream has {replicas} replica{'s' if replicas != 1 else ''} again"
+            remaining = self._audit_of(_concerning(differences_after, stream.name)).differences
+            if remaining:
+                new_audits[stream.name] = Audit(f"{message}, but {remaining[0]}", remaining)
+            else:
+                new_audits[stream.name] = Audit(message, is_rolled_back=True)
+        return new_audits
+
     def _record_of(self, streams: Iterable[StreamCopy]) -> Record:
-        return replace(self._empty, streams=tuple(streams))
+        """Return the account's state before the scaling, with only these streams, for a comparison by the ledger."""
+        return replace(self._empty_record, streams=tuple(streams))
 
     def _audit_of(self, differences: Sequence[Difference]) -> Audit:
+        """Summarise the differences of one stream. If it has none, state how much was compared."""
         if differences:
-            texts = tuple(dict.fromkeys(each.text for each in differences))
-            return Audit("; ".join(texts[:_MAX_SHOWN]), texts)
+            texts = tuple(dict.fromkeys(difference.text for difference in differences))
+            return Audit("; ".join(texts[:_MAX_SHOWN_DIFFERENCES]), texts)
         if self.ledger.servers is None:
             return Audit("only its leader was compared: the others need system-account credentials")
         return Audit("messages and consumers were compared on each")
 
     async def _has_changed(self, stream: str) -> bool:
+        """Tell whether the replica counts or the scaling mark of a stream differ from its record. True if unknown."""
         before = self._before[stream]
         with suppress(RepairFailed):
-            info = await self.ledger.account.stream(stream, _AGREE)
-            now = info.replicas, info.members, mark_of(info.config)
-            return now != (before.config["num_replicas"], len(before.members), mark_of(before.config))
+            info = await self.ledger.account.stream(stream, _AGREE_SECONDS)
+            current = (info.replicas, info.members, mark_of(info.config))
+            recorded = (before.config["num_replicas"], len(before.members), mark_of(before.config))
+            return current != recorded
         return True
 
-    async def _roll_back(self, before: StreamCopy, found: Sequence[Difference]) -> bool:
+    async def _roll_back(self, before: StreamCopy, differences: Sequence[Difference]) -> bool:
         """Remove the new replicas of a stream, if that helps and the remaining copy is complete.
 
         Return true if done.
         """
-        had = before.config["num_replicas"]
-        kinds = {each.kind for each in found}
-        if had >= self._replicas[before.name] or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
+        former_replicas = before.config["num_replicas"]
+        was_scaled_up = former_replicas < self._target_replicas[before.name]
+        kinds = {difference.kind for difference in differences}
+        if not was_scaled_up or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
             return False
+        # every server was compared, and the only difference is a limit that is reached
+        are_all_copies_complete = kinds == {Kind.FULL} and self.ledger.servers is not None
         try:
-            is_whole = kinds == {Kind.FULL} and self.ledger.servers is not None
-            if not is_whole and not await self.ledger.hand_over(self._empty, before, self._replicas, found):
-                return False
-            await scaling.scale(self.ledger.account, before.name, had)
+            if not are_all_copies_complete:
+                # the leader's copy stays, so a server with a complete one must lead
+                leader = await self.ledger.hand_over(self._empty_record, before, self._target_replicas, differences)
+                if not leader:
+                    return False
+            await scaling.scale(self.ledger.account, before.name, former_replicas)
         except FAILURES as error:
             self.ledger.tell(f"stream {before.name} was not rolled back: {error}")
             return False
@@ -127,4 +158,5 @@ class ScalingGuard:
 
 
 def _concerning(differences: Iterable[Difference], stream: str) -> list[Difference]:
-    return [each for each in differences if each.stream in {stream, ""}]
+    """Return the differences of one stream, and those that name no stream and so concern all."""
+    return [difference for difference in differences if difference.stream in {stream, ""}]

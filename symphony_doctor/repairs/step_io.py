@@ -25,10 +25,11 @@ from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUnce
 from symphony_doctor.model.report import Report
 from symphony_doctor.repairs.action_requests import ActionRequests
 from symphony_doctor.safety.gate import Gate
-from symphony_doctor.sources.remote.host import SshHost, split_location
+from symphony_doctor.sources.remote.host import SshHost, is_remote, split_location
 
 Compose = Callable[[Sequence[NodeShell], int], Awaitable[Sequence[Mapping[str, bytes]]]]
-"""A function that returns each node's changed files by path. The first so many nodes keep their identity."""
+"""A function that returns each node's changed files by path. Its number counts the nodes at the start of the list
+that keep their identity."""
 
 
 Join = Callable[[Change, Sequence[NodeShell]], Awaitable[str]]
@@ -41,13 +42,15 @@ class _Node(NodeShell, frozen=True, kw_only=True):
     controller: Callable[[str, str], Awaitable[None]]
 
     async def control(self, action: str) -> None:
+        """Start, stop or restart this node."""
         await self.controller(self.name, action)
 
 
 class StepIO(ActionRequests):
     """The input and output of one step (see ``model.action.ActionIO``).
 
-    It changes only the files and stops only the nodes of ``access``. ``together`` are the nodes that an undo stops.
+    It changes only the files and stops only the nodes of ``access``. ``stopped_together`` are the nodes that an undo
+    needs down at once. ``stops_are_gated`` is the property of the step's ``Action``.
     """
 
     def __init__(
@@ -57,7 +60,7 @@ class StepIO(ActionRequests):
         access: RepairAccess,
         record: StepRecord,
         *,
-        together: Sequence[str] = (),
+        stopped_together: Sequence[str] = (),
         stops_are_gated: bool = False,
         join: Join | None = None,
         compose: Compose | None = None,
@@ -69,11 +72,11 @@ class StepIO(ActionRequests):
         self._record = record
         self._join = join
         self._compose = compose
-        own = (Path(each) for each in access.resolvers if not split_location(each)[0])
-        folders = (*access.directories.values(), record.journal.directory, *own)
-        self._folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
-        self._planned = Gate(change.session.cluster, is_preview=True)
-        self._together = together
+        local_resolvers = [Path(location) for location in access.resolvers if not is_remote(location)]
+        folders = (*access.directories.values(), record.journal.directory, *local_resolvers)
+        self._permitted_folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
+        self._gate_at_start = Gate(change.session.cluster, is_preview=True)
+        self._stopped_together = stopped_together
         self._stops_are_gated = stops_are_gated
         self._stopped = set[str]()
 
@@ -94,29 +97,41 @@ class StepIO(ActionRequests):
         return _Node(**asdict(self._access.shells[name]), controller=self._control)
 
     async def _control(self, name: str, action: str) -> None:
+        """Start, stop or restart a node. One that this step has stopped is not stopped again."""
         if action not in {"start", "stop", "restart"}:
             raise RepairRefused(f"a step can start, stop or restart {name}, but not {action} it")
-        if action != "start" and name not in self._stopped:
-            names = self._together if name in self._together else [name]
-            is_gated = self._stops_are_gated and not self._together
-            consent = self._planned.consent_to_step(sorted({*self._stopped, *names}), is_gated=is_gated)
-            await self._change.stop([self.node(each) for each in names], consent)
-            self._stopped.update(names)
-        if action != "stop":
+        if action in {"stop", "restart"} and name not in self._stopped:
+            await self._stop(name)
+        if action in {"start", "restart"}:
             self._stopped.discard(name)
             await self._change.start(self.node(name))
+
+    async def _stop(self, name: str) -> None:
+        """Stop a node, or the whole group that an undo stops together, if the gate agrees. Raises ``GateRefused``."""
+        names = self._stopped_together if name in self._stopped_together else [name]
+        # the plan has judged the stops of the step, but not those of its undo
+        is_gated = self._stops_are_gated and not self._stopped_together
+        down_afterwards = sorted({*self._stopped, *names})
+        consent = self._gate_at_start.consent_to_step(down_afterwards, is_gated=is_gated)
+        await self._change.stop([self.node(node_name) for node_name in names], consent)
+        self._stopped.update(names)
 
     async def send(self, node: str, arguments: Sequence[str], other: str, reading: Sequence[str]) -> None:
         """Run ``arguments`` on ``node``, and pipe the output to the command ``reading`` on ``other``."""
         await self.node(node).send(arguments, self.node(other), reading)
 
     async def configuration(self, node: str, source: str, replaced: Collection[str]) -> Mapping[str, bytes]:
-        """Return the configuration files, by path, that give ``node`` the identity of ``source``."""
-        members = [source, *(name for name in self._access.shells if name != source and name not in replaced)]
-        names = [*members, *sorted(replaced)]
+        """Return the configuration files, by path, that give ``node`` the identity of ``source``.
+
+        ``replaced`` are all nodes that get this identity. The other nodes already have it.
+        """
         if self._compose is None:
             raise RepairRefused("the configuration of a node cannot be composed here")
-        return (await self._compose([self.node(name) for name in names], len(members)))[names.index(node)]
+        others = [name for name in self._access.shells if name != source and name not in replaced]
+        keeping_identity = [source, *others]
+        names = [*keeping_identity, *sorted(replaced)]
+        files_of_nodes = await self._compose([self.node(name) for name in names], len(keeping_identity))
+        return files_of_nodes[names.index(node)]
 
     async def join(self, nodes: Sequence[str]) -> str:
         """Make a cluster of nodes that keeps the data of the first one."""
@@ -130,22 +145,27 @@ class StepIO(ActionRequests):
         start = polling.now()
 
         def problem(report: Report) -> str:
+            """Return the first reason to keep waiting; empty if the goal is reached."""
+            for reported in report.findings:
+                concerns_node = not node or node in reported.finding.nodes
+                if concerns_node and reported.code in codes:
+                    return f"{reported.code} {reported.finding.title}"
             # some checks are skipped during an election
             is_electing = report.is_unproven and polling.now() < start + timing.ELECTION
-            relevant = (found for found in report.findings if not node or node in found.finding.nodes)
-            titles = (f"{found.code} {found.finding.title}" for found in relevant if found.code in codes)
-            return next(titles, "some checks were skipped" if is_electing else "")
+            return "some checks were skipped" if is_electing else ""
 
         if not await session.wait_for(lambda report: not problem(report), seconds):
             raise RepairFailed(f"the cluster is not healthy after {seconds:g} s: {problem(session.report)}")
 
     async def read(self, path: str) -> bytes | None:
         """Read a file of a node, on this machine or another host."""
-        host, there = split_location(path)
-        return await self._there(path).read(there) if host else files.read(self._own(path))
+        host, remote_path = split_location(path)
+        if host:
+            return await self._remote_shell(path).read(remote_path)
+        return files.read(self._local_path(path))
 
     def keep(self, content: bytes) -> str:
-        """Keep a copy beside the journal."""
+        """Store a backup of ``content`` next to the journal, and return its path."""
         return str(self._record.journal.keep(content))
 
     def began(self, before: Mapping[str, object]) -> None:
@@ -154,63 +174,85 @@ class StepIO(ActionRequests):
         hosts = [shell.place.host for shell in self._access.remote.values() if shell.place.host is not None]
         by_sudo = sorted({host.url for host in hosts if host.sudo})
         jumps = {host.url: host.jump for host in hosts if isinstance(host, SshHost) and host.jump}
-        access = {key: value for key, value in (("sudo", by_sudo), ("jump", jumps)) if value}
-        self._record.began({**before, **access})
+        state = {**before}
+        if by_sudo:
+            state["sudo"] = by_sudo
+        if jumps:
+            state["jump"] = jumps
+        self._record.began(state)
         self.has_begun = True
 
     async def replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool = True) -> None:
-        """Replace a file; with ``keep`` the old one stays beside it."""
+        """Replace a file that still has the ``expected`` content. ``None`` stands for no file.
+
+        With ``keep``, the old file stays next to it.
+        """
         self._must_have_begun()
-        host, there = split_location(path)
+        host, remote_path = split_location(path)
         if not host:
-            files.replace(self._own(path), expected, content, Path(self.kept_name(path)) if keep else None)
+            local_path = self._local_path(path)
+            backup = Path(self.kept_name(path)) if keep else None
+            files.replace(local_path, expected, content, backup)
             return
-        shell = self._there(path)
-        if await shell.read(there) != expected:
+
+        shell = self._remote_shell(path)
+        if await shell.read(remote_path) != expected:
             raise RepairRefused(f"{path} changed since it was read")
         try:
             if content is None:
-                await shell.remove(there)
+                await shell.remove(remote_path)
             else:
-                await shell.write(there, content, split_location(self.kept_name(path))[1] if keep else "")
+                _, remote_backup = split_location(self.kept_name(path))
+                await shell.write(remote_path, content, remote_backup if keep else "")
         except NodeFailed as error:
             raise RepairUncertain(str(error)) from None
 
     def kept_name(self, path: str) -> str:
-        """Return the path of a replaced file's backup."""
-        return f"{path if split_location(path)[0] else os.path.realpath(path)}.before-{self.mark}"
+        """Return the path of a replaced file's backup. For a local symbolic link, it is next to the target."""
+        file = path if is_remote(path) else os.path.realpath(path)
+        return f"{file}.before-{self.mark}"
 
     async def discard(self, path: str, kept: str, expected: str) -> bool:
-        """Remove the backup of ``path`` and the temporary file of an interrupted write. Return true if any existed."""
-        host, there = split_location(kept)
-        if not host:
-            return files.discard(self._own(path), self._own(kept), expected)
-        shell = self._there(kept)
-        left = [each for each in (shell.unfinished(split_location(path)[1]), there) if await shell.exists(each)]
-        if there in left and files.digest(await shell.read(there)) != expected:
-            left.remove(there)
-        for each in left:
-            await shell.remove(each)
-        return bool(left)
+        """Remove the backup ``kept`` of ``path``, and the temporary file of an interrupted write.
 
-    def _there(self, location: str) -> NodeShell:
-        """Return the shell of the remote node whose directory contains a file. Raises ``RepairRefused``."""
+        The backup stays unless its SHA-256 is ``expected``. Return true if anything was removed.
+        """
+        host, backup = split_location(kept)
+        if not host:
+            return files.discard(self._local_path(path), self._local_path(kept), expected)
+
+        shell = self._remote_shell(kept)
+        _, remote_path = split_location(path)
+        temporary_file = shell.unfinished(remote_path)
+        leftovers = [file for file in (temporary_file, backup) if await shell.exists(file)]
+        if backup in leftovers and files.digest(await shell.read(backup)) != expected:
+            leftovers.remove(backup)
+        for file in leftovers:
+            await shell.remove(file)
+        return bool(leftovers)
+
+    def _remote_shell(self, location: str) -> NodeShell:
+        """Return a shell for a remote file. Raises ``RepairRefused`` outside the directories of nodes and resolvers."""
         host, path = split_location(location)
-        inside = PurePosixPath(posixpath.normpath(path))
+        file = PurePosixPath(posixpath.normpath(path))
+        is_resolver_file = f"{host}{file.parent}" in self._access.resolvers
         for shell in self._access.remote.values():
             place = shell.place
-            is_own = inside.is_relative_to(place.directory) or f"{host}{inside.parent}" in self._access.resolvers
-            if place.host is not None and place.host.url == host and is_own:
+            if place.host is None or place.host.url != host:
+                continue
+            if is_resolver_file or file.is_relative_to(place.directory):
                 return shell
         raise RepairRefused(f"{location} is not in the directory of a node that was given")
 
-    def _own(self, path: str) -> Path:
-        real = Path(os.path.realpath(path))
+    def _local_path(self, path: str) -> Path:
+        """Return a path on this machine unchanged. Raises ``RepairRefused`` if it is outside the permitted folders."""
+        real_file = Path(os.path.realpath(path))
         # a symbolic link in a node's directory counts as that node's file, even if it points outside
-        given = Path(os.path.realpath(Path(path).parent))
-        if not any(given.is_relative_to(folder) or real.is_relative_to(folder) for folder in self._folders):
-            raise RepairRefused(f"{path} is not in the directory of a node on this machine")
-        return Path(path)
+        real_parent = Path(os.path.realpath(Path(path).parent))
+        for folder in self._permitted_folders:
+            if real_parent.is_relative_to(folder) or real_file.is_relative_to(folder):
+                return Path(path)
+        raise RepairRefused(f"{path} is not in the directory of a node on this machine")
 
     def _must_have_begun(self) -> None:
         if not self.has_begun:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
-from msgspec.structs import replace
 
+from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.model.action import Action, Step
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
@@ -14,73 +14,159 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
 from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report, ReportedFinding, Status
+from symphony_doctor.model.steps import Restart
 from symphony_doctor.repairs.scaling_guard import Audit
+
+_MAX_LISTED_ERRORS = 3
 
 
 class AppliedStep(Struct, frozen=True):
-    """An applied step, with its action's message and whether that is an error."""
+    """A step that was applied but is not verified yet. With ``has_failed``, its action's message is an error."""
 
     planned: PlannedStep
-    words: str
+    message: str
     has_failed: bool = False
     audit: Audit | None = None
+    """the comparison of its stream before and after, if the step scaled one"""
 
 
-def outcome_of(made: AppliedStep, action: Action, *, is_gone: bool, new: str) -> Outcome:
-    """Return the outcome of an applied step. ``new`` lists the errors that appeared after it."""
-    audit = made.audit
-    if audit is not None and audit.is_rolled_back:
-        return Outcome(made.planned, Verdict.ROLLED_BACK, audit.words)
-    if audit is not None and audit.differences:
-        words = f"{made.words}; {audit.words}. {_way_back(made.planned, action)}"
-        return Outcome(made.planned, Verdict.WORSE, words, audit.differences)
-    if audit is not None and (is_gone or not made.has_failed):
-        made = replace(made, words=f"{made.words}; {audit.words}")
-    if new:
-        words = f"{made.words}; new findings: {new}. {_way_back(made.planned, action)}"
-        return Outcome(made.planned, Verdict.WORSE, words)
-    if is_gone:
+async def verify_batch(
+    session: ChangeSession,
+    batch: Sequence[AppliedStep],
+    action: Action,
+    *,
+    report_before: Report,
+    cluster_before: Cluster,
+    seconds: float,
+) -> list[Outcome]:
+    """Diagnose until the findings of a batch are gone without new errors, at most for ``seconds``. Judge each step."""
+    new_errors = _NewErrors([applied.planned.step for applied in batch], action, report_before, cluster_before)
+    in_effect = [applied for applied in batch if applied.audit is None or not applied.audit.is_rolled_back]
+    repaired_ids = {applied.planned.finding for applied in in_effect}
+
+    def is_verified(report: Report) -> bool:
+        for reported in report.findings:
+            if new_errors.includes(reported, session.cluster) or reported.id in repaired_ids:
+                return False
+        return True
+
+    # time does not help a step that has failed, or that needs a restart first
+    is_waiting_useless = all(applied.planned.step.waits or applied.has_failed for applied in in_effect)
+    await session.wait_for(is_verified, 0.0 if is_waiting_useless else seconds)
+
+    remaining = {reported.id: reported for reported in session.report.findings}
+    errors = [reported for reported in remaining.values() if new_errors.includes(reported, session.cluster)]
+    error_titles = "; ".join(f"{error.code} {error.finding.title}" for error in errors[:_MAX_LISTED_ERRORS])
+    outcomes = []
+    for applied in batch:
+        is_gone = applied.planned.finding not in remaining and not has_unread_files(applied.planned, session.report)
+        outcomes.append(_outcome_of(applied, action, is_finding_gone=is_gone, new_errors=error_titles))
+    return outcomes
+
+
+def _outcome_of(applied: AppliedStep, action: Action, *, is_finding_gone: bool, new_errors: str) -> Outcome:
+    """Return the outcome of an applied step. ``new_errors`` lists the errors that appeared after it."""
+    planned = applied.planned
+    message = applied.message
+    audit = applied.audit
+    if audit is not None:
+        if audit.is_rolled_back:
+            return Outcome(planned, Verdict.ROLLED_BACK, audit.message)
+        if audit.differences:
+            message = f"{message}; {audit.message}. {_rollback_advice(planned, action)}"
+            return Outcome(planned, Verdict.WORSE, message, audit.differences)
+        if is_finding_gone or not applied.has_failed:
+            message = f"{message}; {audit.message}"
+
+    if new_errors:
+        message = f"{message}; new findings: {new_errors}. {_rollback_advice(planned, action)}"
+        return Outcome(planned, Verdict.WORSE, message)
+    if is_finding_gone:
         # a server that still runs with the former file is not repaired until it restarts
-        is_pending = made.planned.step.waits and made.planned.step.afterwards
-        return Outcome(made.planned, Verdict.WRITTEN if is_pending else Verdict.FIXED, made.words)
-    if made.has_failed:
-        return Outcome(made.planned, Verdict.FAILED, made.words)
-    return Outcome(made.planned, Verdict.WRITTEN if made.planned.step.waits else Verdict.NOT_FIXED, made.words)
+        needs_restart = planned.step.waits and planned.step.afterwards
+        return Outcome(planned, Verdict.WRITTEN if needs_restart else Verdict.FIXED, message)
+    if applied.has_failed:
+        return Outcome(planned, Verdict.FAILED, message)
+    return Outcome(planned, Verdict.WRITTEN if planned.step.waits else Verdict.NOT_FIXED, message)
 
 
-def has_unread_files(planned: PlannedStep, report: Report) -> bool:
-    """Tell whether the check of a step lacks the files of its node, so that it cannot find the fault there."""
-    nodes = {dict(planned.step.parameters).get("node", ""), *planned.step.stops}
-    gaps = (gap for result in report.results if result.code == planned.code for gap in result.gaps)
-    return any(gap.node in nodes and gap.missing.reason in SLOW_READS for gap in gaps)
-
-
-def revealed_fault_test(
-    steps: Sequence[Step], before: Report, former: Cluster
-) -> Callable[[ReportedFinding, Cluster], bool]:
-    """Return a test for the faults that a procedure has only made visible. It takes a finding with its cluster.
-
-    They concern a stream that no server had before, or only nodes that had an error and that it did not touch. Or
-    their check lacked the access that the start of a node has brought.
-    """
-    faulty = {name for found in before.findings if found.severity >= Severity.ERROR for name in found.finding.nodes}
-    untouched = faulty.difference(name for step in steps for name in step.stops)
-    skipped = {result.code for result in before.results_of(Status.SKIPPED)}
-    directories = {node.directory for node in former.nodes if node.name in untouched} - {None}
-
-    def is_uncovered(found: ReportedFinding, cluster: Cluster) -> bool:
-        subject = found.finding.subject
-        nodes = found.finding.nodes
-        if subject.kind == "stream" and former.stream(subject.account or "", subject.name) is None:
-            return True
-        # a node without files is named after its host, until a peer that has started reports its server name
-        names = untouched | {node.name for node in cluster.nodes if node.directory in directories}
-        return found.code in skipped or (bool(nodes) and names.issuperset(nodes))
-
-    return is_uncovered
-
-
-def _way_back(planned: PlannedStep, action: Action) -> str:
+def _rollback_advice(planned: PlannedStep, action: Action) -> str:
     if action.undo is None:
         return f"The step cannot be rolled back: {action.why_no_undo}"
     return f"To roll it back, run {doctor_command('fix undo', planned.id)}"
+
+
+def has_unread_files(planned: PlannedStep, report: Report) -> bool:
+    """Tell whether the files of a step's nodes were not read in time, so that its check could not find the fault."""
+    edited_node = dict(planned.step.parameters).get("node", "")
+    nodes = {edited_node, *planned.step.stops}
+    for result in report.results:
+        if result.code != planned.code:
+            continue
+        if any(gap.node in nodes and gap.missing.reason in SLOW_READS for gap in result.gaps):
+            return True
+    return False
+
+
+class _NewErrors:
+    """Recognises the errors for which some steps of one action are to blame."""
+
+    def __init__(self, steps: Sequence[Step], action: Action, report_before: Report, cluster_before: Cluster) -> None:
+        self._earlier_ids = {reported.id for reported in report_before.findings}
+        self._revealed = RevealedFaults(steps, report_before, cluster_before) if action.reveals_faults else None
+        self._nodes_to_restart = _nodes_to_restart_for_accounts(steps)
+
+    def includes(self, reported: ReportedFinding, cluster: Cluster) -> bool:
+        """Tell whether a finding from the diagnosis after the steps is an error that they have caused."""
+        nodes = reported.finding.nodes
+        # a server that gets the JWT of an account misses its streams until the restart that follows
+        if nodes and self._nodes_to_restart.issuperset(nodes):
+            return False
+        if self._revealed is not None and self._revealed.includes(reported, cluster):
+            return False
+        # a symptom of an earlier fault can appear late
+        if reported.id in self._earlier_ids or reported.cause in self._earlier_ids:
+            return False
+        return reported.severity >= Severity.ERROR
+
+
+def _nodes_to_restart_for_accounts(steps: Iterable[Step]) -> set[str | None]:
+    """Return the nodes that must restart before the steps that change an account take effect."""
+    nodes: set[str | None] = set()
+    for step in steps:
+        if step.waits and "account" in dict(step.parameters):
+            nodes.update(follow_up.node for follow_up in step.afterwards if isinstance(follow_up, Restart))
+    return nodes
+
+
+class RevealedFaults:
+    """Recognises the faults that some steps have only made visible."""
+
+    def __init__(self, steps: Sequence[Step], report_before: Report, cluster_before: Cluster) -> None:
+        """Note the checks that were skipped before the steps, and the nodes with errors that the steps do not stop."""
+        self._cluster_before = cluster_before
+        self._skipped_codes = {result.code for result in report_before.results_of(Status.SKIPPED)}
+        self._faulty_nodes: set[str] = set()
+        for reported in report_before.findings:
+            if reported.severity >= Severity.ERROR:
+                self._faulty_nodes.update(reported.finding.nodes)
+        for step in steps:
+            self._faulty_nodes.difference_update(step.stops)
+        self._faulty_directories = {node.directory for node in cluster_before.nodes if node.name in self._faulty_nodes}
+        self._faulty_directories.discard(None)
+
+    def includes(self, reported: ReportedFinding, cluster: Cluster) -> bool:
+        """Tell whether a finding after the steps is a fault that was hidden before.
+
+        That holds if no server had its stream, if its check lacked the access that the start of a node has brought,
+        or if it concerns only nodes that already had an error and that the steps did not touch.
+        """
+        subject = reported.finding.subject
+        if subject.kind == "stream" and self._cluster_before.stream(subject.account or "", subject.name) is None:
+            return True
+        if reported.code in self._skipped_codes:
+            return True
+        # a node without files is named after its host, until a peer that has started reports its server name
+        present_names = {node.name for node in cluster.nodes if node.directory in self._faulty_directories}
+        faulty_nodes = self._faulty_nodes | present_names
+        return bool(reported.finding.nodes) and faulty_nodes.issuperset(reported.finding.nodes)

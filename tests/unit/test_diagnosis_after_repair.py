@@ -8,7 +8,7 @@ import pytest
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.testing import healthy
-from symphony_doctor.workflows.fix import repair
+from symphony_doctor.workflows.fix import progress
 from tests.support.sessions import FakeSession
 from tests.support.virtual_time import run
 
@@ -27,5 +27,5 @@ def test_a_new_error_is_awaited_unless_a_known_cause_explains_it(tmp_path, cause
         return taken[-1], healthy()
 
     session = FakeSession(tmp_path, look=rediagnose)
-    assert run(session.wait_for(lambda report: repair.has_settled(report, {"old"}, is_electing=has_restarted), 20))
+    assert run(session.wait_for(lambda report: progress.has_settled(report, {"old"}, is_electing=has_restarted), 20))
     assert len(taken) == diagnoses

@@ -1,8 +1,9 @@
-"""The two commands of `fix` for settings that were changed on purpose: back, and on to the other nodes."""
+"""The two commands of `fix` for a setting that was changed on purpose: revert it, or copy it to the other nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -11,11 +12,18 @@ from symphony_doctor.engine.isolation import log_traceback
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.planner import Planner
+
+
+class _Direction(NamedTuple):
+    """One way to make a setting equal: all nodes get the value of the ``source_nodes``."""
+
+    source_nodes: tuple[str, ...]
+    is_default: bool
+    """it is the first remedy, which reverts the change and needs no ``--value-of``"""
 
 
 def with_direction_commands(
@@ -30,44 +38,58 @@ def with_direction_commands(
 
     Settings that were changed on the same nodes share a command: an issuer and its client ID work only together.
     """
-    directions = by_key(
-        ((remedy.values_of, position == 0), found)
-        for found in report.roots
-        for position, remedy in enumerate(found.finding.remedies)
-        if remedy.values_of
-    )
-    if not directions:
+    findings_by_direction = _group_by_direction(report)
+    if not findings_by_direction:
         return report
     given = given or RepairOptions(credentials=request.repair_credentials)
     actions = load_actions([BUILT_IN_ACTIONS]).actions
-    commands: dict[tuple[str, tuple[str, ...]], tuple[str, ...]] = {}
-    for (nodes, is_back), findings in directions.items():
-        source = "" if is_back else nodes[0]
+    commands_by_finding: dict[str, dict[tuple[str, ...], tuple[str, ...]]] = {}
+    for direction, findings in findings_by_direction.items():
+        source = "" if direction.is_default else direction.source_nodes[0]
         planner = Planner(cluster, request, replace(given, value_of=source), actions, services)
-        repaired, permits = _planned(planner, report, findings)
-        direction = ("--value-of", source) if source else ()
-        command = ("symphony-doctor", "fix", "--select", ",".join(repaired), *direction, *permits)
-        for finding in repaired:
-            commands[finding, nodes] = (*command, *given.service_options, *options)
+        repaired_ids, permit_options = _try_plan(planner, report, findings)
+        command = ["symphony-doctor", "fix", "--select", ",".join(repaired_ids)]
+        if source:
+            command += ["--value-of", source]
+        command += [*permit_options, *given.service_options, *options]
+        for finding_id in repaired_ids:
+            commands = commands_by_finding.setdefault(finding_id, {})
+            commands[direction.source_nodes] = tuple(command)
 
-    def offering(found: ReportedFinding) -> ReportedFinding:
-        return found.with_remedies(
-            replace(remedy, fix_arguments=commands.get((found.id, remedy.values_of), remedy.fix_arguments))
-            for remedy in found.finding.remedies
-        )
-
-    offered = {finding for finding, _ in commands}
-    findings_after = (offering(found) if found.id in offered else found for found in report.findings)
-    return replace(report, findings=tuple(findings_after))
+    offered = tuple(_with_commands(reported, commands_by_finding.get(reported.id, {})) for reported in report.findings)
+    return replace(report, findings=offered)
 
 
-def _planned(
+def _group_by_direction(report: Report) -> dict[_Direction, list[ReportedFinding]]:
+    """Group the root findings by the nodes whose values their remedies use. A finding can be in several groups."""
+    groups: dict[_Direction, list[ReportedFinding]] = {}
+    for reported in report.roots:
+        for position, remedy in enumerate(reported.finding.remedies):
+            if remedy.values_of:
+                direction = _Direction(remedy.values_of, is_default=position == 0)
+                groups.setdefault(direction, []).append(reported)
+    return groups
+
+
+def _try_plan(
     planner: Planner, report: Report, findings: Sequence[ReportedFinding]
 ) -> tuple[list[str], tuple[str, ...]]:
-    """Return the IDs of the findings that a plan repairs, and the options that it needs."""
+    """Plan some findings with all permits. Return the IDs of the repaired ones, and the options that the plan needs."""
     try:
-        whole = planner.plan("", replace(report, findings=tuple(findings)), frozenset(Permit), restarting=findings)
+        whole_plan = planner.plan("", replace(report, findings=tuple(findings)), frozenset(Permit), restarting=findings)
     except Exception as error:  # noqa: BLE001 - a fault in one plan must not cost the diagnosis
         log_traceback(error)
         return [], ()
-    return [found.id for found in findings if found.id in whole.repaired], Permit.options(whole.permits)
+    repaired_ids = [reported.id for reported in findings if reported.id in whole_plan.repaired]
+    return repaired_ids, Permit.options(whole_plan.permits)
+
+
+def _with_commands(reported: ReportedFinding, commands: Mapping[tuple[str, ...], tuple[str, ...]]) -> ReportedFinding:
+    """Put commands into the remedies of a finding. The key of a command is the nodes whose values its remedy uses."""
+    if not commands:
+        return reported
+    remedies = []
+    for remedy in reported.finding.remedies:
+        command = commands.get(remedy.values_of, remedy.fix_arguments)
+        remedies.append(replace(remedy, fix_arguments=command))
+    return reported.with_remedies(remedies)

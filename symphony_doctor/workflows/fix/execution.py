@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AsyncExitStack, contextmanager
+from pathlib import Path
+
+from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.node_shell import NodeShell
+from symphony_doctor.changes.session import Change, ChangeSession
 from symphony_doctor.derivation.node_files import compose_files
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
 from symphony_doctor.model.action import Action
+from symphony_doctor.model.plan import Outcome, Permit, Plan
 from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.reports.plan import (
     outcome_text,
 )
+from symphony_doctor.workflows.fix.partial_edits import roll_back_partial_edits
+from symphony_doctor.workflows.fix.planner import with_permits
+from symphony_doctor.workflows.fix.restarts import renamed_nodes
 from symphony_doctor.workflows.join.run import join_for_fix
 
 
 def all_actions(providers: Iterable[Provider], notify: Callable[[str], None]) -> dict[str, Action]:
-    """Load the actions, and say which cannot be."""
+    """Load the built-in actions and those of the ``providers``. ``notify`` gets a message for each failure."""
     loaded = load_actions([BUILT_IN_ACTIONS, *providers])
     for broken in loaded.broken:
         notify(f"not loaded: {broken.origin}: {broken.error}")
@@ -29,5 +38,73 @@ def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Acti
     """Return the executor of plans and undos. It runs every check, whichever were selected."""
     tell = change.session.dialogue.tell
     return Executor(
-        change, actions, access, lambda each: tell(outcome_text(each)), join=join_for_fix, compose=compose_files
+        change=change,
+        actions=actions,
+        repair_access=access,
+        tell_outcome=lambda outcome: tell(outcome_text(outcome)),
+        join=join_for_fix,
+        compose=compose_files,
     )
+
+
+async def execute_plan(
+    session: ChangeSession, plan: Plan, permits: frozenset[Permit], access: RepairAccess, actions: Mapping[str, Action]
+) -> tuple[Outcome, ...]:
+    """Take the locks, apply the steps of a confirmed plan, and roll back partial edits. Raises ``Outdated``."""
+    edited_nodes = _edited_nodes(plan)
+    nodes_to_lock: list[NodeShell | Path] = []
+    if edited_nodes:
+        nodes_to_lock = [*access.directories.values(), *access.remote.values()]
+    async with session.change("", nodes=nodes_to_lock) as change, AsyncExitStack() as stack:
+        for shell in access.remote.values():
+            if shell.name in edited_nodes:
+                await stack.enter_async_context(shell.mounted())
+        # a join takes its consent from the options
+        with _granting(session, permits):
+            executor = executor_of(change, access, actions)
+            outcomes = await executor.carry_out(plan)
+            return await roll_back_partial_edits(executor, outcomes)
+
+
+def _edited_nodes(plan: Plan) -> set[str | None]:
+    """Return the nodes whose files a plan changes. ``None`` stands for a step without a login that names no node."""
+    nodes = set()
+    for planned in plan.steps:
+        step = planned.step
+        if step.access is None:
+            nodes.add(dict(step.parameters).get("node"))
+        if step.rebuilds:
+            nodes.add(step.rebuilds)
+    return nodes
+
+
+@contextmanager
+def _granting(session: ChangeSession, permits: frozenset[Permit]) -> Iterator[None]:
+    """Add permits to the options of a session for the duration of a block."""
+    original = session.options
+    session.options = with_permits(original, permits)
+    try:
+        yield
+    finally:
+        session.options = original
+
+
+@contextmanager
+def keeping_node_names(session: ChangeSession, plan: Plan) -> Iterator[None]:
+    """Pin the present names of the nodes whose server_name a plan changes, because it restarts them under these."""
+    original = session.request
+    renamed = renamed_nodes(plan.steps)
+    names_by_directory = {node.directory: node.name for node in session.cluster.nodes if node.name in renamed}
+    directories = []
+    for directory in original.directories:
+        name = names_by_directory.get(directory.place, directory.name)
+        directories.append(replace(directory, name=name))
+    pinned = replace(original, directories=tuple(directories))
+    if pinned == original:
+        yield
+        return
+    session.request = pinned
+    try:
+        yield
+    finally:
+        session.request = original

@@ -18,7 +18,7 @@ from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import Permit
+from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.repairs.plan import is_choice
 from symphony_doctor.sources.nats.credentials import by_account
@@ -26,13 +26,13 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import without_partial_edits
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan, permits_of
 
-_ALIKE: Final = 3
-"""From so many root findings of one check on, they share one command, as they share one place on the screen."""
+_MIN_GROUP_SIZE: Final = 3
+"""A check with at least this many root findings gets one command for them, as they share one place on the screen."""
 
-_MAX_PLANNED: Final = 20
+_MAX_PLANNED_FINDINGS: Final = 20
 """Findings of one check that are planned. Further ones get the command of these."""
 
-_PLANNED_STREAMS: Final = 20_000
+_MAX_PLANNED_STREAMS: Final = 20_000
 """Each plan reads all streams, so a large cluster gets fewer plans: about this many streams for one check."""
 
 
@@ -55,126 +55,226 @@ def with_fix_commands(
     """
     given = given or RepairOptions(credentials=request.repair_credentials)
     planner = Planner(cluster, request, given, load_actions([BUILT_IN_ACTIONS]).actions, services)
-    lost = (word for name in given.lost for word in ("--lost", name))
-    options = (*_verified(cluster, request), *given.service_options, *lost, *options)
-    most = max(_ALIKE, min(_MAX_PLANNED, _PLANNED_STREAMS // max(1, len(cluster.streams))))
+    common_options = (*_verify_options(cluster, request), *given.service_options, *_lost_options(given), *options)
+    sample_size = _sample_size(cluster)
+
     offered: dict[str, ReportedFinding] = {}
-    usual_plans: list[WholePlan] = []
-    for selection, findings in _selections(report, most):
-        sample = _sample(findings, most)
-        try:
-            whole = planner.plan("", replace(report, findings=sample), frozenset(Permit), restarting=sample)
-        except Exception as error:  # noqa: BLE001 - a fault in one plan must not cost the diagnosis
-            log_traceback(error)
+    default_plans: list[WholePlan] = []
+    for selection, findings in _selections(report, max_choices=sample_size):
+        sample = _sample(findings, sample_size)
+        whole_plan = _try_plan(planner, report, sample)
+        if whole_plan is None:
             continue
-        # the edit of another finding can be needed on the same node
-        whole = replace(whole, plan=without_partial_edits(whole.plan, report, planner.actions))
-        repaired = whole.repaired
-        if whole.permits <= permits_of(given):
-            repaired = repaired.difference(attempted)
-        if any(found.id in repaired and found.severity > Severity.INFO and not is_choice(found) for found in sample):
-            usual_plans.append(whole)
-        flags = (*Permit.options(whole.permits), *_credentials([whole], request))
-        selected = ",".join((selection, *sorted({it for each in sample for it in each.finding.remedies[0].brings})))
-        command = ("symphony-doctor", "fix", "--select", selected, *flags, *options)
-        actions = {each.finding: each.step.action for each in whole.plan.steps}
-        kinds = {_kind(each): actions.get(each.id) for each in sample if each.id in repaired}
-        reasons = {each.finding: each.reason for each in whole.plan.declined}
-        planned = {each.id for each in sample}
-        for found in findings:
-            if found.id in repaired or (found.id not in planned and kinds.get(_kind(found))):
-                offered[found.id] = _offering(found, actions.get(found.id, kinds[_kind(found)]), command)
-            elif found.id in reasons:
-                offered[found.id] = found.with_remedies(
-                    _refused(it, reasons[found.id]) for it in found.finding.remedies
-                )
-    report = replace(report, findings=tuple(offered.get(each.id, each) for each in report.findings))
-    if not usual_plans or request.verification is not None:
+        repaired_ids = whole_plan.repaired
+        if whole_plan.permits <= permits_of(given):
+            repaired_ids = repaired_ids.difference(attempted)
+        if any(reported.id in repaired_ids and _is_default_repair(reported) for reported in sample):
+            default_plans.append(whole_plan)
+        flags = (*Permit.options(whole_plan.permits), *_credential_options([whole_plan], request))
+        command = ("symphony-doctor", "fix", "--select", _with_follow_ups(selection, sample), *flags, *common_options)
+        offered.update(_offers(findings, sample, whole_plan, repaired_ids, command))
+    report = replace(report, findings=tuple(offered.get(reported.id, reported) for reported in report.findings))
+
+    if not default_plans or request.verification is not None:
         return report
-    permits = _permits_for_all(report, usual_plans, planner)
-    is_selected = any(word.startswith(("--select", "--ignore")) for word in given.typed)
-    if attempted and permits <= permits_of(given) and not is_selected:
-        # this very command has just run
+    permits = _permits_for_all(report, default_plans, planner)
+    had_selection = any(argument.startswith(("--select", "--ignore")) for argument in given.typed)
+    has_just_run = attempted and permits <= permits_of(given) and not had_selection
+    if has_just_run:
         return report
-    flags = (*Permit.options(permits), *_credentials(usual_plans, request))
-    return replace(report, repair_arguments=("symphony-doctor", "fix", *flags, *options))
+    flags = (*Permit.options(permits), *_credential_options(default_plans, request))
+    return replace(report, repair_arguments=("symphony-doctor", "fix", *flags, *common_options))
 
 
-def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planner) -> frozenset[Permit]:
-    """Return the permits of some plans. If their repairs can reveal or unblock others, add the permits for those."""
-    permits = frozenset(permit for whole in plans for permit in whole.permits)
-    repaired = {finding for whole in plans for finding in whole.repaired}
-    problems = [found for found in report.roots if found.severity > Severity.INFO]
-    has_blocked_repair = any(found.id not in repaired and not is_choice(found) for found in problems)
-    has_node_down = any(node.is_down for node in planner.cluster.nodes)
-    # a node that must restart explains its symptoms, and some of them can have a second cause
-    hides_faults = Permit.RESTART in permits and any(found.cause in repaired for found in report.findings)
-    # the gate can object to a restart for a moment, such as during an election
-    has_blocked_repair |= any(restart.obstacle for whole in plans for restart in whole.restarts)
-    if has_blocked_repair or has_node_down or hides_faults or Permit.SYSTEM_KEY in permits:
-        return permits | planner.later_permits
-    return permits
+def _is_default_repair(reported: ReportedFinding) -> bool:
+    """Tell whether a finding counts for the command that repairs everything: it is a problem, and not a choice."""
+    return reported.severity > Severity.INFO and not is_choice(reported)
 
 
-def _selections(report: Report, most: int) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
-    """Yield each value of ``--select`` with its root findings. Findings that share a restart share a command."""
-    built_in = {each.code for each in report.results if each.origin == BUILT_IN_ORIGIN}
-    every = Counter(each.code for each in report.findings)
-    roots = by_key((each.code, each) for each in report.roots if each.code in built_in and each.finding.remedies)
+def _selections(report: Report, max_choices: int) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
+    """Yield each value of ``--select`` with its root findings, for the built-in checks.
+
+    A choice of the operator is always selected by its ID, up to ``max_choices`` for a check. Other findings are
+    selected by the code of their check if it has many of them, or only one finding at all.
+    """
+    built_in_codes = {result.code for result in report.results if result.origin == BUILT_IN_ORIGIN}
+    finding_counts = Counter(reported.code for reported in report.findings)
+    roots = [reported for reported in report.roots if reported.code in built_in_codes and reported.finding.remedies]
     groups: dict[str, Sequence[ReportedFinding]] = {}
-    for code, findings in roots.items():
-        usual = [each for each in findings if not is_choice(each)]
-        groups |= (
-            {code: usual} if len(usual) >= _ALIKE or every[code] == len(usual) == 1 else {it.id: [it] for it in usual}
-        )
-        yield from [(each.id, [each]) for each in findings if is_choice(each)][:most]
-    shared = {name: some for name, some in groups.items() if any(each.finding.remedies[0].alone for each in some)}
-    yield from (each for each in groups.items() if each[0] not in shared)
-    if shared:
-        yield ",".join(shared), [each for some in shared.values() for each in some]
+    for code, findings in by_key((reported.code, reported) for reported in roots).items():
+        choices = [reported for reported in findings if is_choice(reported)]
+        for choice in choices[:max_choices]:
+            yield choice.id, [choice]
+
+        ordinary = [reported for reported in findings if not is_choice(reported)]
+        is_only_finding = len(ordinary) == 1 and finding_counts[code] == 1
+        if is_only_finding or len(ordinary) >= _MIN_GROUP_SIZE:
+            groups[code] = ordinary
+        else:
+            groups.update({reported.id: [reported] for reported in ordinary})
+    yield from _merge_shared_restarts(groups)
 
 
-def _kind(found: ReportedFinding) -> tuple[str | None, ...]:
-    return found.code, *(each.action for each in found.finding.remedies)
+def _merge_shared_restarts(
+    groups: Mapping[str, Sequence[ReportedFinding]],
+) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
+    """Yield the selections with their findings. Those whose findings share a restart come last, merged into one."""
+    merged_selections = []
+    merged_findings: list[ReportedFinding] = []
+    for selection, findings in groups.items():
+        # only a remedy that shares its restart has a variant for being applied alone
+        shares_restart = any(reported.finding.remedies[0].alone for reported in findings)
+        if shares_restart:
+            merged_selections.append(selection)
+            merged_findings.extend(findings)
+        else:
+            yield selection, findings
+    if merged_selections:
+        yield ",".join(merged_selections), merged_findings
 
 
-def _sample(findings: Sequence[ReportedFinding], most: int) -> tuple[ReportedFinding, ...]:
+def _with_follow_ups(selection: str, findings: Sequence[ReportedFinding]) -> str:
+    """Extend a value of ``--select`` by the checks that find more to repair once these findings are repaired."""
+    codes: set[str] = set()
+    for reported in findings:
+        codes.update(reported.finding.remedies[0].brings)
+    return ",".join((selection, *sorted(codes)))
+
+
+def _sample_size(cluster: Cluster) -> int:
+    """Return how many findings of one selection to plan. Each plan reads all streams, so a large cluster gets fewer."""
+    affordable = _MAX_PLANNED_STREAMS // max(1, len(cluster.streams))
+    return max(_MIN_GROUP_SIZE, min(_MAX_PLANNED_FINDINGS, affordable))
+
+
+def _sample(findings: Sequence[ReportedFinding], size: int) -> tuple[ReportedFinding, ...]:
     """Return some findings, first one of each kind and account, because these decide which access is needed."""
-    alike = by_key(((_kind(each), each.finding.subject.account), each) for each in findings).values()
-    return (*(some[0] for some in alike), *(each for some in alike for each in some[1:]))[:most]
+    groups = by_key(((_kind(reported), reported.finding.subject.account), reported) for reported in findings)
+    representatives = []
+    others = []
+    for first, *rest in groups.values():
+        representatives.append(first)
+        others.extend(rest)
+    return (*representatives, *others)[:size]
 
 
-def _offering(found: ReportedFinding, action: str | None, command: tuple[str, ...]) -> ReportedFinding:
-    remedies = found.finding.remedies
+def _kind(reported: ReportedFinding) -> tuple[str | None, ...]:
+    """Return the check of a finding and the actions of its remedies. Findings that share these get the same repair."""
+    actions = [remedy.action for remedy in reported.finding.remedies]
+    return (reported.code, *actions)
+
+
+def _try_plan(planner: Planner, report: Report, findings: tuple[ReportedFinding, ...]) -> WholePlan | None:
+    """Plan some findings of a report with all permits. Log an exception of the planner, and return ``None`` for it."""
+    try:
+        whole_plan = planner.plan("", replace(report, findings=findings), frozenset(Permit), restarting=findings)
+    except Exception as error:  # noqa: BLE001 - a fault in one plan must not cost the diagnosis
+        log_traceback(error)
+        return None
+    # the edit of another finding can be needed on the same node
+    return replace(whole_plan, plan=without_partial_edits(whole_plan.plan, report, planner.actions))
+
+
+def _offers(
+    findings: Sequence[ReportedFinding],
+    sample: Sequence[ReportedFinding],
+    whole_plan: WholePlan,
+    repaired_ids: Collection[str],
+    command: tuple[str, ...],
+) -> dict[str, ReportedFinding]:
+    """Return findings by ID: with the ``command`` if the plan repairs them, or with its reason if it declines them.
+
+    The plan is for only a ``sample``. Any other finding gets the command if the plan has a step for its kind.
+    """
+    action_by_id = {planned.finding: planned.step.action for planned in whole_plan.plan.steps}
+    repaired = [reported for reported in sample if reported.id in repaired_ids]
+    action_by_kind = {_kind(reported): action_by_id.get(reported.id) for reported in repaired}
+    reasons = {declined.finding: declined.reason for declined in whole_plan.plan.declined}
+    sampled_ids = {reported.id for reported in sample}
+
+    offered = {}
+    for reported in findings:
+        action_of_kind = action_by_kind.get(_kind(reported))
+        resembles_repaired = reported.id not in sampled_ids and action_of_kind
+        if reported.id in repaired_ids or resembles_repaired:
+            action = action_by_id.get(reported.id, action_of_kind)
+            offered[reported.id] = _with_command(reported, action, command)
+        elif reported.id in reasons:
+            remedies = [_with_refusal(remedy, reasons[reported.id]) for remedy in reported.finding.remedies]
+            offered[reported.id] = reported.with_remedies(remedies)
+    return offered
+
+
+def _with_command(reported: ReportedFinding, action: str | None, command: tuple[str, ...]) -> ReportedFinding:
+    """Put a command of `fix` into the remedy that has the planned ``action``, or else into the first remedy."""
+    remedies = reported.finding.remedies
     if action in {PROCEDURE, None}:
-        # the screen shows the first remedy
+        # the screen shows the first remedy, so a rebuild moves to the front
         remedies = tuple(sorted(remedies, key=lambda remedy: not remedy.rebuilds))
-    chosen = next((each for each in remedies if (each.action or PROCEDURE) == action), remedies[0])
+    matching = [remedy for remedy in remedies if (remedy.action or PROCEDURE) == action]
+    chosen = matching[0] if matching else remedies[0]
     offer = replace(chosen, fix_arguments=command, commands=chosen.commands or (Command(command),))
-    return found.with_remedies(offer if each is chosen else each for each in remedies)
+    return reported.with_remedies(offer if remedy is chosen else remedy for remedy in remedies)
 
 
-def _refused(remedy: Remedy, reason: str) -> Remedy:
-    """Add the planner's reason to a remedy that has no way by hand."""
-    if remedy.commands or reason in remedy.title or not (remedy.action or remedy.needs_system_account):
+def _with_refusal(remedy: Remedy, reason: str) -> Remedy:
+    """Add the planner's reason to the title of a remedy that only the doctor can apply."""
+    is_for_doctor = remedy.action or remedy.needs_system_account
+    if not is_for_doctor or remedy.commands or reason in remedy.title:
         return remedy
     return replace(remedy, title=f"{remedy.title}. The doctor cannot do this yet: {reason}")
 
 
-def _verified(cluster: Cluster, request: Request) -> Iterator[str]:
+def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planner) -> frozenset[Permit]:
+    """Return the permits of some plans. If their repairs can reveal or unblock others, add the permits for those."""
+    permits: set[Permit] = set()
+    repaired_ids: set[str] = set()
+    restarts: list[PlannedRestart] = []
+    for whole_plan in plans:
+        permits.update(whole_plan.permits)
+        repaired_ids.update(whole_plan.repaired)
+        restarts.extend(whole_plan.restarts)
+
+    unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
+    has_blocked_repair = any(_is_default_repair(reported) for reported in unrepaired)
+    # the gate can object to a restart for a moment, such as during an election
+    has_blocked_restart = any(restart.obstacle for restart in restarts)
+    has_node_down = any(node.is_down for node in planner.cluster.nodes)
+    # a node that must restart explains its symptoms, and some of them can have a second cause
+    hides_faults = Permit.RESTART in permits and any(reported.cause in repaired_ids for reported in report.findings)
+    may_reveal_more = has_node_down or hides_faults or Permit.SYSTEM_KEY in permits
+    if has_blocked_repair or has_blocked_restart or may_reveal_more:
+        permits.update(planner.later_permits)
+    return frozenset(permits)
+
+
+def _verify_options(cluster: Cluster, request: Request) -> Iterator[str]:
     """Yield the options with which `fix` finds again what `verify` has found, without reading the other streams."""
     if request.verification is None:
         return
-    stores = (node.stored_copies.value for node in cluster.nodes if isinstance(node.stored_copies, Seen))
-    for name in sorted({each.stream for store in stores for each in store.copies if each.is_faulty}):
+    faulty_streams: set[str] = set()
+    for node in cluster.nodes:
+        if isinstance(node.stored_copies, Seen):
+            faulty_streams.update(copy.stream for copy in node.stored_copies.value.copies if copy.is_faulty)
+    for name in sorted(faulty_streams):
         yield from ("--verify", name)
     if request.verification.rate is not None:
         yield from ("--rate", str(request.verification.rate))
 
 
-def _credentials(plans: Sequence[WholePlan], request: Request) -> Iterator[str]:
-    steps = (planned.step for whole in plans for planned in whole.plan.steps)
-    accounts = {step.access.account for step in steps if step.access is not None}
-    for account, each in by_account(request.repair_credentials).items():
-        if account in accounts and each.creds_file is not None:
-            yield from ("--repair-creds", str(each.creds_file.absolute()))
+def _lost_options(given: RepairOptions) -> Iterator[str]:
+    """Yield ``--lost NAME`` for each node that the user has declared lost."""
+    for name in given.lost:
+        yield from ("--lost", name)
+
+
+def _credential_options(plans: Sequence[WholePlan], request: Request) -> Iterator[str]:
+    """Yield ``--repair-creds FILE`` for the supplied credentials of each account that the plans log in to."""
+    accounts = set()
+    for whole_plan in plans:
+        for planned in whole_plan.plan.steps:
+            if planned.step.access is not None:
+                accounts.add(planned.step.access.account)
+    for account, credentials in by_account(request.repair_credentials).items():
+        if account in accounts and credentials.creds_file is not None:
+            yield from ("--repair-creds", str(credentials.creds_file.absolute()))

@@ -14,9 +14,9 @@ from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Edit
 from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.history import history
-from symphony_doctor.repairs.plan import first_remedy
+from symphony_doctor.repairs.plan import decline_step, first_remedy
 
-_MISSING: Final = frozenset({Verdict.REFUSED, Verdict.FAILED, Verdict.LEFT_OUT})
+_NOT_APPLIED: Final = frozenset({Verdict.REFUSED, Verdict.FAILED, Verdict.LEFT_OUT})
 
 
 def _edits_configuration(action_name: str, actions: Mapping[str, Action]) -> bool:
@@ -24,91 +24,109 @@ def _edits_configuration(action_name: str, actions: Mapping[str, Action]) -> boo
 
 
 def edited_node(planned: PlannedStep, actions: Mapping[str, Action]) -> str | None:
-    """Return the node whose next start a step prepares; ``None`` for other steps."""
+    """Return the node whose configuration a step edits for its next start; ``None`` for other steps."""
     step = planned.step
     return step["node"] if _edits_configuration(step.action, actions) and step.waits else None
 
 
 def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Plan, frozenset[str]]:
-    """Keep one rebuild of a node, and no edit of its files. Also return the findings that the rebuilds cover.
+    """Keep the first rebuild of each node, and no edit of its files. Also return the findings of the dropped steps.
 
     The next diagnosis shows whether an edit is still needed.
     """
-    rebuilds: dict[str, PlannedStep] = {}
+    first_rebuilds: dict[str, PlannedStep] = {}
     for planned in plan.steps:
         if planned.step.rebuilds:
-            rebuilds.setdefault(planned.step.rebuilds, planned)
+            first_rebuilds.setdefault(planned.step.rebuilds, planned)
+    if not first_rebuilds:
+        return plan, frozenset()
 
-    def is_covered(planned: PlannedStep) -> bool:
-        node = planned.step.rebuilds or edited_node(planned, actions) or ""
-        return rebuilds.get(node, planned) is not planned
-
-    covered = frozenset(planned.finding for planned in plan.steps if is_covered(planned))
-    steps = [planned for planned in plan.steps if not is_covered(planned) and planned.cause not in covered]
-    # other repairs can need all nodes
-    steps.sort(key=lambda planned: not (planned.step.rebuilds and planned.cause is None))
-    numbered = (replace(planned, id=f"{plan.id}-{number}") for number, planned in enumerate(steps, 1))
-    return replace(plan, steps=tuple(numbered if rebuilds else steps)), covered
+    covered_ids = set()
+    kept_steps = []
+    for planned in plan.steps:
+        node = planned.step.rebuilds or edited_node(planned, actions)
+        if node in first_rebuilds and first_rebuilds[node] is not planned:
+            covered_ids.add(planned.finding)
+        else:
+            kept_steps.append(planned)
+    steps = [planned for planned in kept_steps if planned.cause not in covered_ids]
+    # the rebuilds for root causes come first, because other repairs can need all nodes
+    steps.sort(key=lambda planned: 0 if planned.step.rebuilds and planned.cause is None else 1)
+    renumbered = tuple(replace(planned, id=f"{plan.id}-{number}") for number, planned in enumerate(steps, 1))
+    return replace(plan, steps=renumbered), frozenset(covered_ids)
 
 
 def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Action]) -> Plan:
     """Decline the edits of a node that has an error for which the doctor cannot make the edit."""
-    refused = {declined.finding for declined in plan.declined if _edits_configuration(declined.action, actions)}
+    refused_ids = {declined.finding for declined in plan.declined if _edits_configuration(declined.action, actions)}
     reasons: dict[str, str] = {}
-    for found in report.roots:
-        remedy = first_remedy(found)
-        if remedy is None or found.severity < Severity.ERROR:
+    for reported in report.roots:
+        remedy = first_remedy(reported)
+        if remedy is None or reported.severity < Severity.ERROR:
             continue
         for step in remedy.procedure:
-            if isinstance(step, Edit) and step.node and (found.id in refused or _is_manual(step)):
-                reasons[step.node] = f"it works only together with the repair of {found.code}"
+            if not isinstance(step, Edit) or not step.node:
+                continue
+            if reported.id in refused_ids or _is_manual(step):
+                reasons[step.node] = f"it works only together with the repair of {reported.code}"
     return without_edits(plan, reasons, actions)
 
 
 def _is_manual(edit: Edit) -> bool:
-    """Tell whether an edit names only a file, or a line that is wrong."""
-    return edit.change is None or (bool(edit.change.line) and not edit.change.operation)
+    """Tell whether an edit needs a person, because it names only a file or a wrong line, and not the change."""
+    if edit.change is None:
+        return True
+    return bool(edit.change.line) and not edit.change.operation
 
 
 def without_edits(plan: Plan, reasons: Mapping[str, str], actions: Mapping[str, Action]) -> Plan:
-    """Decline each finding that needs an edit of certain nodes. ``reasons`` has the reason for each of these nodes."""
+    """Decline each finding that needs an edit of certain nodes, and drop the steps for its symptoms too.
+
+    ``reasons`` has the reason for each of these nodes.
+    """
     declined: dict[str, DeclinedStep] = {}
     for planned in plan.steps:
-        if reason := reasons.get(edited_node(planned, actions) or ""):
-            declined[planned.finding] = DeclinedStep(planned.finding, planned.code, planned.problem, "", reason)
-    steps = tuple(planned for planned in plan.steps if declined.keys().isdisjoint((planned.finding, planned.cause)))
-    return replace(plan, steps=steps, declined=(*plan.declined, *declined.values()))
+        node = edited_node(planned, actions) or ""
+        if reason := reasons.get(node):
+            declined[planned.finding] = decline_step(planned, reason)
+    steps = [planned for planned in plan.steps if planned.finding not in declined and planned.cause not in declined]
+    return replace(plan, steps=tuple(steps), declined=(*plan.declined, *declined.values()))
 
 
 def partial_edits(outcomes: Sequence[Outcome], actions: Mapping[str, Action]) -> list[Outcome]:
-    """Return the edits that were made on a node, or for a finding, of which another edit was not made."""
+    """Return the edits that were made although another edit of the same node or finding was not.
+
+    Only the edits for root causes count.
+    """
     edits = [outcome for outcome in outcomes if edited_node(outcome.planned, actions) and outcome.planned.cause is None]
-    missing = [outcome.planned for outcome in edits if outcome.verdict in _MISSING]
-    nodes = {edited_node(planned, actions) for planned in missing}
-    findings = {planned.finding for planned in missing}
-    return [
-        outcome
-        for outcome in edits
-        if outcome.verdict.is_made
-        and (edited_node(outcome.planned, actions) in nodes or outcome.planned.finding in findings)
-    ]
+    not_applied = [edit.planned for edit in edits if edit.verdict in _NOT_APPLIED]
+    incomplete_nodes = {edited_node(planned, actions) for planned in not_applied}
+    incomplete_findings = {planned.finding for planned in not_applied}
+    partial = []
+    for edit in edits:
+        if not edit.verdict.is_made:
+            continue
+        if edited_node(edit.planned, actions) in incomplete_nodes or edit.planned.finding in incomplete_findings:
+            partial.append(edit)
+    return partial
 
 
 async def roll_back_partial_edits(executor: Executor, outcomes: Iterable[Outcome]) -> tuple[Outcome, ...]:
-    """Undo the edits whose companions failed, the last one first. Return all outcomes as they are then."""
-    results = {outcome.planned.id: outcome for outcome in outcomes}
-    partial = partial_edits(list(results.values()), executor.actions)
-    if not partial:
-        return tuple(results.values())
-    wanted = {outcome.planned.id for outcome in partial}
-    made = (past for past in history(executor.session.journal.entries()) if past.last.step in wanted)
-    for past in sorted(made, key=lambda past: past.position, reverse=True):
+    """Undo the edits that depend on an edit which was not made, the last one first. Return the updated outcomes."""
+    outcomes_by_id = {outcome.planned.id: outcome for outcome in outcomes}
+    partial_ids = {edit.planned.id for edit in partial_edits(list(outcomes_by_id.values()), executor.actions)}
+    if not partial_ids:
+        return tuple(outcomes_by_id.values())
+
+    past_steps = [past for past in history(executor.session.journal.entries()) if past.last.step in partial_ids]
+    for past in sorted(past_steps, key=lambda past: past.position, reverse=True):
         if past.before is None:
             continue
         (undone,) = await executor.undo([(past.last, past.before)])
         verdict = Verdict.FAILED if undone.has_failed else Verdict.ROLLED_BACK
-        words = f"it works only together with a step that was not applied; {undone.words}"
-        results[undone.step] = Outcome(results[undone.step].planned, verdict, words)
-        executor.tell_outcome(results[undone.step])
+        message = f"it works only together with a step that was not applied; {undone.message}"
+        outcome = Outcome(outcomes_by_id[undone.step].planned, verdict, message)
+        outcomes_by_id[undone.step] = outcome
+        executor.tell_outcome(outcome)
     await executor.session.diagnose()
-    return tuple(results.values())
+    return tuple(outcomes_by_id.values())

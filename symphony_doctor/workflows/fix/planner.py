@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -25,14 +25,14 @@ from symphony_doctor.model.plan import DeclinedStep, Permit, Plan, PlannedRestar
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
 from symphony_doctor.repairs.actions.procedure import steps_in
-from symphony_doctor.repairs.plan import first_remedy, make_plan, proposals
+from symphony_doctor.repairs.plan import decline, first_remedy, make_plan, proposals
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import with_one_rebuild_each, without_edits, without_partial_edits
 from symphony_doctor.workflows.fix.restarts import renamed_nodes, restarts_for, with_new_files
 
-_ACCESS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
+_KEY_PERMITS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 
 
 class WholePlan(Struct, frozen=True):
@@ -48,34 +48,45 @@ class WholePlan(Struct, frozen=True):
     deferred: tuple[ReportedFinding, ...] = ()
     permits: frozenset[Permit] = frozenset()
     covered: frozenset[str] = frozenset()
-    """the findings without a step of their own, because their node is rebuilt"""
+    """the findings that need no step, because their node is rebuilt"""
+
+    @property
+    def controls_nodes(self) -> bool:
+        """Tell whether the doctor has the command for any of the starts and restarts that follow the steps."""
+        return any(restart.command for restart in self.restarts)
 
     @property
     def has_work(self) -> bool:
         """Tell whether there is anything to try. The gate can still agree to a restart that has an obstacle now."""
-        return bool(self.plan.steps or self.key or any(each.command for each in self.restarts))
+        return bool(self.plan.steps or self.key or self.controls_nodes)
 
     @property
     def needs_key(self) -> bool:
         """Tell whether a part of the plan needs a system account that is not there yet."""
-        return bool(self.waiting or self.deferred or any(Permit.SYSTEM_KEY in it.permits for it in self.restarts))
+        if self.waiting or self.deferred:
+            return True
+        return any(Permit.SYSTEM_KEY in restart.permits for restart in self.restarts)
 
     @property
     def repaired(self) -> frozenset[str]:
         """Return the IDs of the findings that the plan deals with."""
-        restarted = (name for each in self.restarts if each.is_possible for name in each.findings)
-        with_steps = (planned.finding for planned in self.plan.steps)
-        return frozenset((*with_steps, *(found.id for found in self.deferred), *restarted, *self.covered))
+        with_steps = {planned.finding for planned in self.plan.steps}
+        deferred = {reported.id for reported in self.deferred}
+        return self.covered.union(with_steps, deferred, _repaired_by_restarts(self.restarts))
+
+    def with_declined(self, declined: Iterable[DeclinedStep]) -> WholePlan:
+        """Return the same plan with another list of declined repairs."""
+        return replace(self, plan=replace(self.plan, declined=tuple(declined)))
 
 
 def permits_of(options: RepairOptions) -> frozenset[Permit]:
-    """Return what the options permit."""
-    return frozenset(each for each in Permit if getattr(options, each.name.lower()))
+    """Return the permits that the options grant. Each permit has a boolean option of the same name."""
+    return frozenset(permit for permit in Permit if getattr(options, permit.name.lower()))
 
 
 def with_permits(options: RepairOptions, permits: Iterable[Permit]) -> RepairOptions:
     """Return options that permit more."""
-    return replace(options, **{each.name.lower(): True for each in permits})
+    return replace(options, **{permit.name.lower(): True for permit in permits})
 
 
 class Planner:
@@ -93,19 +104,29 @@ class Planner:
         self._options = options
         self.actions = actions
         self._gate = Gate(cluster, is_preview=True)
-        self._system = system_account(cluster) or ""
+        self._system_account = system_account(cluster) or ""
         self._access = repair_access_of(request, replace(options, restart=True), cluster)
-        # the default service would restart the Symphony of this machine for a copy of another node
-        is_asked = options.restart or options.system_key or "" in options.services
-        known = {*options.services, *self._access.remote}
-        known |= {node.name for node in cluster.nodes if is_asked or services.get(node.directory or "")}
-        known -= {*options.lost}
-        self._shells = {name: each for name, each in shells_of(request, options, cluster).items() if name in known}
+        controllable = self._controllable_nodes(services)
+        shells = shells_of(request, options, cluster)
+        self._shells = {name: shell for name, shell in shells.items() if name in controllable}
+
+    def _controllable_nodes(self, services: Mapping[str, str]) -> set[str]:
+        """Return the nodes that a plan may stop and start: those that are remote or have a service, unless lost."""
+        options = self._options
+        # a local directory can be a copy of another node, so the default service is used only on request
+        has_default_command = "" in options.services
+        may_use_default = options.restart or options.system_key or has_default_command
+        names = {*options.services, *self._access.remote}
+        for node in self.cluster.nodes:
+            if may_use_default or services.get(node.directory or ""):
+                names.add(node.name)
+        return names.difference(options.lost)
 
     def access(self, permits: Collection[Permit]) -> RepairAccess:
-        """Return the means that steps have now, with some permits."""
-        names = self._shells if Permit.RESTART in permits else {}
-        shells = {name: each for name, each in self._access.shells.items() if name in names}
+        """Return the access that steps have with some permits: to stop nodes and to add keys each need one."""
+        shells = {}
+        if Permit.RESTART in permits:
+            shells = {name: shell for name, shell in self._access.shells.items() if name in self._shells}
         return replace(self._access, shells=shells, makes_keys=Permit.TEMPORARY_KEYS in permits)
 
     def plan(
@@ -117,57 +138,76 @@ class Planner:
         restarting: Iterable[ReportedFinding],
         tried: Collection[tuple[str, str]] = (),
     ) -> WholePlan:
-        """Plan the steps for a report's findings, and the restarts for those that are ``restarting``.
+        """Plan the steps for a report's findings, the restarts, and a key for the system account if these need one.
 
-        ``tried`` are the findings with the actions or the nodes that must not be repeated.
+        ``restarting`` are the findings that may cause a restart. ``tried`` are pairs of a finding and an action or a
+        restarted node, which must not be repeated.
         """
         roots = tuple(restarting)
-        if Permit.SYSTEM_KEY not in permits or not self._can_get_system:
-            return self._plan(name, report, permits - {Permit.SYSTEM_KEY}, roots, tried)
-        whole = self._plan(name, report, permits, roots, tried)
-        if not whole.needs_key:
-            return whole
-        key = self._key(whole, permits)
-        if any(map(_mends_node, whole.plan.steps)) and (isinstance(key, Refusal) or key.is_extra):
-            # no other node may restart before that; the next round plans the key again
-            steps = tuple(planned for planned in whole.plan.steps if _mends_node(planned))
-            return WholePlan(Plan(name, steps, ()), permits=whole.permits | {Permit.SYSTEM_KEY}, covered=whole.repaired)
+        permits_without_key = permits - {Permit.SYSTEM_KEY}
+        if Permit.SYSTEM_KEY not in permits or not self._can_add_system_key:
+            return self._plan_repairs(name, report, permits_without_key, roots, tried)
+        full_plan = self._plan_repairs(name, report, permits, roots, tried)
+        if not full_plan.needs_key:
+            return full_plan
+
+        key = self._plan_key(full_plan, permits)
+        node_repairs = tuple(planned for planned in full_plan.plan.steps if _repairs_node(planned))
+        comes_with_planned_start = isinstance(key, KeyPlan) and not key.is_extra
+        if node_repairs and not comes_with_planned_start:
+            # no other node may restart for the key before these are repaired; the next round plans it again
+            used_permits = full_plan.permits | {Permit.SYSTEM_KEY}
+            return WholePlan(Plan(name, node_repairs, ()), permits=used_permits, covered=full_plan.repaired)
         if isinstance(key, KeyPlan):
-            used = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
-            return replace(whole, key=key, permits=whole.permits | used)
-        less = self._plan(name, report, permits - {Permit.SYSTEM_KEY}, roots, tried)
-        left = whole.repaired - less.repaired
-        # the other refusals have causes that the access would not remove
-        less = replace(less, plan=replace(less.plan, declined=whole.plan.declined))
-        return declining(less, (each for each in report.roots if each.id in left), key.reason)
+            key_permits = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
+            return replace(full_plan, key=key, permits=full_plan.permits | key_permits)
+
+        # the key is refused, so only the repairs that work without it remain
+        reduced_plan = self._plan_repairs(name, report, permits_without_key, roots, tried)
+        blocked_ids = full_plan.repaired - reduced_plan.repaired
+        blocked = [reported for reported in report.roots if reported.id in blocked_ids]
+        # the other refusals have causes that the key would not remove
+        reduced_plan = reduced_plan.with_declined(full_plan.plan.declined)
+        return decline_findings(reduced_plan, blocked, key.reason)
 
     @property
     def later_permits(self) -> frozenset[Permit]:
         """Return the permits for repairs that only a later diagnosis can plan. A pause is never among them."""
         permits = {Permit.RESTART} if self._shells else set()
-        if self._shells and self._can_get_system:
+        if self._shells and self._can_add_system_key:
             permits.add(Permit.SYSTEM_KEY)
         if self._access.uses_seeds and has_system_key(self.cluster, or_operator=True):
             permits.add(Permit.TEMPORARY_KEYS)
         return frozenset(permits)
 
     @cached_property
-    def _can_get_system(self) -> bool:
-        is_lacking = lacks_system_account(self.cluster, self._access)
-        return is_lacking and self._access.uses_seeds and has_system_key(self.cluster, or_operator=True)
+    def _can_add_system_key(self) -> bool:
+        """Tell whether the doctor lacks a login to the system account, but has a seed with which it can get one."""
+        lacks_account = lacks_system_account(self.cluster, self._access)
+        return lacks_account and self._access.uses_seeds and has_system_key(self.cluster, or_operator=True)
 
-    def _key(self, whole: WholePlan, permits: Collection[Permit]) -> KeyPlan | Refusal:
-        """Plan the key for the first node that starts anyway."""
-        steps = (each for each in whole.plan.steps if each.id not in whole.waiting and not _only_changes_owner(each))
-        stopped = (name for planned in steps for name in planned.step.stops)
-        restarted = (each.node for each in whole.restarts if each.is_possible and not each.is_later)
+    def _plan_key(self, whole_plan: WholePlan, permits: Collection[Permit]) -> KeyPlan | Refusal:
+        """Plan the key for the system account, preferably on the first node that the plan starts anyway."""
+        starting: list[str] = []
+        for planned in whole_plan.plan.steps:
+            if planned.id not in whole_plan.waiting and not _only_changes_owner(planned):
+                starting.extend(planned.step.stops)
+        starting.extend(restart.node for restart in whole_plan.restarts if restart.is_possible and not restart.is_later)
+
         # the restart of such a node can be the very step that the system account must judge first
-        faulty = {name for each in whole.deferred for name in each.finding.nodes}
-        shells = {name: each for name, each in self._shells.items() if name not in faulty} or self._shells
-        lost = self._options.lost if Permit.ALLOW_PAUSE in permits else None
-        return plan_key(self.cluster, self._access, shells, [it for it in (*stopped, *restarted) if it in shells], lost)
+        faulty_nodes: set[str] = set()
+        for reported in whole_plan.deferred:
+            faulty_nodes.update(reported.finding.nodes)
+        shells = {name: shell for name, shell in self._shells.items() if name not in faulty_nodes}
+        if not shells:
+            shells = self._shells
 
-    def _plan(
+        candidates = [name for name in starting if name in shells]
+        # without the lost nodes, no restart is planned that pauses the cluster
+        lost = self._options.lost if Permit.ALLOW_PAUSE in permits else None
+        return plan_key(self.cluster, self._access, shells, candidates, lost)
+
+    def _plan_repairs(
         self,
         name: str,
         report: Report,
@@ -175,41 +215,84 @@ class Planner:
         roots: Iterable[ReportedFinding],
         tried: Collection[tuple[str, str]],
     ) -> WholePlan:
-        """Plan as if the system account were there, if the permits include its key."""
+        """Plan the steps and the restarts. If the permits include its key, assume a login to the system account."""
         access = self.access(permits)
         gets_key = Permit.SYSTEM_KEY in permits
+        deferred: tuple[ReportedFinding, ...] = ()
         if gets_key:
-            access = replace(access, given={**access.given, self._system: Credentials()})
-        deferred = tuple(
-            each for each in report.roots if gets_key and (first := first_remedy(each)) and first.needs_system_account
+            access = replace(access, given={**access.given, self._system_account: Credentials()})
+            deferred = tuple(reported for reported in report.roots if _needs_system_account(reported))
+        deferred_ids = {reported.id for reported in deferred}
+
+        plan, covered_ids = self._plan_steps(name, _without_findings(report, deferred_ids), access, tried)
+        accounts = {planned.step.access.account for planned in plan.steps if planned.step.access is not None}
+        keyless_accounts = {account for account in accounts if not access.has_key(account, self.cluster)}
+        waiting = self._steps_waiting_for_key(plan, keyless_accounts) if gets_key else frozenset()
+
+        restarts: tuple[PlannedRestart, ...] = ()
+        if Permit.RESTART in permits:
+            handled_ids = deferred_ids | covered_ids
+            open_roots = [reported for reported in roots if reported.id not in handled_ids]
+            restarts = self._plan_restarts(plan.steps, waiting, open_roots, permits, tried)
+            if reasons := self._needed_for_quorum(restarts):
+                # without its restart, a new file would hide the fault although the server keeps the old one
+                plan = without_edits(plan, reasons, self.actions)
+                restarts = self._plan_restarts(plan.steps, waiting, open_roots, permits, tried)
+
+        if not self._options.lost:
+            # the refusal of an action does not matter if a restart repairs its finding
+            restarted_ids = _repaired_by_restarts(restarts)
+            declined = tuple(refusal for refusal in plan.declined if refusal.finding not in restarted_ids)
+            plan = replace(plan, declined=declined)
+        needed_permits = self._needed_permits(plan, restarts, deferred, keyless_accounts)
+        return WholePlan(
+            plan=plan,
+            restarts=restarts,
+            waiting=waiting,
+            deferred=deferred,
+            permits=permits & needed_permits,
+            covered=covered_ids,
         )
-        skipped = {each.id for each in deferred}
-        report = replace(report, findings=tuple(it for it in report.findings if skipped.isdisjoint((it.id, it.cause))))
+
+    def _plan_steps(
+        self, name: str, report: Report, access: RepairAccess, tried: Collection[tuple[str, str]]
+    ) -> tuple[Plan, frozenset[str]]:
+        """Plan the steps that were not ``tried`` yet. Also return the findings that the rebuild of a node covers."""
         plan = make_plan(name, report, self.cluster, self.actions.values(), access, extra=self._options.parameters)
         plan = without_partial_edits(plan, report, self.actions)
-        plan = replace(plan, steps=tuple(it for it in plan.steps if (it.finding, it.step.action) not in tried))
-        plan, covered = with_one_rebuild_each(plan, self.actions)
-        logins = {each.id: each.step.access.account for each in plan.steps if each.step.access is not None}
-        keyless = {account for account in set(logins.values()) if not access.has_key(account, self.cluster)}
-        waiting = frozenset(step for step, it in logins.items() if gets_key and (it in keyless or it == self._system))
-        waiting |= {each.id for each in plan.steps if gets_key and each.step.is_provisional}
-        roots = [each for each in roots if each.id not in skipped | covered]
-        restarts = (
-            tuple(self._restarts(plan.steps, waiting, roots, permits, tried)) if Permit.RESTART in permits else ()
-        )
-        if reasons := self._needed_for_quorum(restarts):
-            # the new file would hide the fault, although the server keeps the old one
-            plan = without_edits(plan, reasons, self.actions)
-            restarts = tuple(self._restarts(plan.steps, waiting, roots, permits, tried))
-        used = {permit for each in restarts if each.is_possible for permit in each.permits}
-        used |= {Permit.TEMPORARY_KEYS} if keyless or any(it.finding.subject.account for it in deferred) else set()
-        used |= {Permit.RESTART} if deferred or any(each.step.stops for each in plan.steps) else set()
-        used |= _ACCESS if any(self.actions[each.step.action].uses_all_accounts for each in plan.steps) else set()
-        restarted = {found for each in restarts if each.is_possible for found in each.findings}
-        plan = replace(
-            plan, declined=tuple(each for each in plan.declined if each.finding not in restarted or self._options.lost)
-        )
-        return WholePlan(plan, restarts, None, waiting, deferred, permits & used, covered)
+        untried = tuple(planned for planned in plan.steps if (planned.finding, planned.step.action) not in tried)
+        return with_one_rebuild_each(replace(plan, steps=untried), self.actions)
+
+    def _steps_waiting_for_key(self, plan: Plan, keyless_accounts: Collection[str]) -> frozenset[str]:
+        """Return the steps that need the system account: to log in, to add a temporary key, or to read their stream."""
+        blocked_accounts = {self._system_account, *keyless_accounts}
+        waiting = set()
+        for planned in plan.steps:
+            access = planned.step.access
+            cannot_log_in = access is not None and access.account in blocked_accounts
+            if cannot_log_in or planned.step.is_provisional:
+                waiting.add(planned.id)
+        return frozenset(waiting)
+
+    def _needed_permits(
+        self,
+        plan: Plan,
+        restarts: Iterable[PlannedRestart],
+        deferred: Sequence[ReportedFinding],
+        keyless_accounts: Collection[str],
+    ) -> set[Permit]:
+        """Return the permits that the steps and restarts need, and those that the deferred findings may need."""
+        permits: set[Permit] = set()
+        for restart in restarts:
+            if restart.is_possible:
+                permits.update(restart.permits)
+        if keyless_accounts or any(reported.finding.subject.account for reported in deferred):
+            permits.add(Permit.TEMPORARY_KEYS)
+        if deferred or any(planned.step.stops for planned in plan.steps):
+            permits.add(Permit.RESTART)
+        if any(self.actions[planned.step.action].uses_all_accounts for planned in plan.steps):
+            permits.update(_KEY_PERMITS)
+        return permits
 
     def _needed_for_quorum(self, restarts: Iterable[PlannedRestart]) -> dict[str, str]:
         """Return the running nodes whose restart the quorum forbids, each with the reason not to edit its files."""
@@ -223,80 +306,153 @@ class Planner:
                 reasons[node.name] = f"{node.name} must restart for it, which is not possible now. {restart.obstacle}"
         return reasons
 
-    def _restarts(
+    def _plan_restarts(
         self,
-        steps: tuple[PlannedStep, ...],
+        steps: Sequence[PlannedStep],
         waiting: Collection[str],
-        roots: Iterable[ReportedFinding],
+        roots: Sequence[ReportedFinding],
         permits: frozenset[Permit],
         tried: Collection[tuple[str, str]],
-    ) -> Iterator[PlannedRestart]:
-        """Yield the starts and restarts that follow some steps, in the order of ``restart_nodes``."""
-        edited = with_new_files(each for each in steps if each.id not in waiting)
-        actions = {each.finding: each.step.action for each in steps if not each.step.stops}
-        repaired = {each.finding for each in steps if not each.step.waits}
-        operations = dict.fromkeys(edited, Operation.RESTART)
-        later = with_new_files(steps)
-        findings: dict[str, list[str]] = {}
-        for found in roots:
-            for name, operation in restarts_for(found, tried).items() if found.id not in repaired else ():
-                operations[name] = Operation.START if operations.get(name) is Operation.START else operation
-                findings.setdefault(name, []).append(found.id)
-            # such an action only prepares the restart, which the next diagnosis demands
-            proposed = proposals(found, self._options.value_of)
-            remedies = (each for each in proposed if each.action == actions.get(found.id, ""))
-            later |= {
-                it.node for each in remedies for it in each.procedure if it.operation is Operation.RESTART if it.node
-            }
-        is_first = not any(each.step.stops and not each.step.waits for each in steps)
-        renamed = renamed_nodes(steps)
-
-        def position(name: str) -> tuple[bool, bool, str]:
-            is_serving = self._gate.serves((name,)) and name not in renamed
-            return operations.get(name) is not Operation.START, is_serving, name
-
+    ) -> tuple[PlannedRestart, ...]:
+        """Plan the starts and restarts that follow the steps: for new files, and for findings that need only these."""
+        edited_nodes = with_new_files(planned for planned in steps if planned.id not in waiting)
+        operations, findings_by_node = _restarts_for_findings(roots, steps, tried)
+        for name in edited_nodes:
+            operations.setdefault(name, Operation.RESTART)
+        names = {*operations, *with_new_files(steps), *self._prepared_restarts(steps, roots)}
         # a rebuild starts its node
-        rebuilt = {planned.step.rebuilds for planned in steps}
-        for name in sorted({*operations, *later} - rebuilt, key=position):
-            waived = {*COMING_BACK, Ground.NEXT_START} if name in edited else set()
-            # the gate decides again right before each stop, when the earlier nodes are back
-            waived |= set() if is_first else {Ground.QUORUM, Ground.REPLICAS}
+        names.difference_update(planned.step.rebuilds for planned in steps)
+
+        restarts = []
+        follows_other_node = any(planned.step.stops and not planned.step.waits for planned in steps)
+        for name in self._in_restart_order(names, operations, renamed_nodes(steps)):
+            waived: set[Ground] = set()
+            if name in edited_nodes:
+                # these objections concern the files that the steps replace
+                waived.update({*COMING_BACK, Ground.NEXT_START})
+            if follows_other_node:
+                # the gate decides again right before each stop, when the earlier nodes are back
+                waived.update({Ground.QUORUM, Ground.REPLICAS})
             restart = self.restart(name, operations.get(name, Operation.RESTART), permits, waived)
-            is_first &= not restart.is_possible
-            yield replace(restart, findings=tuple(findings.get(name, ())), is_later=name not in operations)
+            if restart.is_possible:
+                follows_other_node = True
+            findings = tuple(findings_by_node.get(name, ()))
+            restarts.append(replace(restart, findings=findings, is_later=name not in operations))
+        return tuple(restarts)
+
+    def _prepared_restarts(self, steps: Iterable[PlannedStep], roots: Iterable[ReportedFinding]) -> set[str]:
+        """Return the nodes that a remedy restarts although the planned step of its action stops no node.
+
+        Such an action only prepares the restart, which the next diagnosis demands.
+        """
+        action_by_finding = {planned.finding: planned.step.action for planned in steps if not planned.step.stops}
+        nodes = set()
+        for reported in roots:
+            for remedy in proposals(reported, self._options.value_of):
+                if remedy.action != action_by_finding.get(reported.id, ""):
+                    continue
+                for step in remedy.procedure:
+                    if step.operation is Operation.RESTART and step.node:
+                        nodes.add(step.node)
+        return nodes
+
+    def _in_restart_order(
+        self, names: Iterable[str], operations: Mapping[str, Operation], renamed: Collection[str]
+    ) -> list[str]:
+        """Sort nodes in the order in which ``restart_nodes`` will take them."""
+
+        def sort_key(name: str) -> tuple[bool, bool, str]:
+            """Put starts before restarts, and the nodes that others rely on last."""
+            is_restart = operations.get(name) is not Operation.START
+            is_serving = self._gate.serves((name,)) and name not in renamed
+            return is_restart, is_serving, name
+
+        return sorted(names, key=sort_key)
 
     def restart(
         self, name: str, operation: Operation, permits: Collection[Permit], waived: Collection[Ground] = ()
     ) -> PlannedRestart:
-        """Return the start or the restart of a node, with its costs, and with the permits that the gate demands."""
-        used = {Permit.RESTART}
+        """Plan the start or the restart of a node, with its costs, and with the permits that the gate demands.
+
+        The first objection of the gate that neither a permit covers nor is ``waived`` becomes its obstacle.
+        """
+        gets_key = Permit.SYSTEM_KEY in permits and operation is Operation.RESTART and self._can_add_system_key
+        may_pause = Permit.ALLOW_PAUSE in permits
+        used_permits = {Permit.RESTART}
         costs = []
         obstacles = []
-        gets_key = Permit.SYSTEM_KEY in permits and operation is Operation.RESTART and self._can_get_system
-        for each in self._gate.objections((name,), operation):
-            if gets_key and each.ground is Ground.UNKNOWN:
-                used.add(Permit.SYSTEM_KEY)
-            elif Permit.ALLOW_PAUSE in permits and Consent(pauses=True).covers(each, self._gate.stopping((name,))):
-                used.add(Permit.ALLOW_PAUSE)
-                costs.append(replace(each, advice="").sentence)
-            elif each.ground not in waived:
-                obstacles.append(each.sentence)
-        command = "; ".join(self._shells[name].control_commands(operation)) if name in self._shells else ""
-        if obstacles or not command:
-            return PlannedRestart(name, command, next(iter(obstacles), ""))
-        return PlannedRestart(name, command, costs=tuple(costs), permits=frozenset(used))
+        for objection in self._gate.objections((name,), operation):
+            if gets_key and objection.ground is Ground.UNKNOWN:
+                used_permits.add(Permit.SYSTEM_KEY)
+            elif may_pause and Consent(pauses=True).covers(objection, self._gate.stopping((name,))):
+                used_permits.add(Permit.ALLOW_PAUSE)
+                costs.append(replace(objection, advice="").sentence)
+            elif objection.ground not in waived:
+                obstacles.append(objection.sentence)
+
+        command = ""
+        if name in self._shells:
+            command = "; ".join(self._shells[name].control_commands(operation))
+        if obstacles:
+            return PlannedRestart(name, command, obstacle=obstacles[0])
+        if not command:
+            return PlannedRestart(name, command)
+        return PlannedRestart(name, command, costs=tuple(costs), permits=frozenset(used_permits))
+
+
+def _restarts_for_findings(
+    roots: Iterable[ReportedFinding], steps: Iterable[PlannedStep], tried: Collection[tuple[str, str]]
+) -> tuple[dict[str, Operation], dict[str, list[str]]]:
+    """Return by node whether it needs a start or a restart, and the findings that need this. A start takes precedence.
+
+    A finding that a step repairs at once causes neither.
+    """
+    repaired_ids = {planned.finding for planned in steps if not planned.step.waits}
+    operations: dict[str, Operation] = {}
+    findings_by_node: dict[str, list[str]] = {}
+    for reported in roots:
+        if reported.id in repaired_ids:
+            continue
+        for name, operation in restarts_for(reported, tried).items():
+            if operations.get(name) is not Operation.START:
+                operations[name] = operation
+            findings_by_node.setdefault(name, []).append(reported.id)
+    return operations, findings_by_node
+
+
+def _repaired_by_restarts(restarts: Iterable[PlannedRestart]) -> set[str]:
+    """Return the IDs of the findings of those restarts that the doctor can make."""
+    finding_ids: set[str] = set()
+    for restart in restarts:
+        if restart.is_possible:
+            finding_ids.update(restart.findings)
+    return finding_ids
+
+
+def _needs_system_account(reported: ReportedFinding) -> bool:
+    """Tell whether the right repair of a finding is known only after a diagnosis with the system account."""
+    remedy = first_remedy(reported)
+    return remedy is not None and remedy.needs_system_account
+
+
+def _without_findings(report: Report, ids: Collection[str]) -> Report:
+    """Return a report without some findings and their direct symptoms."""
+    findings = tuple(reported for reported in report.findings if reported.id not in ids and reported.cause not in ids)
+    return replace(report, findings=findings)
 
 
 def _only_changes_owner(planned: PlannedStep) -> bool:
+    """Tell whether a step is a procedure that does nothing but change the owner of files."""
     return {type(step) for step in steps_in(planned.step)} == {ChangeOwner}
 
 
-def _mends_node(planned: PlannedStep) -> bool:
+def _repairs_node(planned: PlannedStep) -> bool:
+    """Tell whether a step rebuilds a node, or only corrects the owner of its data."""
     return bool(planned.step.rebuilds) or _only_changes_owner(planned)
 
 
-def declining(whole: WholePlan, findings: Iterable[ReportedFinding], reason: str) -> WholePlan:
-    """Return a plan that gives one reason why some findings are not repaired."""
-    declined = {each.id: DeclinedStep(each.id, each.code, each.finding.title, "", reason) for each in findings}
-    others = (each for each in whole.plan.declined if each.finding not in declined)
-    return replace(whole, plan=replace(whole.plan, declined=(*others, *declined.values())))
+def decline_findings(whole_plan: WholePlan, findings: Iterable[ReportedFinding], reason: str) -> WholePlan:
+    """Return a plan that lists some findings as not repaired. The ``reason`` replaces their earlier reasons."""
+    refusals = {reported.id: decline(reported, reason) for reported in findings}
+    other_refusals = [refusal for refusal in whole_plan.plan.declined if refusal.finding not in refusals]
+    return whole_plan.with_declined([*other_refusals, *refusals.values()])

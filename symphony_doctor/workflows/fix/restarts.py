@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable
 from symphony_doctor.changes.restarter import Restarter, RestartFailed
 from symphony_doctor.changes.session import ChangeSession, GateRefused
 from symphony_doctor.model import timing
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
@@ -26,31 +27,36 @@ def due(
     failed_restarts: Collection[tuple[str, str]] = (),
     ignored: Collection[str] = (),
 ) -> dict[str, Operation]:
-    """Return the nodes that a start or restart repairs, those to be started first.
+    """Return the nodes that need a start, and then those that need a restart, each sorted by name.
 
-    These are the nodes of root findings whose first remedy is nothing else, and of files that a repair has written.
-    ``failed_restarts`` are findings that a restart of a node did not repair. The checks and findings in ``ignored``
-    cause no restart.
+    A node needs one if the first remedy of a root finding begins with it, or if a repair has written its files.
+    ``failed_restarts`` are pairs of a finding and a node whose restart did not repair it. The checks and findings in
+    ``ignored`` cause no restart.
     """
-    found: dict[str, Operation] = {}
-    for item in report.roots:
-        if item.code not in ignored and item.id not in ignored:
-            found = restarts_for(item, failed_restarts) | found
-    found = dict.fromkeys(with_new_files(applied(outcomes)), Operation.RESTART) | found
-    return dict(sorted(found.items(), key=lambda each: (each[1] is not Operation.START, each[0])))
+    operations: dict[str, Operation] = {}
+    for reported in report.roots:
+        if reported.code in ignored or reported.id in ignored:
+            continue
+        for name, operation in restarts_for(reported, failed_restarts).items():
+            operations.setdefault(name, operation)
+    for name in with_new_files(applied(outcomes)):
+        operations.setdefault(name, Operation.RESTART)
+    starts_first = sorted(operations, key=lambda name: (operations[name] is not Operation.START, name))
+    return {name: operations[name] for name in starts_first}
 
 
-def restarts_for(found: ReportedFinding, failed_restarts: Collection[tuple[str, str]] = ()) -> dict[str, Operation]:
-    """Return the starts and restarts with which the first remedy of a finding begins."""
-    remedy = first_remedy(found)
-    if remedy is None or remedy.needs_system_account or found.severity <= Severity.INFO:
+def restarts_for(reported: ReportedFinding, failed_restarts: Collection[tuple[str, str]] = ()) -> dict[str, Operation]:
+    """Return the starts and restarts with which the first remedy of a problem begins, except those that failed."""
+    remedy = first_remedy(reported)
+    if remedy is None or remedy.needs_system_account or reported.severity <= Severity.INFO:
         return {}
-    return {name: it for name, it in restarts_of(remedy.procedure).items() if (found.id, name) not in failed_restarts}
+    operations = restarts_of(remedy.procedure)
+    return {name: operation for name, operation in operations.items() if (reported.id, name) not in failed_restarts}
 
 
 def applied(outcomes: Iterable[Outcome]) -> list[PlannedStep]:
     """Return the steps that succeeded, even if they still wait for a restart."""
-    return [each.planned for each in outcomes if each.verdict in {Verdict.WRITTEN, Verdict.FIXED}]
+    return [outcome.planned for outcome in outcomes if outcome.verdict in {Verdict.WRITTEN, Verdict.FIXED}]
 
 
 def with_new_files(steps: Iterable[PlannedStep]) -> set[str]:
@@ -58,7 +64,11 @@ def with_new_files(steps: Iterable[PlannedStep]) -> set[str]:
 
     A finding that only the file shows is gone at once, although the server still runs with the former file.
     """
-    return {it.node for each in steps if each.step.waits for it in typed(each.step.afterwards) if it.node}
+    nodes: set[str] = set()
+    for planned in steps:
+        if planned.step.waits:
+            nodes.update(follow_up.node for follow_up in typed(planned.step.afterwards) if follow_up.node)
+    return nodes
 
 
 def renamed_nodes(steps: Iterable[PlannedStep]) -> set[str]:
@@ -68,19 +78,21 @@ def renamed_nodes(steps: Iterable[PlannedStep]) -> set[str]:
 
 def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
     """Return the nodes that steps start or restart, up to the first step that needs a person."""
-    found: dict[str, Operation] = {}
+    operations: dict[str, Operation] = {}
     inspected: set[str | None] = set()
     for step in steps:
-        if step.operation is Operation.RESTART and not inspected.isdisjoint((step.node, None)):
-            # a manual step must come first, such as installing a certificate
+        # an inspection without a node concerns all nodes
+        follows_inspection = step.node in inspected or None in inspected
+        if step.operation is Operation.RESTART and follows_inspection:
+            # a person must act on the inspection first, for example by installing a certificate
             break
         if step.operation in {Operation.START, Operation.RESTART} and step.node is not None:
-            found[step.node] = step.operation
+            operations[step.node] = step.operation
         elif step.only_reads:
             inspected.add(step.node)
         elif not isinstance(step, Wait | OkToStop):
             break
-    return found
+    return operations
 
 
 async def restart_nodes(
@@ -96,68 +108,114 @@ async def restart_nodes(
     A node that is not among the ``confirmed`` needs ``--restart`` and a further confirmation.
     """
     shells = session.shells
-    tell = session.dialogue.tell
     wanted = due(session.report, outcomes, failed_restarts, ignored)
-    agreed = {each.node for each in confirmed if each.command}
-    left = [name for name in wanted if name in shells and (name in agreed or session.options.restart)]
-    if missing := [name for name in wanted if name not in shells]:
-        is_unknown = any(node.directory is None for node in session.cluster.nodes if node.name in missing)
-        tell(f"Restart {listing(missing)} by hand{', or use --ssh or --node' if is_unknown else ''}")
-    further = [name for name in left if name not in agreed]
-    if further and not session.dialogue.agrees(f"Restart Symphony on {listing(further)}, one node at a time?"):
-        left = [name for name in left if name in agreed]
-    if not left:
+    _report_manual_restarts(session, [name for name in wanted if name not in shells])
+    pending = _confirm_nodes(session, [name for name in wanted if name in shells], confirmed)
+    if not pending:
         return frozenset()
+
     restarted: set[str] = set()
+    # for starts alone no node must be locked: a lock that cannot be written must not keep a node down
+    only_starts = Operation.RESTART not in wanted.values()
+    async with session.change("", nodes=() if only_starts else None) as change:
+        while True:
+            operations = _still_due(session, outcomes, failed_restarts, ignored)
+            candidates = [name for name in operations if name in pending]
+            if not candidates:
+                break
+            empty_nodes = {node.name for node in session.cluster.nodes if node.is_down and has_lost_store(node)}
+            name = _next_node(session.cluster, candidates, empty_nodes)
+            pending.remove(name)
+            if name in empty_nodes:
+                may_start = await _wait_for_elections(session, name, after_changes=bool(restarted or outcomes))
+                if not may_start:
+                    continue
 
-    def is_revival(name: str, operation: Operation) -> bool:
-        node = session.cluster.node(name)
-        # a server that hangs needs a restart, not a start
-        return operation is Operation.START or (node is not None and node.is_down)
-
-    def still_due() -> dict[str, Operation]:
-        # after the first start, another check reports the nodes that are still down
-        every = due(session.report, (), failed_restarts)
-        revivals = {name: operation for name, operation in every.items() if is_revival(name, operation)}
-        return revivals | due(session.report, outcomes, failed_restarts, ignored)
-
-    # a lock that cannot be written must not keep a node down
-    async with session.change("", nodes=None if Operation.RESTART in wanted.values() else ()) as change:
-        while turns := [each for each in still_due().items() if each[0] in left]:
-            # the restart of any other node needs the quorum that these restore
-            gate = Gate(session.cluster)
-            # an empty node would vote for a peer that is behind, so those with data elect their leaders first
-            empty = {node.name for node in session.cluster.nodes if node.is_down and has_lost_store(node)}
-            name, operation = min(turns, key=lambda turn: (turn[0] in empty, gate.serves((turn[0],))))
-            left.remove(name)
-            if name in empty and not await _peers_have_voted(session, name, after_changes=bool(restarted or outcomes)):
-                continue
-            pauses = session.options.allow_pause or any(each.costs for each in confirmed if each.node == name)
-            restarter = Restarter(change, Consent(pauses=pauses))
-            was_down = is_revival(name, operation)
+            is_pause_confirmed = any(restart.costs for restart in confirmed if restart.node == name)
+            restarter = Restarter(change, Consent(pauses=session.options.allow_pause or is_pause_confirmed))
+            was_down = _revives(session.cluster, name, operations[name])
             try:
-                before = await restarter.control(shells[name], operation)
+                before = await restarter.control(shells[name], operations[name])
                 # a started node reveals findings about the stopped ones, which must not prevent their start
                 await restarter.recover(name, before, is_up_enough=was_down, is_repair=True)
             except GateRefused as error:
-                tell(str(error))
+                session.dialogue.tell(str(error))
                 continue
             except RestartFailed as error:
-                tell(f"{error}\nThe other nodes were not restarted")
-                left.clear()
+                session.dialogue.tell(f"{error}\nThe other nodes were not restarted")
+                pending.clear()
             restarted.add(name)
     return frozenset(restarted)
 
 
-async def _peers_have_voted(session: ChangeSession, name: str, *, after_changes: bool) -> bool:
-    """Wait for the elections of the peers of an empty node. Return false if a peer that they need is down."""
-    cluster = session.cluster
-    tell = session.dialogue.tell
+def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:
+    """Ask the user to restart the nodes that the doctor cannot control, if there are any."""
+    if not names:
+        return
+    lacks_directory = any(node.directory is None for node in session.cluster.nodes if node.name in names)
+    alternative = ", or use --ssh or --node" if lacks_directory else ""
+    session.dialogue.tell(f"Restart {listing(names)} by hand{alternative}")
+
+
+def _confirm_nodes(session: ChangeSession, names: list[str], confirmed: Collection[PlannedRestart]) -> list[str]:
+    """Return the nodes that may restart. Those that no plan has ``confirmed`` need ``--restart`` and a further yes."""
+    confirmed_names = {restart.node for restart in confirmed if restart.command}
+    unconfirmed = [name for name in names if name not in confirmed_names]
+    if unconfirmed and session.options.restart:
+        question = f"Restart Symphony on {listing(unconfirmed)}, one node at a time?"
+        if session.dialogue.agrees(question):
+            return names
+    return [name for name in names if name in confirmed_names]
+
+
+def _still_due(
+    session: ChangeSession,
+    outcomes: Iterable[Outcome],
+    failed_restarts: Collection[tuple[str, str]],
+    ignored: Collection[str],
+) -> dict[str, Operation]:
+    """Return the starts and restarts that the latest diagnosis demands.
+
+    For a node that is down, ``ignored`` checks count too: after the first start, another check reports such nodes.
+    """
+    of_all_checks = due(session.report, (), failed_restarts)
+    revivals = {
+        name: operation for name, operation in of_all_checks.items() if _revives(session.cluster, name, operation)
+    }
+    return revivals | due(session.report, outcomes, failed_restarts, ignored)
+
+
+def _revives(cluster: Cluster, name: str, operation: Operation) -> bool:
+    """Tell whether an operation brings back a node that is down: a start, or the restart of a server that hangs."""
+    if operation is Operation.START:
+        return True
     node = cluster.node(name)
-    if node is not None and (stopped := peers_to_start_first(cluster, node)):
-        tell(f"{name} was not started: it has no data, and could outvote {listing(stopped)}")
-        return False
+    return node is not None and node.is_down
+
+
+def _next_node(cluster: Cluster, candidates: list[str], empty_nodes: Collection[str]) -> str:
+    """Choose the next node: first those that are down or cut off, then those that serve, and empty ones last.
+
+    The restart of a serving node needs the quorum that the first ones restore. An empty node would vote for a peer
+    that is behind, so those with data elect their leaders before it starts.
+    """
+    gate = Gate(cluster)
+    return min(candidates, key=lambda name: (name in empty_nodes, gate.serves((name,))))
+
+
+async def _wait_for_elections(session: ChangeSession, name: str, *, after_changes: bool) -> bool:
+    """Let the peers of an empty node elect their leaders. Return false if it must stay down, because a peer is down.
+
+    Elections are expected only ``after_changes`` by this repair.
+    """
+    cluster = session.cluster
+    node = cluster.node(name)
+    if node is not None:
+        stopped_peers = peers_to_start_first(cluster, node)
+        if stopped_peers:
+            session.dialogue.tell(f"{name} was not started: it has no data, and could outvote {listing(stopped_peers)}")
+            return False
     if after_changes and any(peer.is_up for peer in cluster.nodes):
-        tell(f"{name}: waiting until the other nodes have elected their leaders")
+        session.dialogue.tell(f"{name}: waiting until the other nodes have elected their leaders")
         await asyncio.sleep(timing.ELECTION)
     return True

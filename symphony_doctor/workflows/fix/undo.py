@@ -1,16 +1,18 @@
-"""``fix undo``: put back what the steps of the journal have replaced."""
+"""``fix undo``: restore the state that the steps of the journal have replaced."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from itertools import groupby
+from itertools import chain, groupby
 
 import click
 
 from symphony_doctor.backup.keys import writing as key_writing
 from symphony_doctor.changes import lasting_keys, system_key
 from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.dialogue import Dialogue
+from symphony_doctor.changes.journal import Entry
 from symphony_doctor.changes.node_shell import shell_of
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.errors import NotDoneError
@@ -39,85 +41,114 @@ async def undo(session: ChangeSession, wanted: str | None, request_of: Callable[
     """
     dialogue = session.dialogue
     actions = all_actions(providers(()), dialogue.warn)
-    steps = _confirmed_steps(session, wanted, actions)
+    steps = _select_steps(session, wanted, actions)
+    _confirm(dialogue, steps)
 
-    def group_of(past: PastStep) -> object:
-        action = actions.get(past.last.action)
-        return (action.name, past.last.parameters.get("account")) if action and action.scales else past.last.step
-
-    left: list[str] = []
-    groups = [list(each) for _, each in groupby(steps, group_of)]
-    while groups:
-        group = groups.pop(0)
+    failures: list[str] = []
+    remaining_groups = [list(group) for _, group in groupby(steps, lambda past: _group_key(past, actions))]
+    while remaining_groups:
+        group = remaining_groups.pop(0)
         try:
             results = await _undo_group(group, session, request_of, actions)
         except (RepairRefused, RepairFailed, RepairUncertain) as error:
-            results = [
-                Undone(each.last.step, f"{each.last.step} was not undone: {error}", has_failed=True) for each in group
-            ]
-        for each in results:
-            if not each.has_failed:
-                dialogue.tell(f"{each.step}: {each.words}" if len(steps) > 1 else each.words)
-        left += [each.words for each in results if each.has_failed]
-        # streams do not depend on each other, but files and nodes can
-        blocks_others = group[0].last.access is None and group[0].last.action != key_writing.ACTION
-        if groups and blocks_others and results[0].has_failed:
-            names = ", ".join(each.last.step for rest in groups for each in rest)
-            left.append(
-                f"Earlier steps were skipped: {names}. To undo one of them, run {doctor_command('fix undo STEP')}"
+            step_ids = [past.last.step for past in group]
+            results = [Undone(step_id, f"{step_id} was not undone: {error}", has_failed=True) for step_id in step_ids]
+        for result in results:
+            if result.has_failed:
+                failures.append(result.message)
+            else:
+                dialogue.tell(f"{result.step}: {result.message}" if len(steps) > 1 else result.message)
+
+        if remaining_groups and _blocks_earlier_steps(group[0]) and results[0].has_failed:
+            skipped = ", ".join(past.last.step for past in chain.from_iterable(remaining_groups))
+            failures.append(
+                f"Earlier steps were skipped: {skipped}. To undo one of them, run {doctor_command('fix undo STEP')}"
             )
             break
-    if left:
-        raise NotDoneError("\n".join(left))
+    if failures:
+        raise NotDoneError("\n".join(failures))
 
 
-def _confirmed_steps(session: ChangeSession, wanted: str | None, actions: Mapping[str, Action]) -> list[PastStep]:
-    dialogue = session.dialogue
-    final = frozenset(name for name, action in actions.items() if action.undo is None)
-    steps = choose_steps_to_undo(history(session.journal.entries()), wanted, final)
-    if len(steps) > 1:
-        staying = (each.last for each in steps if each.last.action in final)
-        dialogue.show(f"{each.step} stays, {each.title}: {actions[each.action].why_no_undo}" for each in staying)
-        steps = [each for each in steps if each.last.action not in final]
-    if dialogue.yes:
+def _select_steps(session: ChangeSession, wanted: str | None, actions: Mapping[str, Action]) -> list[PastStep]:
+    """Return the steps to undo, the last one first. Of a plan, report and omit the steps that have no undo."""
+    irreversible = frozenset(name for name, action in actions.items() if action.undo is None)
+    steps = choose_steps_to_undo(history(session.journal.entries()), wanted, irreversible)
+    if len(steps) <= 1:
         return steps
-    last = steps[0].last
-    what = f"{last.step}, {last.title}" if len(steps) == 1 else f"{len(steps)} steps of plan {plan_of(last.step)}"
-    for each in steps if len(steps) > 1 else ():
-        dialogue.warn(f"{each.last.step} {each.last.title}")
+    staying = [past.last for past in steps if past.last.action in irreversible]
+    session.dialogue.show(
+        f"{entry.step} stays, {entry.title}: {actions[entry.action].why_no_undo}" for entry in staying
+    )
+    return [past for past in steps if past.last.action not in irreversible]
+
+
+def _confirm(dialogue: Dialogue, steps: Sequence[PastStep]) -> None:
+    """Ask whether to undo some steps, except with ``--yes``. Raise if the user declines, or cannot be asked."""
+    if dialogue.yes:
+        return
+    newest = steps[0].last
+    if len(steps) == 1:
+        description = f"{newest.step}, {newest.title}"
+    else:
+        description = f"{len(steps)} steps of plan {plan_of(newest.step)}"
+        for past in steps:
+            dialogue.warn(f"{past.last.step} {past.last.title}")
     if not dialogue.can_ask:
-        raise NotDoneError(f"not a terminal; use --yes to undo {what}")
-    if not dialogue.agrees(f"Undo {what}?"):
+        raise NotDoneError(f"not a terminal; use --yes to undo {description}")
+    if not dialogue.agrees(f"Undo {description}?"):
         raise click.Abort
-    return steps
+
+
+def _group_key(past: PastStep, actions: Mapping[str, Action]) -> object:
+    """Return a key that is equal for the steps that can be undone together: scalings of one action and one account."""
+    action = actions.get(past.last.action)
+    if action is not None and action.scales:
+        return action.name, past.last.parameters.get("account")
+    return past.last.step
+
+
+def _blocks_earlier_steps(past: PastStep) -> bool:
+    """Tell whether the steps before this one must stay if its undo fails.
+
+    Changes of files and nodes can depend on each other. Those made with a login, and restored keys of a bucket, do not.
+    """
+    return past.last.access is None and past.last.action != key_writing.ACTION
 
 
 async def _undo_group(
     steps: Sequence[PastStep], session: ChangeSession, request_of: Callable[[], Request], actions: Mapping[str, Action]
 ) -> list[Undone]:
-    """Put back one step, or several that scaled streams of one account."""
-    entries = [(each.last, each.before) for each in steps if each.before is not None]
+    """Undo one step, or several that scaled streams of one account. Read the cluster unless only files are restored."""
+    entries = [(past.last, past.before) for past in steps if past.before is not None]
     if len(entries) < len(steps):
         raise RepairRefused("the journal has no copy of the old content")
-    last, before = entries[0]
-    folders = folders_of(before)
-    remote = remote_folders_of(before)
-    if folders or remote:
-        # files are put back by the journal alone: no server is asked
-        shells = {each.place: shell_of(each.place, each, session.request.environment, "") for each in remote}
-        access = RepairAccess({}, {str(folder): folder for folder in folders}, remote=shells)
-        async with session.change("", nodes=[*folders, *shells.values()]) as change:
+    last, began = entries[0]
+    local_folders = folders_of(began)
+    remote_folders = remote_folders_of(began)
+    if local_folders or remote_folders:
+        # the journal is enough to restore files, so no server is asked
+        environment = session.request.environment
+        shells = {folder.place: shell_of(folder.place, folder, environment, "") for folder in remote_folders}
+        access = RepairAccess(given={}, directories={str(folder): folder for folder in local_folders}, remote=shells)
+        async with session.change("", nodes=[*local_folders, *shells.values()]) as change:
             return await executor_of(change, access, actions).undo(entries)
+
     # the search for other hosts runs its own event loop
-    session = session.at(with_absolute_paths(await asyncio.to_thread(request_of)))
+    request = await asyncio.to_thread(request_of)
+    session = session.at(with_absolute_paths(request))
     session.checks = load_checks(None, session.request.judging).checks
     await session.observe()
     async with session.change("", nodes=()) as change:
-        if last.action == key_writing.ACTION:
-            return [Undone(last.step, await backup_keys.undo(session, last))]
-        if last.action == lasting_keys.ACTION:
-            return [Undone(last.step, await lasting_keys.remove(last, session))]
-        if last.action != system_key.ACTION:
-            return await executor_of(change, session.access, actions).undo(entries)
-        key = await system_key.find(session.access, session.cluster, session.request.seconds, last.parameters["node"])
-        return [Undone(last.step, await key.remove(last, session.journal))]
+        if last.action in {key_writing.ACTION, lasting_keys.ACTION, system_key.ACTION}:
+            return [Undone(last.step, await _undo_key_step(last, session))]
+        return await executor_of(change, session.access, actions).undo(entries)
+
+
+async def _undo_key_step(entry: Entry, session: ChangeSession) -> str:
+    """Undo a step that has no ``Action``: restored keys of a bucket, a lasting signing key, or the system key."""
+    if entry.action == key_writing.ACTION:
+        return await backup_keys.undo(session, entry)
+    if entry.action == lasting_keys.ACTION:
+        return await lasting_keys.remove(entry, session)
+    key = await system_key.find(session.access, session.cluster, session.request.seconds, entry.parameters["node"])
+    return await key.remove(entry, session.journal)

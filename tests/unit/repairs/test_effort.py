@@ -38,7 +38,7 @@ def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_pat
     async def once(*_):
         await session.diagnose()
         repair.outcomes.append(Outcome(None, Verdict.REFUSED if doubt == "refusal" else Verdict.FIXED, ""))
-        repair.restarts = doubt == "restart"
+        repair.progress.may_restart = doubt == "restart"
 
     session = FakeSession(tmp_path, look=look)
     session.checks = installed_checks()

@@ -28,7 +28,7 @@ from symphony_doctor.model.plan import Outcome, Verdict
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
 from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.plan import make_plan
-from symphony_doctor.repairs.verification import revealed_fault_test
+from symphony_doctor.repairs.verification import RevealedFaults
 from symphony_doctor.testing import USER, healthy
 from tests.support.sessions import FakeSession
 
@@ -211,7 +211,7 @@ def test_a_procedure_is_not_blamed_for_a_fault_that_it_uncovers(subject: Subject
     before = report(replace(old, finding=replace(old.finding, nodes=("node2", "node3"))))
     step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, subject=subject, nodes=(node,)))
-    assert revealed_fault_test([step], before, CLUSTER)(after, CLUSTER) is is_uncovered
+    assert RevealedFaults([step], before, CLUSTER).includes(after, CLUSTER) is is_uncovered
 
 
 def test_a_node_that_gets_its_server_name_back_keeps_its_earlier_fault() -> None:
@@ -223,4 +223,4 @@ def test_a_node_that_gets_its_server_name_back_keeps_its_earlier_fault() -> None
     before = report(replace(old, finding=replace(old.finding, nodes=("host.example.com",))))
     step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, nodes=(blank.name,)))
-    assert revealed_fault_test([step], before, former)(after, replace(CLUSTER, nodes=(*others, blank)))
+    assert RevealedFaults([step], before, former).includes(after, replace(CLUSTER, nodes=(*others, blank)))

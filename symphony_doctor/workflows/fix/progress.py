@@ -1,0 +1,109 @@
+"""The memory of a repair: what its rounds have planned, changed and tried so far."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from msgspec import Struct, field
+
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.plan import Outcome, Permit, PlannedRestart, Verdict
+from symphony_doctor.model.report import Report
+from symphony_doctor.safety.recovery import server_id, still_runs
+from symphony_doctor.workflows.fix.planner import WholePlan
+from symphony_doctor.workflows.fix.restarts import applied, with_new_files
+
+_UNTOUCHED = frozenset({Verdict.REFUSED, Verdict.NOT_NEEDED, Verdict.LEFT_OUT})
+
+
+class Progress(Struct):
+    """The state that one call of `fix` carries from round to round, and into its final report."""
+
+    may_restart: bool
+    """the doctor restarts nodes itself, because of ``--restart`` or of a confirmed plan"""
+    has_changed: bool = False
+    has_restarted: bool = False
+    outcomes: list[Outcome] = field(default_factory=list)
+    seen_ids: set[str] = field(default_factory=set)
+    """the findings that existed when any of the plans was made"""
+    attempted_ids: set[str] = field(default_factory=set)
+    """the findings that a confirmed plan has dealt with"""
+    tried: set[tuple[str, str]] = field(default_factory=set)
+    """pairs of a finding and an action or a restarted node, which later plans must not repeat"""
+    used_permits: set[Permit] = field(default_factory=set)
+    confirmed_restarts: list[PlannedRestart] = field(default_factory=list)
+    servers_with_old_files: dict[str, str] = field(default_factory=dict)
+    """by node, the id of the server that ran when its files were replaced"""
+
+    def note_confirmed(self, whole_plan: WholePlan) -> None:
+        """Remember the findings and permits of a confirmed plan. If it has restarts, later rounds may restart too."""
+        if Permit.RESTART in whole_plan.permits or whole_plan.controls_nodes:
+            self.may_restart = True
+        self.attempted_ids.update(whole_plan.repaired)
+        self.used_permits.update(whole_plan.permits)
+
+    def note_applied(self, outcomes: Sequence[Outcome], cluster_before: Cluster) -> None:
+        """Remember the outcomes of a plan, and the servers that must restart to load their new files."""
+        self.outcomes.extend(outcomes)
+        if any(outcome.verdict not in _UNTOUCHED for outcome in outcomes):
+            self.has_changed = True
+        for name in with_new_files(applied(outcomes)):
+            self.servers_with_old_files[name] = server_id(cluster_before, name)
+
+    def note_round(self, report: Report, outcomes: Sequence[Outcome], restarted: Collection[str]) -> None:
+        """Remember which restarts and steps for the findings of a report the next rounds must not repeat."""
+        if restarted:
+            self.has_restarted = True
+            self.has_changed = True
+            for reported in report.roots:
+                self.tried.update((reported.id, node) for node in restarted)
+            # a step that failed while a node was down may work after its restart
+            finished_steps = applied(outcomes)
+        else:
+            finished_steps = [outcome.planned for outcome in outcomes if not _needs_new_plan(outcome, report)]
+        self.tried.update((planned.finding, planned.step.action) for planned in finished_steps)
+
+    def nodes_awaiting_restart(self, cluster: Cluster) -> list[str]:
+        """Return the nodes that still run with files which this repair has replaced."""
+        return sorted(name for name, server in self.servers_with_old_files.items() if still_runs(cluster, name, server))
+
+    def edits_awaiting_restart(self, cluster: Cluster) -> list[Outcome]:
+        """Return the successful edits for which none of the nodes has restarted yet."""
+        awaiting = set(self.nodes_awaiting_restart(cluster))
+        edits = []
+        for outcome in self.outcomes:
+            nodes = with_new_files(applied([outcome]))
+            if nodes and nodes <= awaiting:
+                edits.append(outcome)
+        return edits
+
+    def has_settled(self, report: Report) -> bool:
+        """Tell whether a report is free of new errors that may pass while the servers follow this repair."""
+        return has_settled(report, self.seen_ids, is_electing=self.has_restarted)
+
+
+def has_settled(report: Report, earlier_ids: Collection[str], *, is_electing: bool) -> bool:
+    """Tell whether a report is free of new errors that may pass while the servers follow a change."""
+    errors = [reported for reported in report.findings if reported.severity >= Severity.ERROR]
+    new_errors = [error for error in errors if error.id not in earlier_ids]
+    if is_electing:
+        # some checks are skipped during an election
+        return not new_errors and not report.is_unproven
+    # the symptoms of a cause that is still there will not pass
+    return all(error.cause in earlier_ids for error in new_errors)
+
+
+def _needs_new_plan(outcome: Outcome, report: Report) -> bool:
+    """Tell whether the finding of a step may need the same action again, with other parameters."""
+    if not outcome.planned.step.rebuilds:
+        return outcome.is_outdated
+    # the damage of a node can change after the plan
+    if outcome.verdict is Verdict.REFUSED:
+        return True
+    # a plan rebuilds only one node of a finding
+    if outcome.verdict is Verdict.NOT_FIXED:
+        for reported in report.findings:
+            if reported.id == outcome.planned.finding:
+                return len(reported.finding.nodes) > 1
+    return False

@@ -1,0 +1,120 @@
+"""The end of a repair: its final report, the next commands, and whether it has failed."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.model.action import Action
+from symphony_doctor.model.check import Check
+from symphony_doctor.model.command import Operation, shell_line
+from symphony_doctor.model.plan import Permit, Verdict
+from symphony_doctor.model.report import Report
+from symphony_doctor.repairs.executor import SETTLE_SECONDS
+from symphony_doctor.reports.plan import (
+    left_text,
+    next_text,
+)
+from symphony_doctor.workflows.diagnose import for_people
+from symphony_doctor.workflows.fix.planner import with_permits
+from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.selection import planner_for
+
+
+class Repaired(Struct, frozen=True):
+    """The end of a repair. ``report`` is about the selected checks, and decides the exit status.
+
+    ``shown`` is the report for a person; ``None`` if nothing was changed, and the messages have the next step.
+    """
+
+    report: Report
+    shown: Report | None
+    has_failed: bool
+
+
+async def report_result(
+    session: ChangeSession,
+    progress: Progress,
+    actions: Mapping[str, Action],
+    report: Report,
+    *,
+    chosen: Sequence[Check],
+    shown: Sequence[Check],
+    was_aborted: bool,
+) -> Repaired:
+    """Print the problems that remain after a repair, and return its result.
+
+    ``report`` is the last one of the ``chosen`` checks. If more checks are ``shown``, the cluster is diagnosed again.
+    """
+    report = _with_next_commands(report, session, progress, actions)
+    has_failed = was_aborted or _has_failed(progress, report)
+    if shown and not progress.has_changed:
+        _print_next_command(session, report, chosen)
+        return Repaired(report, shown=None, has_failed=has_failed)
+
+    shown_report = report
+    if len(shown) > len(chosen):
+        await session.wait_for(progress.has_settled, SETTLE_SECONDS, shown)
+        shown_report = session.report
+        if not shown_report.is_healthy:
+            # with a wait, findings count only if they last
+            shown_report, _ = await session.diagnose(shown, 0.0)
+        shown_report = _with_next_commands(shown_report, session, progress, actions)
+        if report.is_healthy and not shown_report.is_healthy:
+            session.dialogue.tell("The selected checks pass, and decide the exit status. The whole cluster:")
+    if progress.outcomes or progress.may_restart:
+        session.dialogue.tell(left_text(shown_report, is_shown=bool(shown)))
+    return Repaired(report, shown=shown_report, has_failed=has_failed)
+
+
+def _with_next_commands(
+    report: Report, session: ChangeSession, progress: Progress, actions: Mapping[str, Action]
+) -> Report:
+    """Add the next commands to a report, and what only the repair knows: pending restarts, differences in streams."""
+    restart_command = _restart_command(session, progress.nodes_awaiting_restart(session.cluster), actions)
+    differences: list[str] = []
+    for outcome in progress.outcomes:
+        differences.extend(outcome.differences)
+    report = replace(report, differences=tuple(dict.fromkeys(differences)), pending_restart=restart_command)
+    options = with_permits(session.options, progress.used_permits)
+    return for_people(report, session.cluster, session.request, options, progress.attempted_ids)
+
+
+def _restart_command(session: ChangeSession, nodes: Sequence[str], actions: Mapping[str, Action]) -> tuple[str, ...]:
+    """Return the command that restarts some nodes, with the options that the gate demands; empty without nodes."""
+    if not nodes:
+        return ()
+    planner = planner_for(session, actions)
+    permits: set[Permit] = set()
+    for name in nodes:
+        restart = planner.restart(name, Operation.RESTART, frozenset(Permit))
+        permits.update(restart.permits)
+    flags = (*Permit.options(permits - {Permit.RESTART}), *session.options.service_options)
+    return ("symphony-doctor", "restart", *nodes, *flags, *session.request.options)
+
+
+def _has_failed(progress: Progress, final_report: Report) -> bool:
+    """Tell whether a step has failed, or a restart is still pending although the doctor was allowed to make it.
+
+    A step that was refused or seemed not to help does not count if its finding is gone in the end.
+    """
+    remaining_ids = {reported.id for reported in final_report.findings}
+    for outcome in progress.outcomes:
+        if outcome.verdict in {Verdict.NOT_FIXED, Verdict.REFUSED} and outcome.planned.finding not in remaining_ids:
+            continue
+        if outcome.verdict.is_failure:
+            return True
+    return progress.may_restart and bool(final_report.pending_restart)
+
+
+def _print_next_command(session: ChangeSession, report: Report, chosen: Sequence[Check]) -> None:
+    """Print the command to run after a repair that has changed nothing. It keeps the user's selection of checks."""
+    if report.next_reads_nodes:
+        diagnose_command = report.next_command
+    else:
+        diagnose_command = ("symphony-doctor", "run", *session.request.options)
+    report = replace(report, is_narrowed=len(chosen) < len(session.checks))
+    session.dialogue.tell(next_text(report, shell_line(*diagnose_command)))

@@ -1,0 +1,104 @@
+"""Plans the findings that the user has selected, and explains why the plan omits others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from symphony_doctor.changes.node_services import services_in
+from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.model.action import Action
+from symphony_doctor.model.finding import Severity
+from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.plan import DeclinedStep, Permit
+from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.model.words import join_names
+from symphony_doctor.repairs.plan import is_choice
+from symphony_doctor.repairs.saved_report import limit_to_saved, read_saved
+from symphony_doctor.workflows.fix.planner import Planner, WholePlan, decline_findings
+from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.restarts import restarts_for
+
+
+def planner_for(session: ChangeSession, actions: Mapping[str, Action]) -> Planner:
+    """Return a planner for the newest state of a session's cluster."""
+    services = services_in(session.cluster, session.request)
+    return Planner(session.cluster, session.request, session.options, actions, services)
+
+
+def plan_selected(
+    session: ChangeSession, planner: Planner, name: str, report: Report, permits: frozenset[Permit], progress: Progress
+) -> WholePlan:
+    """Plan the selected findings. Decline each one that another command would repair, with the reason."""
+    options = session.options
+    outdated: tuple[DeclinedStep, ...] = ()
+    if options.saved is not None:
+        report, outdated = limit_to_saved(report, read_saved(options.saved))
+    report, open_choices = _select_findings(session, report)
+
+    # the session's report has all checks, so it also knows the causes that are not selected
+    causes = {reported.id: reported.cause for reported in session.report.findings if reported.cause is not None}
+    root_causes = [reported for reported in report.roots if reported.id not in causes]
+    whole_plan = planner.plan(name, report, permits, restarting=root_causes, tried=progress.tried)
+    repaired_ids = whole_plan.repaired
+    unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
+
+    all_permits = frozenset(Permit)
+    if not progress.has_changed and permits != all_permits:
+        # find out, check by check, which further options would make a repair possible
+        for findings in by_key((reported.code, reported) for reported in unrepaired).values():
+            report_of_check = replace(report, findings=tuple(findings))
+            restarting = [reported for reported in findings if reported.id not in causes]
+            trial_plan = planner.plan(name, report_of_check, all_permits, restarting=restarting, tried=progress.tried)
+            whole_plan = _decline_for_permits(whole_plan, findings, trial_plan, permits)
+    whole_plan = _decline_symptom_restarts(whole_plan, unrepaired, causes)
+    open_problems = [choice for choice in open_choices if choice.severity > Severity.INFO and choice.cause is None]
+    whole_plan = decline_findings(whole_plan, open_problems, options.why_not_chosen)
+    return whole_plan.with_declined([*whole_plan.plan.declined, *outdated])
+
+
+def _select_findings(session: ChangeSession, report: Report) -> tuple[Report, list[ReportedFinding]]:
+    """Return a report with the selected findings to plan, and the selected findings that still need a decision."""
+    unselected_ids = session.options.others(report)
+    selected = [reported for reported in report.findings if reported.id not in unselected_ids]
+    open_choices = [reported for reported in selected if _is_open_choice(session, reported)]
+    open_ids = {choice.id for choice in open_choices}
+    findings = tuple(reported for reported in selected if reported.id not in open_ids)
+    return replace(report, findings=findings), open_choices
+
+
+def _is_open_choice(session: ChangeSession, reported: ReportedFinding) -> bool:
+    """Tell whether a repair needs a decision that neither the options nor a yes to the plan can make."""
+    if session.options.chooses(reported) or not is_choice(reported):
+        return False
+    if not session.dialogue.can_ask or reported.severity <= Severity.INFO:
+        return True
+    # a yes does not choose between the values of different nodes
+    return any(remedy.values_of for remedy in reported.finding.remedies)
+
+
+def _decline_for_permits(
+    whole_plan: WholePlan, findings: Iterable[ReportedFinding], trial_plan: WholePlan, granted: frozenset[Permit]
+) -> WholePlan:
+    """Name the missing options as the reason for those findings that a ``trial_plan`` with all permits repairs."""
+    missing_permits = trial_plan.permits - granted
+    if not missing_permits:
+        return whole_plan
+    repairable_ids = trial_plan.repaired
+    if Permit.SYSTEM_KEY not in missing_permits:
+        # the findings that are declined already keep their reason
+        repairable_ids -= {declined.finding for declined in whole_plan.plan.declined}
+    repairable = [reported for reported in findings if reported.id in repairable_ids]
+    return decline_findings(whole_plan, repairable, f"the repair needs {join_names(Permit.options(missing_permits))}")
+
+
+def _decline_symptom_restarts(
+    whole_plan: WholePlan, findings: Iterable[ReportedFinding], causes: Mapping[str, str]
+) -> WholePlan:
+    """Decline the findings that call for a restart but are only symptoms. ``causes`` maps their IDs to their causes."""
+    for reported in findings:
+        if reported.id in causes and restarts_for(reported):
+            cause_code, _, _ = causes[reported.id].partition("-")
+            whole_plan = decline_findings(whole_plan, [reported], f"its cause is {cause_code}. Repair that first")
+    return whole_plan
