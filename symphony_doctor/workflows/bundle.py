@@ -7,7 +7,7 @@ import json
 import os
 import re
 import socket
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -75,99 +75,137 @@ if TYPE_CHECKING:
     from symphony_doctor.bundles.pseudonyms import Pseudonyms
 
 
-def render_reports(
-    cluster: Cluster, origin: Origin, judging: Judging, secrets: Secrets
-) -> tuple[Report, BundleFile, BundleFile]:
+class _Collected(Struct, frozen=True, kw_only=True):
+    """All that was read for a bundle, under its real names."""
+
+    snapshot: Snapshot
+    key: bytes
+    """the key of fingerprints and pseudonyms"""
+    secrets: Secrets
+    answers: Answers
+    """the raw responses of the servers"""
+    logs: Mapping[Log, LogFiles]
+    """the files from which each log was read"""
+    profiles: Profiles | None
+
+
+class _Reports(Struct, frozen=True):
+    """The report of a bundle, and its files as `run` writes them."""
+
+    report: Report
+    as_json: BundleFile
+    as_text: BundleFile
+
+
+def render_reports(cluster: Cluster, origin: Origin, judging: Judging, secrets: Secrets) -> _Reports:
     """Return the report on a cluster by all checks, and that report as `run` writes it: as JSON and as text."""
     loaded = load_checks(None, judging)
-    # mutes are for who sees them every day: support is told of everything
-    published = replace(judging, mutes=())
+    # mutes serve the operator's daily reports; support needs all findings
+    without_mutes = replace(judging, mutes=())
     # the path of the program and the options of this call can name the user and the hosts
     with for_another_machine():
         surroundings = surroundings_at([origin])
         report = diagnose(
-            loaded.checks, cluster, problems=not_loaded(loaded), judging=published, surroundings=surroundings
+            loaded.checks, cluster, problems=not_loaded(loaded), judging=without_mutes, surroundings=surroundings
         )
-        report = with_commands_at_origin(report, cluster, [origin], published)
+        report = with_commands_at_origin(report, cluster, [origin], without_mutes)
     report, _ = secrets.clean_value(report)
-    return report, _report_file(REPORT, "json", report), _report_file(REPORT_TEXT, "terminal", report, verbosity=2)
+    return _Reports(
+        report=report,
+        as_json=_report_file(REPORT, "json", report),
+        as_text=_report_file(REPORT_TEXT, "terminal", report, verbosity=2),
+    )
 
 
 def _report_file(name: str, format_: str, report: Report, verbosity: int = 0) -> BundleFile:
+    """Render a report as a file of the bundle, with commands that do not depend on this machine."""
     with for_another_machine():
         document = FORMATS[format_](summarise(report, format_), verbosity=verbosity)
     return BundleFile(name, document.encode("utf-8", "backslashreplace"))
 
 
 def readable_texts(
-    cluster: Cluster,
-    answers: Answers,
-    logs: Mapping[Log, LogFiles],
-    since: float | None,
-    secrets: Secrets,
-    shown: Cluster,
-    names: Pseudonyms | None = None,
+    collected: _Collected, cluster: Cluster, shown: Cluster, since: float | None, pseudonyms: Pseudonyms | None
 ) -> Iterator[BundleFile]:
-    """Yield what people want to read, what helps most first.
+    """Yield the files for people to read, the most useful first: those of nodes, the ends of logs, server responses.
 
-    ``shown`` is the cluster as the bundle shows it: under pseudonyms, if it has ``names``. Secrets are masked,
-    and JSON stays JSON. Of logs there are lines since a time, in Unix seconds; ``logs`` tells where those of nodes are.
+    ``shown`` is the cluster as the bundle shows it: with the ``pseudonyms``, if any. Secrets are masked, and JSON stays
+    valid. Logs begin at ``since``, in Unix seconds.
     """
+    secrets = collected.secrets
     folders = node_folders(shown)
-    for each in readable_files(shown, folders):
-        yield _file(each, secrets.redact(each.text), secrets.redact(each.origin))
-    by_name = {name: folders.get(names.name(name) if names else name, "other") for name in node_folders(cluster)}
-    for each in _log_tails(cluster, by_name, logs, since):
-        text = secrets.redact(each.text)
-        origin = secrets.redact(each.origin)
-        yield _file(each, names.text(text) if names else text, names.name(origin) if names else origin)
-    for each in answers.files(server_folders(shown, folders)):
-        text = secrets.redact_json(each.text)
-        yield _file(each, names.document(text) if names else text, secrets.redact(each.origin))
+    for file in readable_files(shown, folders):
+        yield _encoded_file(file.name, secrets.redact(file.text), secrets.redact(file.origin))
+
+    folders_by_real_name = {}
+    for name in node_folders(cluster):
+        shown_name = pseudonyms.name(name) if pseudonyms else name
+        folders_by_real_name[name] = folders.get(shown_name, "other")
+    for tail in _log_tails(cluster, folders_by_real_name, collected.logs, since):
+        text = secrets.redact(tail.text)
+        origin = secrets.redact(tail.origin)
+        if pseudonyms:
+            text = pseudonyms.text(text)
+            origin = pseudonyms.name(origin)
+        yield _encoded_file(tail.name, text, origin)
+
+    for response in collected.answers.files(server_folders(shown, folders)):
+        text = secrets.redact_json(response.text)
+        if pseudonyms:
+            text = pseudonyms.document(text)
+        yield _encoded_file(response.name, text, secrets.redact(response.origin))
 
 
-def _file(text: BundleText, content: str, origin: str) -> BundleFile:
-    return BundleFile(text.name, content.encode("utf-8", "backslashreplace"), origin)
+def _encoded_file(name: str, text: str, origin: str) -> BundleFile:
+    return BundleFile(name, text.encode("utf-8", "backslashreplace"), origin)
 
 
 def _log_tails(
     cluster: Cluster, folders: dict[str, str], logs: Mapping[Log, LogFiles], since: float | None
 ) -> Iterator[BundleText]:
-    """Yield the end of each log that was read, once where it is of several nodes."""
-    done: set[tuple[int, str]] = set()
+    """Yield the end of each log that was read. A log that several nodes share appears once."""
+    seen_logs: set[tuple[int, str]] = set()
     for node in cluster.nodes:
+        if not isinstance(node.log, Seen):
+            continue
         number = 0
-        for log in node.log.value if isinstance(node.log, Seen) else ():
+        for log in node.log.value:
             files = logs.get(log, LOCAL)
-            text = None if (id(files), log.path) in done else tail_of(Path(log.path), since, files)
-            done.add((id(files), log.path))
-            if text is not None:
-                number += 1
-                name = "log-tail.txt" if number == 1 else f"log-tail-{number}.txt"
-                yield BundleText(f"nodes/{folders[node.name]}/{name}", text, log.path)
+            identity = (id(files), log.path)
+            if identity in seen_logs:
+                continue
+            seen_logs.add(identity)
+            text = tail_of(Path(log.path), since, files)
+            if text is None:
+                continue
+            number += 1
+            name = "log-tail.txt" if number == 1 else f"log-tail-{number}.txt"
+            yield BundleText(f"nodes/{folders[node.name]}/{name}", text, log.path)
 
 
-async def configurations(request: Request, hosts: NodeHosts) -> list[str]:
-    """Return the texts of symphony.config of the directories asked for, as far as they can be read."""
+async def _read_symphony_configs(request: Request, hosts: NodeHosts) -> list[str]:
+    """Return the text of each symphony.config that can be read in the requested directories."""
     deadline = Deadline.after(request.seconds)
-    every = await asyncio.gather(*(_configuration(each, hosts.files(each), deadline) for each in request.directories))
-    return [text for text in every if text is not None]
+    reads = [_read_symphony_config(node, hosts.files(node), deadline) for node in request.directories]
+    texts = await asyncio.gather(*reads)
+    return [text for text in texts if text is not None]
 
 
-async def _configuration(node: NodeDirectory, files: FileSystem, deadline: Deadline) -> str | None:
+async def _read_symphony_config(node: NodeDirectory, files: FileSystem, deadline: Deadline) -> str | None:
+    """Return the text of a node's symphony.config; ``None`` if it cannot be read in time."""
     try:
-        found = await files.settle(lambda: files.read_file(node.symphony_config, CONFIG_LIMIT), deadline)
+        content = await files.settle(lambda: files.read_file(node.symphony_config, CONFIG_LIMIT), deadline)
     except (TimeoutError, UnreachedError):
-        return None  # what it is missed for is said where the evidence is
-    return found.value.decode("utf-8", "replace") if isinstance(found, Seen) else None
+        return None  # the snapshot reports why the file is missing
+    return content.value.decode("utf-8", "replace") if isinstance(content, Seen) else None
 
 
-def register(request: Request, secrets: Secrets) -> None:
-    """Make the secrets of the credentials that were given known to the search before the bundle is written."""
-    for each in filter(None, (request.credentials, *request.further_credentials)):
-        for secret in (each.password, each.token):
+def _register_credentials(request: Request, secrets: Secrets) -> None:
+    """Register the secrets in the given credentials, so that they are masked wherever the bundle contains them."""
+    for credentials in filter(None, (request.credentials, *request.further_credentials)):
+        for secret in (credentials.password, credentials.token):
             secrets.fingerprint(secret or "")
-        for path in filter(None, (each.creds_file, each.nkey_file)):
+        for path in filter(None, (credentials.creds_file, credentials.nkey_file)):
             text = text_of(read_text(path, CONFIG_LIMIT))
             for span in secret_values.find(text):
                 secrets.fingerprint(text[span.start : span.end])
@@ -176,15 +214,15 @@ def register(request: Request, secrets: Secrets) -> None:
 def collection_of(request: Request, cluster: Cluster) -> Collection:
     """Return how a command on this machine reaches the same cluster, with the rights that a repair needs."""
     options = options_of(request, cluster)
-    called = launcher()
+    launch = launcher()
     installed = [node for node in cluster.nodes if isinstance(node.instance, Seen)]
     has_local_service = any(not is_remote(node.directory or "") for node in installed)
     if "--sudo" in options:
-        program = called.with_sudo_option
+        program = launch.with_sudo_option
     elif has_local_service:
-        program = called.as_root
+        program = launch.as_root
     else:
-        program = called.as_now
+        program = launch.as_now
     has_relative_path = any(not node.directory.is_absolute() for node in request.directories)
     return Collection(
         program=trusted_program(program),
@@ -198,23 +236,31 @@ def collection_of(request: Request, cluster: Cluster) -> Collection:
 
 def remote_names(request: Request) -> Iterator[str]:
     """Yield the names of hosts and users behind SSH."""
-    for host in (each.host for each in request.directories):
-        if host is not None:
-            yield from filter(None, (host.host, host.user))
+    for directory in request.directories:
+        remote = directory.host
+        if remote is None:
+            continue
+        if remote.host:
+            yield remote.host
+        if remote.user:
+            yield remote.user
 
 
-def file_name(host: str, made_at: float) -> str:
-    """Return what a bundle is called if nothing else is said."""
+def default_file_name(host: str, made_at: float) -> str:
+    """Return the name of a bundle without ``--output``. ``made_at`` is in Unix seconds."""
     name = re.sub(r"[^A-Za-z0-9.-]+", "-", host).strip(".-") or "node"
     return f"symphony-bundle-{name}-{datetime.fromtimestamp(made_at, UTC):%Y%m%dT%H%M%SZ}.tar.gz"
 
 
 def write_bundle(path: Path, manifest: Manifest, files: Iterable[BundleFile], secrets: Secrets) -> Manifest:
-    """Write files that ``clean`` gave, for their owner alone; return the manifest as written. Raises ``InputError``."""
-    manifest, every = complete(manifest, files, secrets)
+    """Write an archive that only its owner can read, and return the completed manifest. Raises ``InputError``.
+
+    The ``files`` must have passed ``clean``.
+    """
+    manifest, all_files = complete(manifest, files, secrets)
     try:
         with replace_file(path) as file:
-            pack(file, every, manifest.made_at)
+            pack(file, all_files, manifest.made_at)
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
@@ -223,18 +269,19 @@ def write_bundle(path: Path, manifest: Manifest, files: Iterable[BundleFile], se
 
 
 def write_names(bundle: Path, mapping: Mapping[str, str], environment: Mapping[str, str]) -> Path:
-    """Write what each name became in a bundle to this user's own directory; return where. Raises ``InputError``."""
+    """Write the real name of each pseudonym to the user's state directory; return the path. Raises ``InputError``."""
     path = default_directory(environment) / "names" / f"{bundle.name}.json"
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with replace_file(path) as file:
-            file.write(json.dumps({other: name for name, other in sorted(mapping.items())}, indent=1).encode())
+            real_names = {pseudonym: name for name, pseudonym in sorted(mapping.items())}
+            file.write(json.dumps(real_names, indent=1).encode())
     except OSError as error:
         raise InputError(f"{path}: cannot write the map of names: {os_error_message(error)}") from None
     return path
 
 
-# The parts that can be left out of a bundle.
+# The parts that can be excluded from a bundle.
 LOGS = "logs"
 ANSWERS = "answers"
 
@@ -253,9 +300,9 @@ class BundleOptions(Struct, frozen=True):
 
 
 class WrittenBundle(Struct, frozen=True):
-    """A bundle that was written, what it says of itself, and where the map of its names is, if it has one.
+    """A bundle that was written. ``names`` is the file that translates its pseudonyms, if it has any.
 
-    ``lacking`` says what could not be collected, and why.
+    ``lacking`` has a sentence on each part that could not be collected, with the reason.
     """
 
     path: Path
@@ -265,19 +312,76 @@ class WrittenBundle(Struct, frozen=True):
 
 
 async def make_bundle(request: Request, output: Path | None, options: BundleOptions) -> WrittenBundle:
-    """Write a bundle. Raises ``InputError`` where it cannot be written.
+    """Collect the evidence and write it as a bundle. Raises ``InputError`` if it cannot be written.
 
-    A secret that is still in a file is masked there; a file in which that cannot be is left out.
+    A secret that is still in a file is masked there. A file in which that is impossible is omitted.
     """
-    logs = dict[Log, LogFiles]()
+    collected = await _collect(request, options)
+    snapshot = collected.snapshot
+    secrets = collected.secrets
+    host = socket.gethostname()
+    cluster = cluster_of(snapshot)
+    collection = collection_of(request, cluster)
+
+    pseudonyms: Pseudonyms | None = None
+    shown_name: Callable[[str], str] = str
+    shown_snapshot = snapshot
+    shown_cluster = cluster
+    if options.anonymize:
+        from symphony_doctor.bundles.pseudonyms import Pseudonyms
+
+        pseudonyms = Pseudonyms(collected.key, snapshot, host, *remote_names(request))
+        shown_name = pseudonyms.name
+        shown_snapshot = pseudonyms.of(snapshot)
+        shown_cluster = cluster_of(shown_snapshot)
+        collection = collection.renamed(shown_name)
+
+    origin = Origin(Path(), shown_name(host), collection)
+    reports = render_reports(shown_cluster, origin, request.judging, secrets)
+    # before the reports are searched: logs can contain secrets that were unknown so far
+    texts = list(readable_texts(collected, cluster, shown_cluster, options.since, pseudonyms))
+    texts.extend(_profile_files(collected.profiles, cluster))
+    # the collection comes first, so that it can be read without unpacking the evidence
+    evidence = [
+        BundleFile(COLLECTION, to_json(Collection, collection)),
+        BundleFile(SNAPSHOT, to_json(Snapshot, shown_snapshot)),
+    ]
+    files, omitted = _mask_and_fit(evidence, reports, texts, secrets, options.limit)
+
+    manifest = Manifest(
+        kind=KIND,
+        schema=SCHEMA,
+        doctor_version=__version__,
+        made_at=snapshot.observed_at,
+        host=shown_name(host),
+        fingerprints=key_name(collected.key),
+        nodes=tuple(node.name for node in shown_cluster.nodes),
+        files=(),
+        left_out=(*omitted, *_omitted_parts(options, collected.answers)),
+        directories=tuple(shown_name(directory.identity) for directory in request.directories),
+    )
+    path = output if output is not None else Path(default_file_name(shown_name(host), snapshot.observed_at))
+    manifest = write_bundle(path, manifest, files, secrets)
+    names_path = write_names(path, pseudonyms.mapping, os.environ) if pseudonyms is not None else None
+    lacking = (
+        *lacking_lines(coverage(cluster), cluster.unseen),
+        *_not_collected(cluster, request),
+        *_missing_profiles(collected.profiles, cluster),
+    )
+    return WrittenBundle(path=path, manifest=manifest, names=names_path, lacking=tuple(map(secrets.redact, lacking)))
+
+
+async def _collect(request: Request, options: BundleOptions) -> _Collected:
+    """Read the cluster, and keep the raw responses, logs and profiles that the options ask for."""
+    logs: dict[Log, LogFiles] = {}
     # the labels in a profile name accounts and streams, in a form that gets no pseudonyms
-    profiles = None if options.anonymize else Profiles(options.profiles)
+    profiles = None if options.anonymize else Profiles(is_asked=options.profiles)
     async with node_hosts(request.directories, request.environment) as hosts:
-        key = bundle_key(await configurations(request, hosts))
+        key = bundle_key(await _read_symphony_configs(request, hosts))
         secrets = remember(Secrets(key))
         answers = Answers(secrets.fingerprint)
-        register(request, secrets)
-        asking = replace(
+        _register_credentials(request, secrets)
+        recording_request = replace(
             request,
             keep_log=logs.__setitem__,
             record=None if ANSWERS in options.left_out else answers,
@@ -286,106 +390,87 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
             profiles=profiles,
         )
         with for_another_machine():
-            snapshot = await gather(asking, secrets, hosts, before_retry=answers.clear)
-    host = socket.gethostname()
-    names: Pseudonyms | None = None
-    if options.anonymize:
-        from symphony_doctor.bundles.pseudonyms import Pseudonyms
+            snapshot = await gather(recording_request, secrets, hosts, before_retry=answers.clear)
+    return _Collected(snapshot=snapshot, key=key, secrets=secrets, answers=answers, logs=logs, profiles=profiles)
 
-        names = Pseudonyms(key, snapshot, host, *remote_names(request))
-    show = names.name if names is not None else str
-    published = names.of(snapshot) if names is not None else snapshot
-    cluster = cluster_of(snapshot)
-    shown = cluster_of(published) if names is not None else cluster
-    collection = collection_of(request, cluster)
-    collection = collection.renamed(show) if names is not None else collection
-    report, as_json, as_text = render_reports(shown, Origin(Path(), show(host), collection), request.judging, secrets)
-    # before the reports are searched: logs can contain secrets that were unknown so far
-    texts = [*readable_texts(cluster, answers, logs, options.since, secrets, shown, names)]
-    texts += _profile_files(profiles, cluster)
-    # the collection comes first, so that it can be read without unpacking the evidence
-    evidence = [
-        BundleFile(COLLECTION, to_json(Collection, collection)),
-        BundleFile(SNAPSHOT, to_json(Snapshot, published)),
-    ]
-    needed, omitted_snapshot = clean(evidence, secrets)
+
+def _mask_and_fit(
+    evidence: list[BundleFile], reports: _Reports, texts: list[BundleFile], secrets: Secrets, limit_bytes: int
+) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
+    """Mask the secrets in all files. Return the files that fit, and those omitted for their size or for a secret.
+
+    Raises ``InputError`` if the evidence, the JSON report and the list of masked places exceed the limit.
+    """
+
+    def kind_of_secret(fingerprint: str) -> str:
+        return str(secrets.kind_of(fingerprint) or "secret of a different run")
+
+    evidence, omitted_evidence = clean(evidence, secrets)
     texts, omitted_texts = clean(texts, secrets)
-    findings, omitted_findings = clean([as_json], secrets)
-    pages, omitted_pages = clean([as_text, _report_file(REPORT_HTML, "html", report)], secrets)
-    needed = [*needed, *findings]
-    wanted = [*pages, *texts]
-    needed.append(
-        mask_report((*needed, *wanted), lambda mark: str(secrets.kind_of(mark) or "secret of a different run"))
-    )
-    unmaskable = (*omitted_snapshot, *omitted_findings, *omitted_pages, *omitted_texts)
-    files, too_large = fit(needed, wanted, options.limit)
-    manifest = Manifest(
-        kind=KIND,
-        schema=SCHEMA,
-        doctor_version=__version__,
-        made_at=snapshot.observed_at,
-        host=show(host),
-        fingerprints=key_name(key),
-        nodes=tuple(node.name for node in shown.nodes),
-        files=(),
-        left_out=(*too_large, *unmaskable, *_unasked(options, answers)),
-        directories=tuple(show(each.identity) for each in request.directories),
-    )
-    path = output if output is not None else Path(file_name(show(host), snapshot.observed_at))
-    written = write_bundle(path, manifest, files, secrets)
-    mapped = write_names(path, names.mapping, os.environ) if names is not None else None
-    lacking = (
-        *lacking_lines(coverage(cluster), cluster.unseen),
-        *_not_collected(cluster, request),
-        *_missing_profiles(profiles, cluster),
-    )
-    return WrittenBundle(path, written, mapped, tuple(map(secrets.redact, lacking)))
+    findings, omitted_findings = clean([reports.as_json], secrets)
+    pages, omitted_pages = clean([reports.as_text, _report_file(REPORT_HTML, "html", reports.report)], secrets)
+    required = [*evidence, *findings]
+    optional = [*pages, *texts]
+    required.append(mask_report((*required, *optional), kind_of_secret))
+    files, too_large = fit(required, optional, limit_bytes)
+    return files, (*too_large, *omitted_evidence, *omitted_findings, *omitted_pages, *omitted_texts)
 
 
 def _profile_files(profiles: Profiles | None, cluster: Cluster) -> Iterator[BundleFile]:
-    folders = _folders_by_server(cluster)
-    for (server_id, name), found in sorted(profiles.found.items()) if profiles else ():
-        if isinstance(found, Seen) and is_safe_name(path := f"profiles/{folders.get(server_id, server_id)}/{name}"):
-            yield BundleFile(path, found.value, f"PROFILEZ of {server_id[:8]}")
-
-
-def _missing_profiles(profiles: Profiles | None, cluster: Cluster) -> Iterator[str]:
+    """Yield a file for each Go profile that a server returned, unless its path is unsafe in an archive."""
     if profiles is None:
         return
     folders = _folders_by_server(cluster)
-    for (server_id, name), found in sorted(profiles.found.items()):
-        if isinstance(found, Missing):
-            yield f"Missing: {name} of {folders.get(server_id, server_id)}: {found.why}"
-    asked = {folders.get(server_id) for server_id, _ in profiles.found}
-    if profiles.is_asked and (left := [name for name, folder in node_folders(cluster).items() if folder not in asked]):
-        yield f"Missing: the profiles of {listing(left)}, which only a running server gives to the system account"
+    for (server_id, name), profile in sorted(profiles.found.items()):
+        path = f"profiles/{folders.get(server_id, server_id)}/{name}"
+        if isinstance(profile, Seen) and is_safe_name(path):
+            yield BundleFile(path, profile.value, f"PROFILEZ of {server_id[:8]}")
+
+
+def _missing_profiles(profiles: Profiles | None, cluster: Cluster) -> Iterator[str]:
+    """Yield a sentence for each profile that failed, and with ``--profiles`` one for the skipped nodes."""
+    if profiles is None:
+        return
+    folders = _folders_by_server(cluster)
+    for (server_id, name), profile in sorted(profiles.found.items()):
+        if isinstance(profile, Missing):
+            yield f"Missing: {name} of {folders.get(server_id, server_id)}: {profile.why}"
+    if not profiles.is_asked:
+        return
+    queried_folders = {folders.get(server_id) for server_id, _ in profiles.found}
+    skipped = [name for name, folder in node_folders(cluster).items() if folder not in queried_folders]
+    if skipped:
+        yield f"Missing: the profiles of {listing(skipped)}, which only a running server gives to the system account"
 
 
 def _folders_by_server(cluster: Cluster) -> dict[str, str]:
-    """Return the folder of each server by its id. A stalled one has only greeted."""
+    """Return the folder of each server by its id. The id of a stalled server is only in its INFO greeting."""
     folders = node_folders(cluster)
-    greeted = {
-        each.greeting.value.server_id: folders[each.name] for each in cluster.nodes if isinstance(each.greeting, Seen)
+    from_greetings = {
+        node.greeting.value.server_id: folders[node.name] for node in cluster.nodes if isinstance(node.greeting, Seen)
     }
-    return greeted | server_folders(cluster, folders)
+    return from_greetings | server_folders(cluster, folders)
 
 
 def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:
-    """Say what was not asked for, and how it gets into a bundle."""
+    """Yield a sentence on each part that was out of reach, and how to include it; none if no node was reached."""
     if not any(node.is_up or isinstance(node.nats_config, Seen) for node in cluster.nodes):
         return
-    if unread := [node.name for node in cluster.nodes if node.directory is None]:
+    unread = [node.name for node in cluster.nodes if node.directory is None]
+    if unread:
         yield f"Missing: the files and logs of {listing(unread)}. Use --ssh, or collect a bundle on each node"
     for node in cluster.nodes:
         if isinstance(node.log, Missing) and node.log.reason is Reason.NO_LOG:
             yield f"Missing: the log of {node.name}: {node.log.why}"
     if any(isinstance(node.server, Missing) and node.server.reason is Reason.NO_CREDENTIALS for node in cluster.nodes):
-        making = credentials_command(cluster, request)
-        how = f"Run `{shell_line(*making)}` first" if making else "Use --creds FILE"
-        yield f"Missing: the state of the servers, which only the system account sees. {how}"
+        command = credentials_command(cluster, request)
+        advice = f"Run `{shell_line(*command)}` first" if command else "Use --creds FILE"
+        yield f"Missing: the state of the servers, which only the system account sees. {advice}"
 
 
-def _unasked(options: BundleOptions, answers: Answers) -> Iterator[Omitted]:
-    yield from (Omitted(part, 0, f"--exclude {part}") for part in sorted(options.left_out))
+def _omitted_parts(options: BundleOptions, answers: Answers) -> Iterator[Omitted]:
+    """Yield the manifest's entries for the excluded parts, and for the responses that were dropped for their size."""
+    for part in sorted(options.left_out):
+        yield Omitted(part, size=0, why=f"--exclude {part}")
     if answers.dropped:
-        yield Omitted(f"{answers.dropped} server responses", 0, "the total is too large")
+        yield Omitted(f"{answers.dropped} server responses", size=0, why="the total is too large")

@@ -41,7 +41,7 @@ from symphony_doctor.workflows.gather import cluster_of
 _HASH_OF_ID: Final = re.compile(r"(?<=\d{3})-[0-9a-f]{10}[^,]*")
 
 
-class _Place(Struct, frozen=True):
+class _Machine(Struct, frozen=True):
     """A machine where commands are pasted. ``nodes`` are those whose files it reaches, by their names."""
 
     bundle: Path
@@ -51,73 +51,100 @@ class _Place(Struct, frozen=True):
 
 
 def surroundings_at(origins: Sequence[Origin]) -> Surroundings:
-    """Return what the printed steps depend on. Relative paths of several machines stay relative."""
+    """Return the working directory and the options for printed steps, from the first of the bundles' origins.
+
+    With several origins, the working directory is empty, so that relative paths stay relative.
+    """
     collection = origins[0].collection
     return Surroundings(here=collection.working_directory if len(origins) == 1 else "", options=collection.options)
 
 
 def with_commands_at_origin(report: Report, cluster: Cluster, origins: Sequence[Origin], judging: Judging) -> Report:
     """Return the report with the commands of `fix`, and with each command as it must be typed at the origin."""
-    if not any(found.finding.remedies for found in report.findings):
+    if not any(reported.finding.remedies for reported in report.findings):
         return report
-    places = [_place_of(origin, cluster, is_alone=len(origins) == 1) for origin in origins]
-    first = places[0]
+    is_only_bundle = len(origins) == 1
+    machines = [_machine_of(origin, cluster, is_only_bundle=is_only_bundle) for origin in origins]
+    first = machines[0]
     offers: dict[str, ReportedFinding] = {}
-    if len(places) == 1:
-        report = _planned(report, cluster, first)
+    if is_only_bundle:
+        report = _with_offers(report, cluster, first)
     else:
-        offers = _offers_of_several(report, cluster, origins, places, judging)
-    findings = (
-        offers.get(found.id) or _typed_at(_place_for(found, places), found, cluster) for found in report.findings
-    )
-    repair = _typed(first, cluster, report.repair_arguments)
-    return replace(report, findings=tuple(findings), repair_arguments=repair, origin=first.host)
+        offers = _offers_of_several(report, cluster, origins, machines, judging)
+
+    repair_arguments = _arguments_for_machine(first, cluster, report.repair_arguments)
+    findings = []
+    for reported in report.findings:
+        if reported.id in offers:
+            findings.append(offers[reported.id])
+        else:
+            machine = _machine_for(reported, machines)
+            findings.append(_finding_for_machine(machine, reported, cluster))
+    return replace(report, findings=tuple(findings), repair_arguments=repair_arguments, origin=first.host)
 
 
 def _offers_of_several(
-    report: Report, cluster: Cluster, origins: Sequence[Origin], places: Sequence[_Place], judging: Judging
+    report: Report, cluster: Cluster, origins: Sequence[Origin], machines: Sequence[_Machine], judging: Judging
 ) -> dict[str, ReportedFinding]:
-    """Offer each repair on a machine that finds the fault by itself, else on the first one with SSH to the others."""
-    codes = {found.code for found in report.findings}
+    """Return the root findings that `fix` can repair, by id, each with its commands for one of several machines.
+
+    That is a machine whose bundle alone shows the fault, or else the first one with SSH to the others.
+    """
+    codes = {reported.code for reported in report.findings}
     checks = [check for check in load_checks(None, judging).checks if check.code in codes]
-    attempts = []
-    for origin, place in zip(origins, places, strict=True):
-        alone = diagnose(checks, cluster_of(read_bundle(origin.path).snapshot), judging=judging)
-        attempts.append((place, {found.id for found in alone.roots}))
-    attempts.append((_with_ssh(places), {found.id for found in report.roots}))
+    candidates = []
+    for origin, machine in zip(origins, machines, strict=True):
+        local_cluster = cluster_of(read_bundle(origin.path).snapshot)
+        local_report = diagnose(checks, local_cluster, judging=judging)
+        candidates.append((machine, {reported.id for reported in local_report.roots}))
+    candidates.append((_with_ssh(machines), {reported.id for reported in report.roots}))
     offers: dict[str, ReportedFinding] = {}
-    for place, visible in attempts:
-        for found in _planned(report, cluster, place).roots:
-            has_offer = any(remedy.fix_arguments for remedy in found.finding.remedies)
-            if has_offer and found.id in visible and found.id not in offers:
-                offers[found.id] = _typed_at(place, found, cluster)
+    for machine, visible_ids in candidates:
+        for reported in _with_offers(report, cluster, machine).roots:
+            has_offer = any(remedy.fix_arguments for remedy in reported.finding.remedies)
+            if has_offer and reported.id in visible_ids and reported.id not in offers:
+                offers[reported.id] = _finding_for_machine(machine, reported, cluster)
     return offers
 
 
-def _place_for(found: ReportedFinding, places: Sequence[_Place]) -> _Place:
+def _machine_for(reported: ReportedFinding, machines: Sequence[_Machine]) -> _Machine:
     """Return the machine that reads the files of a finding's nodes, else the first."""
-    return next((place for place in places if not place.nodes.keys().isdisjoint(found.finding.nodes)), places[0])
+    for machine in machines:
+        if any(name in machine.nodes for name in reported.finding.nodes):
+            return machine
+    return machines[0]
 
 
-def _place_of(origin: Origin, cluster: Cluster, *, is_alone: bool) -> _Place:
-    collection = origin.collection
-    nodes = {}
+def _machine_of(origin: Origin, cluster: Cluster, *, is_only_bundle: bool) -> _Machine:
+    """Describe the machine that collected a bundle. If just one node is installed there, it gets that node's name."""
+    directories = _directories_read_by(origin, cluster, is_only_bundle=is_only_bundle)
+    local_names = {name for name, directory in directories.items() if directory.host is None}
+    installed = [node.name for node in cluster.nodes if node.name in local_names and isinstance(node.instance, Seen)]
+    host_name = installed[0] if len(installed) == 1 else origin.host
+    host = CommandHost(host_name, has_pseudonyms=origin.collection.has_pseudonyms)
+    return _Machine(bundle=origin.path, host=host, collection=origin.collection, nodes=directories)
+
+
+def _directories_read_by(origin: Origin, cluster: Cluster, *, is_only_bundle: bool) -> dict[str, NodeDirectory]:
+    """Return the directories whose files are in the bundle of an origin, by the name of their node."""
+    directories = {}
     for node in cluster.nodes:
-        bundle, _, place = (node.directory or "").rpartition(BUNDLE_MARK)
-        is_own = bundle == str(origin.path) if bundle else is_alone or place in collection.places
-        if place and is_own and (directory := _directory_at(place, node, collection)) is not None:
-            nodes[node.name] = directory
-    installed = [
-        node.name
-        for node in cluster.nodes
-        if node.name in nodes and nodes[node.name].host is None and isinstance(node.instance, Seen)
-    ]
-    name = installed[0] if len(installed) == 1 else origin.host
-    return _Place(origin.path, CommandHost(name, has_pseudonyms=collection.has_pseudonyms), collection, nodes)
+        # a directory can have the path of its bundle as a prefix
+        bundle_path, _, place = (node.directory or "").rpartition(BUNDLE_MARK)
+        if bundle_path:
+            is_in_bundle = bundle_path == str(origin.path)
+        else:
+            is_in_bundle = is_only_bundle or place in origin.collection.places
+        if not place or not is_in_bundle:
+            continue
+        directory = _directory_at(place, node, origin.collection)
+        if directory is not None:
+            directories[node.name] = directory
+    return directories
 
 
 def _directory_at(place: str, node: Node, collection: Collection) -> NodeDirectory | None:
-    """Return a directory for the planner, which reads no file; ``None`` if the bundle names it wrongly."""
+    """Parse a node's path or URL for the planner, which reads no file. Return ``None`` for an invalid URL."""
     # the planner only needs to know that there is a command
     service = likely_service(node, ()) if place in collection.controlled else ""
     try:
@@ -132,32 +159,32 @@ def _directory_at(place: str, node: Node, collection: Collection) -> NodeDirecto
     return NodeDirectory(Path(place), service=service)
 
 
-def _with_ssh(places: Sequence[_Place]) -> _Place:
+def _with_ssh(machines: Sequence[_Machine]) -> _Machine:
     """Return the first machine as it would be if it reached the nodes of the others through SSH."""
-    first = places[0]
+    first = machines[0]
     nodes = dict(first.nodes)
-    for place in places[1:]:
-        for name, directory in place.nodes.items():
+    for machine in machines[1:]:
+        for name, directory in machine.nodes.items():
             nodes.setdefault(name, replace(directory, host=directory.host or SshHost(name)))
     added = tuple(option for option in ("--ssh", "--sudo") if option not in first.collection.options)
     collection = replace(first.collection, options=(*first.collection.options, *added))
-    return _Place(first.bundle, replace(first.host, needs_ssh=True), collection, nodes)
+    return replace(first, host=replace(first.host, needs_ssh=True), collection=collection, nodes=nodes)
 
 
-def _planned(report: Report, cluster: Cluster, place: _Place) -> Report:
-    """Return the report with the offers that a diagnosis at a place would make."""
-    nodes = (
-        replace(node, directory=place.nodes[node.name].place) if node.name in place.nodes else node
-        for node in cluster.nodes
-    )
+def _with_offers(report: Report, cluster: Cluster, machine: _Machine) -> Report:
+    """Return the report with the commands of `fix` that a diagnosis on a machine would offer."""
+    nodes = []
+    for node in cluster.nodes:
+        directory = machine.nodes.get(node.name)
+        nodes.append(node if directory is None else replace(node, directory=directory.place))
     cluster = replace(cluster, nodes=tuple(nodes))
-    options = place.collection.options
-    logins = tuple(map(_login_to, place.collection.accounts))
+    options = machine.collection.options
+    logins = tuple(map(_placeholder_credentials, machine.collection.accounts))
     # without an environment, no program of this machine is asked about a container
     request = Request(
-        directories=tuple(place.nodes.values()),
+        directories=tuple(machine.nodes.values()),
         further_credentials=logins,
-        bundles=(place.bundle,),
+        bundles=(machine.bundle,),
         uses_seeds="--no-seeds" not in options,
     )
     services = services_in(cluster, request)
@@ -165,56 +192,84 @@ def _planned(report: Report, cluster: Cluster, place: _Place) -> Report:
     return with_direction_commands(report, cluster, request, options, services)
 
 
-def _login_to(account: str) -> Credentials:
-    """Return credentials that only tell the planner that the origin can log in to an account."""
+def _placeholder_credentials(account: str) -> Credentials:
+    """Return empty credentials, which only show the planner that the origin can log in to an account."""
     claims = Token(
-        kind="user", subject="", issuer=account, name="", issued_at=None, expires_at=None, not_before=None, token_id="",
-        signing_keys=(), strict_signing=False, system_account=None, grants_jetstream=None, signature_valid=True,
-        digest="", account=account,
-    )  # fmt: skip
+        kind="user",
+        subject="",
+        issuer=account,
+        name="",
+        issued_at=None,
+        expires_at=None,
+        not_before=None,
+        token_id="",
+        signing_keys=(),
+        strict_signing=False,
+        system_account=None,
+        grants_jetstream=None,
+        signature_valid=True,
+        digest="",
+        account=account,
+    )
     return Credentials(creds_file=Path(), claims=claims)
 
 
-def _typed_at(place: _Place, found: ReportedFinding, cluster: Cluster) -> ReportedFinding:
-    return found.with_remedies(_remedy_at(place, remedy, found.code, cluster) for remedy in found.finding.remedies)
+def _finding_for_machine(machine: _Machine, reported: ReportedFinding, cluster: Cluster) -> ReportedFinding:
+    """Return a finding with the commands of its remedies as they must be typed on a machine."""
+    remedies = (_remedy_for_machine(machine, remedy, reported.code, cluster) for remedy in reported.finding.remedies)
+    return reported.with_remedies(remedies)
 
 
-def _remedy_at(place: _Place, remedy: Remedy, code: str, cluster: Cluster) -> Remedy:
-    typed = partial(_typed, place, cluster)
+def _remedy_for_machine(machine: _Machine, remedy: Remedy, code: str, cluster: Cluster) -> Remedy:
+    """Return a remedy with its commands as they must be typed on a machine.
+
+    An automatic remedy without commands gets `fix --select` with the ``code`` of its check.
+    """
+    adapt = partial(_arguments_for_machine, machine, cluster)
     if remedy.action is not None and not remedy.commands:
-        command = Command(typed((PROGRAM, "fix", "--select", code, *place.collection.options)), node=place.host.name)
-        return replace(remedy, title=f"{remedy.title}. The command shows the plan or the obstacle", commands=(command,))
-    printed = [command for command in remedy.commands if isinstance(command, Command)]
+        arguments = adapt((PROGRAM, "fix", "--select", code, *machine.collection.options))
+        fix = Command(arguments, node=machine.host.name)
+        return replace(remedy, title=f"{remedy.title}. The command shows the plan or the obstacle", commands=(fix,))
+
     # beside commands for named nodes, one for any machine would be shown as for "this machine"
-    any_machine = place.host.name if any(command.node for command in printed) else None
-    commands = (
-        replace(command, arguments=typed(command.arguments), then=typed(command.then), node=command.node or any_machine)
-        if isinstance(command, Command)
-        else command
-        for command in remedy.commands
-    )
-    is_renamed = place.host.has_pseudonyms and any(map(may_have_pseudonym, remedy.fix_arguments))
-    host = replace(place.host, has_pseudonyms=is_renamed) if remedy.fix_arguments else None
-    return replace(remedy, commands=tuple(commands), fix_arguments=typed(remedy.fix_arguments), fix_host=host)
+    names_nodes = any(command.node for command in remedy.commands if isinstance(command, Command))
+    default_node = machine.host.name if names_nodes else None
+    commands = list(remedy.commands)
+    for index, command in enumerate(remedy.commands):
+        if isinstance(command, Command):
+            node = command.node or default_node
+            commands[index] = replace(command, arguments=adapt(command.arguments), then=adapt(command.then), node=node)
+
+    fix_host = None
+    if remedy.fix_arguments:
+        has_pseudonyms = machine.host.has_pseudonyms and any(map(may_have_pseudonym, remedy.fix_arguments))
+        fix_host = replace(machine.host, has_pseudonyms=has_pseudonyms)
+    return replace(remedy, commands=tuple(commands), fix_arguments=adapt(remedy.fix_arguments), fix_host=fix_host)
 
 
-def _typed(place: _Place, cluster: Cluster, words: tuple[str, ...]) -> tuple[str, ...]:
-    """Return a command of the doctor as it must be typed at a place. Other commands stay the same."""
-    if words[:1] != (PROGRAM,):
-        return words
-    arguments = [_with_real_directory(word, place, cluster.nodes) for word in words[1:]]
-    if place.collection.has_pseudonyms and arguments[:2] == ["fix", "--select"]:
-        # the ID of a finding is a hash of names, and so differs from that in the cluster
-        arguments[2] = ",".join(dict.fromkeys(_HASH_OF_ID.sub("", arguments[2]).split(",")))
-    return (*place.collection.program, *arguments)
+def _arguments_for_machine(machine: _Machine, cluster: Cluster, command: tuple[str, ...]) -> tuple[str, ...]:
+    """Return a command of the doctor as it must be typed on a machine. Other commands stay the same."""
+    if not command or command[0] != PROGRAM:
+        return command
+    arguments = [_with_real_directory(argument, machine, cluster.nodes) for argument in command[1:]]
+    if machine.collection.has_pseudonyms and arguments[:2] == ["fix", "--select"]:
+        # the ID of a finding has a hash of names, and so differs from that in the cluster: select by code
+        codes = _HASH_OF_ID.sub("", arguments[2]).split(",")
+        arguments[2] = ",".join(dict.fromkeys(codes))
+    return (*machine.collection.program, *arguments)
 
 
-def _with_real_directory(word: str, place: _Place, nodes: Iterable[Node]) -> str:
-    """Replace a directory that is marked with its bundle by the way to it from a place."""
-    for node in nodes if BUNDLE_MARK in word else ():
-        if node.directory is not None and word.endswith(node.directory):
-            directory = node.directory.rpartition(BUNDLE_MARK)[2]
-            is_reached = node.name in place.nodes and place.nodes[node.name].place == directory
-            host = "" if is_reached or is_remote(directory) else f"ssh://{node.name}"
-            return f"{word.removesuffix(node.directory)}{host}{directory}"
-    return word
+def _with_real_directory(argument: str, machine: _Machine, nodes: Iterable[Node]) -> str:
+    """Replace a node's directory that is prefixed with its bundle by the path or URL that reaches it from a machine."""
+    if BUNDLE_MARK not in argument:
+        return argument
+    for node in nodes:
+        if node.directory is None or not argument.endswith(node.directory):
+            continue
+        prefix = argument.removesuffix(node.directory)
+        _, _, directory = node.directory.rpartition(BUNDLE_MARK)
+        is_reached = node.name in machine.nodes and machine.nodes[node.name].place == directory
+        if is_reached or is_remote(directory):
+            return f"{prefix}{directory}"
+        return f"{prefix}ssh://{node.name}{directory}"
+    return argument

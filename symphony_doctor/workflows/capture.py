@@ -26,15 +26,15 @@ BUNDLE: Final = "bundle.tar.gz"
 HEALTHY: Final = "last-healthy.json"
 TRIGGER: Final = "report.json"
 
-_LARGEST: Final = 64 * 1024 * 1024
-_RESERVE: Final = 0.05
-_MAX_RESERVE: Final = 5 * 1024**3
-"""Bytes that stay free on a large disk, in place of its share ``_RESERVE``."""
+_MAX_BUNDLE_BYTES: Final = 64 * 1024 * 1024
+_RESERVE_SHARE: Final = 0.05
+_MAX_RESERVE_BYTES: Final = 5 * 1024**3
+"""Bytes that stay free on a large disk, in place of its share ``_RESERVE_SHARE``."""
 
-_QUIET: Final = 300.0
+_QUIET_SECONDS: Final = 300.0
 """Seconds in which a cause that returns is not captured again: it would displace the first capture."""
 
-_NAME: Final = lazy_pattern(r"capture-\d{8}T\d{6}Z-\w+")
+_FOLDER_NAME: Final = lazy_pattern(r"capture-\d{8}T\d{6}Z-\w+")
 
 
 class Capturer:
@@ -50,52 +50,70 @@ class Capturer:
         self._keep = keep
         self._request = request
         self._secrets = secrets
-        self._healthy: Report | None = None
+        self._last_healthy: Report | None = None
         self._seen_at: dict[str, float] = {}
 
     async def consider(self, report: Report) -> str:
-        """Capture if a report has a new root cause. Return a sentence about it, also if that fails; else nothing."""
+        """Take a capture if the report has a new root cause.
+
+        Return a sentence on its success or failure, or an empty string if no cause is new.
+        """
         now = report.generated_at
-        causes = [each for each in report.roots if each.severity > Severity.INFO]
-        new = [each for each in causes if each.id not in self._seen_at]
-        self._seen_at = {id_: at for id_, at in self._seen_at.items() if now - at < _QUIET}
-        self._seen_at |= {each.id: now for each in causes}
+        causes = [root for root in report.roots if root.severity > Severity.INFO]
+        new_causes = [cause for cause in causes if cause.id not in self._seen_at]
+        self._seen_at = {
+            cause_id: seen_at for cause_id, seen_at in self._seen_at.items() if now - seen_at < _QUIET_SECONDS
+        }
+        for cause in causes:
+            self._seen_at[cause.id] = now
         if report.is_healthy:
-            self._healthy = report
-        if not new:
+            self._last_healthy = report
+        if not new_causes:
             return ""
-        folder = self._directory / f"capture-{datetime.fromtimestamp(now, UTC):%Y%m%dT%H%M%SZ}-{new[0].code}"
+
+        folder = self._directory / f"capture-{datetime.fromtimestamp(now, UTC):%Y%m%dT%H%M%SZ}-{new_causes[0].code}"
         try:
             await self._capture(folder, report)
-        except (OSError, DoctorError) as error:
-            return f"Not captured: {os_error_message(error) if isinstance(error, OSError) else error}"
+        except OSError as error:
+            return f"Not captured: {os_error_message(error)}"
+        except DoctorError as error:
+            return f"Not captured: {error}"
         return f"Captured {folder}"
 
     async def _capture(self, folder: Path, report: Report) -> None:
+        """Write a bundle, the report and the last healthy report to a new folder, then remove old captures."""
         room = self._require_room()
         with _new_folder(folder):
             # a third for each file: neither report is larger than the bundle's content
-            options = BundleOptions(min(_LARGEST, room // 3))
+            options = BundleOptions(limit=min(_MAX_BUNDLE_BYTES, room // 3))
             await make_bundle(replace(self._request, samples=1), folder / BUNDLE, options)
-            for name, each in ((TRIGGER, report), (HEALTHY, self._healthy)):
-                if each is not None:
-                    write(each, self._secrets, format_="json", output=folder / name)
+            write(report, self._secrets, format_="json", output=folder / TRIGGER)
+            if self._last_healthy is not None:
+                write(self._last_healthy, self._secrets, format_="json", output=folder / HEALTHY)
             self._require_room()
         self._remove_old(folder)
 
     def _require_room(self) -> int:
         """Return the bytes that may be written. Raises ``InputError`` if there are none."""
         disk = shutil.disk_usage(self._directory)
-        room = disk.free - int(min(_RESERVE * disk.total, _MAX_RESERVE))
+        room = disk.free - int(min(_RESERVE_SHARE * disk.total, _MAX_RESERVE_BYTES))
         if room <= 0:
             raise InputError(f"only {size_words(disk.free)} are free in {self._directory}")
         return room
 
     def _remove_old(self, newest: Path) -> None:
-        found = (each for each in self._directory.iterdir() if _NAME.fullmatch(each.name) and each != newest)
-        captures = sorted((each for each in found if not each.is_symlink() and (each / BUNDLE).exists()), reverse=True)
-        for old in captures[self._keep - 1 :]:
-            _remove(old)
+        """Remove the oldest captures, so that ``keep`` remain together with the ``newest``."""
+        older = [path for path in self._directory.iterdir() if path != newest and _is_capture(path)]
+        # the names sort by time
+        older.sort(reverse=True)
+        for folder in older[self._keep - 1 :]:
+            _remove_capture(folder)
+
+
+def _is_capture(path: Path) -> bool:
+    if not _FOLDER_NAME.fullmatch(path.name) or path.is_symlink():
+        return False
+    return (path / BUNDLE).exists()
 
 
 @contextmanager
@@ -105,12 +123,12 @@ def _new_folder(folder: Path) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        _remove(folder)
+        _remove_capture(folder)
         raise
 
 
-def _remove(folder: Path) -> None:
-    """Remove a capture. Files that somebody has added stay, with their folder."""
+def _remove_capture(folder: Path) -> None:
+    """Remove the files of a capture. Other files stay, and so does their folder."""
     for name in (BUNDLE, HEALTHY, TRIGGER):
         (folder / name).unlink(missing_ok=True)
     if not any(folder.iterdir()):
