@@ -26,13 +26,13 @@ from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatm
 T = TypeVar("T")
 
 
-_LASTS: Final = 24 * 3600.0
+_USER_LIFETIME_SECONDS: Final = 24 * 3600.0
 """Lifetime in seconds of a user. Servers disconnect expired users, and large streams take hours."""
 
-_ALL_STREAMS: Final = 30.0
+_LISTING_SECONDS: Final = 30.0
 """Seconds in which a server must list all streams of an account."""
 
-_SWEEP: Final = timing.INTEREST_SWEEP + ledger.SETTLE
+_SWEEP_SECONDS: Final = timing.INTEREST_SWEEP + ledger.SETTLE
 """Seconds for which a replica can keep acknowledged messages."""
 
 _ACCOUNTS_AT_ONCE: Final = 8
@@ -51,153 +51,186 @@ class StreamWork(Struct, frozen=True):
 
     def clients(self) -> AccountClients:
         """Return the means to log in at the remaining nodes."""
-        return self.keys.clients(self.cluster, _LASTS, self.removal.remaining)
+        return self.keys.clients(self.cluster, _USER_LIFETIME_SECONDS, self.removal.remaining)
 
     async def record(self) -> tuple[Record, ...]:
-        """Record the streams of the accounts that change, and of those that need no temporary key."""
-        changed = {each.account for each in self.removal.streams if each.changes}
+        """Record the state of streams for ``compare``, in the accounts that change or need no temporary key."""
+        changed_accounts = {plan.account for plan in self.removal.streams if plan.changes}
         streams = [
-            each
-            for each in self.removal.streams
-            if each.account in changed or self.keys.repair_access.has_key(each.account, self.cluster)
+            plan
+            for plan in self.removal.streams
+            if plan.account in changed_accounts or self.keys.repair_access.has_key(plan.account, self.cluster)
         ]
 
-        async def one(book: Ledger, plans: Sequence[StreamPlan]) -> Record:
-            return await book.record(plans[0].account, (each.name for each in plans))
+        async def record_account(account_ledger: Ledger, plans: Sequence[StreamPlan]) -> Record:
+            return await account_ledger.record(plans[0].account, (plan.name for plan in plans))
 
-        return tuple(await self._by_account(streams, one))
+        return tuple(await self._for_each_account(streams, record_account))
 
     async def prepare(self) -> None:
-        """Give streams and consumers with few replicas more, or move them, while the node still runs."""
+        """Add replicas to the streams and consumers that have too few, or move them, while the node still runs."""
 
-        async def one(book: Ledger, plan: StreamPlan) -> None:
-            if plan.treatment is Treatment.MOVE and book.servers is not None:
-                await evacuation.move(book.account, book.servers.system, plan.account, plan.name, self.removal.server)
+        async def prepare_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
+            if plan.treatment is Treatment.MOVE and account_ledger.servers is not None:
+                system = account_ledger.servers.system
+                await evacuation.move(account_ledger.account, system, plan.account, plan.name, self.removal.server)
             elif plan.treatment is Treatment.RAISE or plan.is_marked:
-                await scaling.scale(book.account, plan.name, max(plan.had, plan.replicas))
+                await scaling.scale(account_ledger.account, plan.name, max(plan.had, plan.replicas))
             if plan.consumers:
-                await evacuation.replicate_consumers(book.account, plan.name, plan.consumers)
+                await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers)
 
-        await self._by_stream(self.removal.unprepared, one)
+        await self._for_each_stream(self.removal.unprepared, prepare_stream)
 
     async def protect(self) -> None:
         """Prepare interest streams and consumers for the new replicas that the removal of the peer gives them."""
         peer = self.removal.peer
 
-        async def one(book: Ledger, plan: StreamPlan) -> None:
+        async def protect_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
             if plan.consumers:
-                await evacuation.replicate_consumers(book.account, plan.name, plan.consumers, dead=peer)
+                await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers, dead=peer)
             if plan.treatment is Treatment.REPLACE:
-                await evacuation.hold(book.account, plan.name, peer)
+                # gives an interest stream limits retention, if its server needs that
+                await evacuation.hold(account_ledger.account, plan.name, peer)
 
         affected = (*self.removal.treated(Treatment.REPLACE), *self.removal.treated(Treatment.LOWER))
-        await self._by_stream((each for each in affected if each.is_interest or each.consumers), one)
+        at_risk = [plan for plan in affected if plan.is_interest or plan.consumers]
+        await self._for_each_stream(at_risk, protect_stream)
 
     async def complete(self, records: Iterable[Record]) -> None:
         """After the removal of the peer, wait for the new replicas, and give each stream its planned count."""
         # a stream that has its new replica already may not have filled it yet
-        recorded = {each.account for each in records}
+        recorded_accounts = {record.account for record in records}
 
-        async def one(book: Ledger, plan: StreamPlan) -> None:
-            await evacuation.await_replacement(book.account, plan.name, self.removal.peer)
+        async def complete_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
+            await evacuation.await_replacement(account_ledger.account, plan.name, self.removal.peer)
             if plan.treatment is Treatment.LOWER:
                 # refuses if the copy that is sure to stay lacks messages
-                await ScalingGuard(book, plan.account, ()).record(plan.name, plan.replicas)
-            await scaling.scale(book.account, plan.name, plan.replicas)
+                await ScalingGuard(account_ledger, plan.account, ()).record(plan.name, plan.replicas)
+            await scaling.scale(account_ledger.account, plan.name, plan.replicas)
             if plan.consumers:
-                await evacuation.replicate_consumers(book.account, plan.name, plan.consumers)
+                await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers)
 
         # held interest streams keep acknowledged messages, so they go first
-        changed = (each for each in self.removal.streams if each.changes or each.account in recorded)
-        await self._by_stream(sorted(changed, key=lambda each: not each.is_interest), one)
+        plans = (plan for plan in self.removal.streams if plan.changes or plan.account in recorded_accounts)
+        interest_first = sorted(plans, key=lambda plan: not plan.is_interest)
+        await self._for_each_stream(interest_first, complete_stream)
 
     async def compare(self, records: Iterable[Record]) -> list[str]:
         """Compare the streams with their record on every server, and return the differences."""
-        by_account = {each.account: each for each in records}
+        records_by_account = {record.account: record for record in records}
 
-        async def one(book: Ledger, plans: Sequence[StreamPlan]) -> list[str]:
-            record = by_account[plans[0].account]
-            counts = {each.name: each.had for each in plans}
-            expected = [
-                _expected(each, counts[each.name])
-                for each in record.streams
-                if each.name in counts and not _is_refilled(each, counts[each.name])
-            ]
-            swept = tuple(each for each in expected if without_mark(each.config).get("retention") != "limits")
-            others = tuple(each for each in expected if each not in swept)
-            parts = await asyncio.gather(
-                book.verify(replace(record, streams=others), counts),
-                replace(book, seconds=_SWEEP).verify(replace(record, streams=swept), counts),
-            )
-            found = dict.fromkeys(each for part in parts for each in part)
-            return [f"account {plans[0].account_name}: {each.text}" for each in found]
+        async def compare_account(account_ledger: Ledger, plans: Sequence[StreamPlan]) -> list[str]:
+            record = records_by_account[plans[0].account]
+            return await _differences(account_ledger, record, plans)
 
-        streams = (each for each in self.removal.streams if each.account in by_account)
-        return [text for texts in await self._by_account(streams, one) for text in texts]
+        recorded_streams = [plan for plan in self.removal.streams if plan.account in records_by_account]
+        differences = []
+        for account_differences in await self._for_each_account(recorded_streams, compare_account):
+            differences.extend(account_differences)
+        return differences
 
-    async def _by_stream(
+    async def _for_each_stream(
         self, streams: Iterable[StreamPlan], work: Callable[[Ledger, StreamPlan], Awaitable[None]]
     ) -> None:
-        turns = asyncio.Semaphore(AT_ONCE)
+        """Run ``work`` for all streams, a few at a time, each with the ledger of its account."""
+        semaphore = asyncio.Semaphore(AT_ONCE)
 
-        async def one(book: Ledger, plan: StreamPlan) -> None:
-            async with turns:
-                await work(book, plan)
+        async def work_on_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
+            async with semaphore:
+                await work(account_ledger, plan)
 
-        async def account(book: Ledger, plans: Sequence[StreamPlan]) -> None:
-            await _all((f"stream {each.name}", one(book, each)) for each in plans)
+        async def work_on_account(account_ledger: Ledger, plans: Sequence[StreamPlan]) -> None:
+            await _run_all((f"stream {plan.name}", work_on_stream(account_ledger, plan)) for plan in plans)
 
-        await self._by_account(streams, account)
+        await self._for_each_account(streams, work_on_account)
 
-    async def _by_account(
+    async def _for_each_account(
         self, streams: Iterable[StreamPlan], work: Callable[[Ledger, Sequence[StreamPlan]], Awaitable[T]]
     ) -> list[T]:
-        accounts = by_key((each.account, each) for each in streams)
-        if not accounts:
+        """Log in to the accounts of the streams, a few at a time, and return the result of ``work`` for each."""
+        plans_by_account = by_key((plan.account, plan) for plan in streams)
+        if not plans_by_account:
             return []
-        turns = asyncio.Semaphore(_ACCOUNTS_AT_ONCE)
-        seconds = max(self.keys.seconds, _ALL_STREAMS)
+        semaphore = asyncio.Semaphore(_ACCOUNTS_AT_ONCE)
+        seconds = max(self.keys.seconds, _LISTING_SECONDS)
         async with self.clients() as clients:
             system = await clients.system((*ledger.SYSTEM_SUBJECTS, f"{evacuation.MOVE}.*.*"))
-            servers = Servers(system, sum(node.is_up for node in self.cluster.nodes), seconds)
+            running_nodes = [node for node in self.cluster.nodes if node.is_up]
+            servers = Servers(system, len(running_nodes), seconds)
 
-            async def one(key: str) -> T:
-                async with turns, clients.client(Access(key, ledger.subjects("*"))) as client:
-                    return await work(Ledger(client, servers, allows_deletion=True, tell=self.keys.tell), accounts[key])
+            async def work_on_account(account: str) -> T:
+                async with semaphore, clients.client(Access(account, ledger.subjects("*"))) as client:
+                    account_ledger = Ledger(client, servers, allows_deletion=True, tell=self.keys.tell)
+                    return await work(account_ledger, plans_by_account[account])
 
-            return await _all((f"account {plans[0].account_name}", one(key)) for key, plans in accounts.items())
+            tasks = []
+            for account, plans in plans_by_account.items():
+                tasks.append((f"account {plans[0].account_name}", work_on_account(account)))
+            return await _run_all(tasks)
 
 
-async def _all(tasks: Iterable[tuple[str, Awaitable[T]]]) -> list[T]:
-    """Run named tasks to their end. Raises ``RepairFailed`` with a line for each that failed."""
-    named = list(tasks)
+async def _run_all(tasks: Iterable[tuple[str, Awaitable[T]]]) -> list[T]:
+    """Run named tasks concurrently, each to its end. Raises ``RepairFailed`` with a line for each that failed."""
+    named_tasks = list(tasks)
+    outcomes = await asyncio.gather(*(task for _, task in named_tasks), return_exceptions=True)
     results: list[T] = []
     failures: list[str] = []
-    for (name, _), each in zip(
-        named, await asyncio.gather(*(task for _, task in named), return_exceptions=True), strict=True
-    ):
-        if isinstance(each, FAILURES):
-            failures += (line if name in line else f"{name}: {line}" for line in str(each).splitlines())
-        elif isinstance(each, BaseException):
-            raise each
+    for (name, _), outcome in zip(named_tasks, outcomes, strict=True):
+        if isinstance(outcome, FAILURES):
+            lines = str(outcome).splitlines()
+            failures.extend(line if name in line else f"{name}: {line}" for line in lines)
+        elif isinstance(outcome, BaseException):
+            raise outcome
         else:
-            results.append(each)
+            results.append(outcome)
     if failures:
         raise RepairFailed("\n".join(failures))
     return results
 
 
-def _is_refilled(stream: StreamCopy, replicas: int) -> bool:
-    """Tell whether a restart empties a mirror, which the gate permits only if its origin can refill it."""
+async def _differences(account_ledger: Ledger, record: Record, plans: Sequence[StreamPlan]) -> list[str]:
+    """Compare the planned streams of one account with their ``record``, and return a sentence for each difference."""
+    replica_counts = {plan.name: plan.had for plan in plans}
+    with_limits = []
+    with_other_retention = []
+    for stream in record.streams:
+        replicas = replica_counts.get(stream.name)
+        if replicas is None or _is_emptied_mirror(stream, replicas):
+            continue
+        expected = _expected_record(stream, replicas)
+        if without_mark(expected.config).get("retention") == "limits":
+            with_limits.append(expected)
+        else:
+            with_other_retention.append(expected)
+
+    # replicas of interest and work-queue streams remove acknowledged messages late, so they get longer to agree
+    slow_ledger = replace(account_ledger, seconds=_SWEEP_SECONDS)
+    limits_differences, other_differences = await asyncio.gather(
+        account_ledger.verify(replace(record, streams=tuple(with_limits)), replica_counts),
+        slow_ledger.verify(replace(record, streams=tuple(with_other_retention)), replica_counts),
+    )
+    unique_differences = dict.fromkeys((*limits_differences, *other_differences))
+    return [f"account {plans[0].account_name}: {difference.text}" for difference in unique_differences]
+
+
+def _is_emptied_mirror(stream: StreamCopy, replicas: int) -> bool:
+    """Tell whether a stream is a mirror in memory with so few replicas that a restart empties it.
+
+    The gate permits such a restart only if the mirror's origin can refill it.
+    """
     return replicas < TOLERANT and stream.config.get("storage") == "memory" and bool(stream.config.get("mirror"))
 
 
-def _expected(stream: StreamCopy, replicas: int) -> StreamCopy:
-    """Return the record of a stream as the plan leaves it: consumers with few replicas follow their stream."""
-    consumers = tuple(
-        replace(each, config={**each.config, "num_replicas": 0})
-        if each.config.get("num_replicas", 0) < TOLERANT <= replicas
-        else each
-        for each in stream.consumers
-    )
-    return replace(stream, consumers=consumers)
+def _expected_record(stream: StreamCopy, replicas: int) -> StreamCopy:
+    """Return the record of a stream as the plan leaves it, if the stream has so many ``replicas``.
+
+    If the stream has enough of them, consumers with too few get ``num_replicas`` 0: they inherit the stream's count.
+    """
+    consumers = []
+    for consumer in stream.consumers:
+        has_few_replicas = consumer.config.get("num_replicas", 0) < TOLERANT
+        if has_few_replicas and replicas >= TOLERANT:
+            consumers.append(replace(consumer, config={**consumer.config, "num_replicas": 0}))
+        else:
+            consumers.append(consumer)
+    return replace(stream, consumers=tuple(consumers))
