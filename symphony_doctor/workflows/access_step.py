@@ -1,13 +1,21 @@
-"""Missing access as the first step of a command: proposed in a terminal, and otherwise a matter of its options."""
+"""Gets missing access as the first step of a command. A terminal asks for consent; a script needs options."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
 from symphony_doctor.changes.session import ChangeSession, Declined
-from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, lacks_system_account, plan_key, unread_takers
+from symphony_doctor.changes.system_access import (
+    PUSH_ONLY,
+    KeyPlan,
+    adding_key,
+    lacks_system_account,
+    plan_key,
+    unread_takers,
+)
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.action import Refusal, RepairRefused
@@ -20,24 +28,36 @@ from symphony_doctor.safety.blind_restart import is_cut_off
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.workflows.next_command import has_other_hosts
 
+_NEVER_PROPOSED: Final = frozenset({"--ssh", "--sudo", "--lasting-keys"})
+"""Options that must be typed in a terminal too. A question replaces the others, which only give consent."""
+
 
 def offer(session: ChangeSession, options: Iterable[str], without: str = "", purpose: str = "continue") -> str:
-    """Return two lines that offer the typed command with more options. A terminal needs none that only consent."""
-    typed = [each for each in session.options.typed if each != without]
-    wanted = [each for each in options if each in {"--ssh", "--sudo", "--lasting-keys"} or not session.dialogue.can_ask]
-    wanted += [] if session.dialogue.can_ask or "--dry-run" in typed else ["--yes"]
-    at = typed.index("--") if "--" in typed else len(typed)
-    typed[at:at] = (each for each in dict.fromkeys(wanted) if each not in session.options.typed)
-    return f"To {purpose}, run:\n  {shell_line('symphony-doctor', *typed)}"
+    """Return two lines that offer the typed command with more ``options``, and ``without`` one argument.
+
+    In a terminal, options that only give consent are omitted. Elsewhere ``--yes`` is added, except to a dry run.
+    """
+    arguments = [argument for argument in session.options.typed if argument != without]
+    if session.dialogue.can_ask:
+        needed = [option for option in options if option in _NEVER_PROPOSED]
+    else:
+        needed = list(options)
+        if "--dry-run" not in arguments:
+            needed.append("--yes")
+    added = [option for option in dict.fromkeys(needed) if option not in session.options.typed]
+    end_of_options = arguments.index("--") if "--" in arguments else len(arguments)
+    command = shell_line("symphony-doctor", *arguments[:end_of_options], *added, *arguments[end_of_options:])
+    return f"To {purpose}, run:\n  {command}"
 
 
 def ssh_option(session: ChangeSession) -> list[str]:
     """Return ``--ssh``, and ``--sudo`` for an ordinary user, if that would reach more nodes."""
-    is_partial = "--ssh" not in session.request.options and any(
-        each.directory is None for each in session.cluster.nodes
-    )
-    helps = is_partial and has_other_hosts(session.cluster, session.request)
-    return [*ssh_options(session.request.options)] if helps else []
+    if "--ssh" in session.request.options:
+        return []
+    has_unread_node = any(node.directory is None for node in session.cluster.nodes)
+    if has_unread_node and has_other_hosts(session.cluster, session.request):
+        return list(ssh_options(session.request.options))
+    return []
 
 
 def diagnosis(session: ChangeSession) -> str:
@@ -46,53 +66,66 @@ def diagnosis(session: ChangeSession) -> str:
 
 
 def with_ssh(session: ChangeSession, refusal: Refusal, options: Iterable[str] = ()) -> str:
-    """Return why no node can take the key, and the command that reaches another one or shows the fault."""
-    is_faulty = any(each.is_down or is_cut_off(session.cluster, each) for each in session.cluster.nodes)
-    more = f". To find the cause, run:\n  {diagnosis(session)}" if is_faulty else ""
-    helps = ssh_option(session) and unread_takers(session.cluster, session.access)
-    return (
-        f"{refusal.reason}. {offer(session, (*ssh_option(session), *options))}" if helps else f"{refusal.reason}{more}"
-    )
+    """Return why no node can take the system account's new signing key, with a command that helps, if any.
+
+    That is the typed command with ``--ssh`` and the ``options`` if it reaches a suitable node, or else a diagnosis.
+    """
+    cluster = session.cluster
+    ssh = ssh_option(session)
+    if ssh and unread_takers(cluster, session.access):
+        return f"{refusal.reason}. {offer(session, (*ssh, *options))}"
+    if any(node.is_down or is_cut_off(cluster, node) for node in cluster.nodes):
+        return f"{refusal.reason}. To find the cause, run:\n  {diagnosis(session)}"
+    return refusal.reason
 
 
 def needing_keys(session: ChangeSession, accounts: Iterable[str]) -> set[str]:
     """Return the accounts that allow a login only with a temporary signing key, if the seeds can make one."""
     access = session.access
     cluster = session.cluster
-    can_sign = access.holders(trusted_signers(cluster), cluster)
-    return {each for each in {*accounts} if can_sign and not access.has_key(each, cluster)}
+    nodes_with_operator_seed = access.holders(trusted_signers(cluster), cluster)
+    if not nodes_with_operator_seed:
+        return set()
+    return {account for account in set(accounts) if not access.has_key(account, cluster)}
 
 
 def keys_lines(session: ChangeSession, accounts: Iterable[str], pushed: Iterable[str] = ()) -> list[str]:
-    """Return the lines of a plan on the signing keys that it adds, with their cost and that of ``pushed`` JWTs."""
+    """Return the lines of a plan that announce new signing keys for ``accounts``, and the cost of pushing their JWTs.
+
+    ``pushed`` are further accounts whose JWTs the plan pushes.
+    """
     keyless = needing_keys(session, accounts) if session.options.temporary_keys else set()
-    kind, end = (
-        ("lasting", "stays until `fix undo`") if session.options.lasting_keys else ("temporary", "removed again")
-    )
-    lines = [f"A {kind} signing key is added to {plural(len(keyless), 'account')}, and {end}."] if keyless else []
-    return lines + [one_line(each) for each in push_cost((*keyless, *pushed), session.cluster)]
+    lines = []
+    if keyless:
+        count = plural(len(keyless), "account")
+        if session.options.lasting_keys:
+            lines.append(f"A lasting signing key is added to {count}, and stays until `fix undo`.")
+        else:
+            lines.append(f"A temporary signing key is added to {count}, and removed again.")
+    costs = push_cost((*keyless, *pushed), session.cluster)
+    lines.extend(one_line(cost) for cost in costs)
+    return lines
 
 
 def propose_keys(session: ChangeSession) -> None:
-    """Plan with temporary signing keys if a person confirms the plan, which must name them."""
-    session.options = replace(
-        session.options, temporary_keys=session.options.temporary_keys or session.dialogue.can_ask
-    )
+    """Turn on ``--temporary-keys`` if a person will confirm the plan. The plan must then mention the keys."""
+    allows_keys = session.options.temporary_keys or session.dialogue.can_ask
+    session.options = replace(session.options, temporary_keys=allows_keys)
 
 
 async def get_system_account(
     session: ChangeSession,
-    then: str,
+    next_work: str,
     accounts: Sequence[str],
     *,
     lost: Sequence[str] = (),
     wanted: Sequence[str] = (),
     is_alone: bool = False,
 ) -> None:
-    """Get the system account, if it is missing, for a command that cannot plan without it.
+    """Add a signing key to the system account if there is no access to it, for a command that needs it to plan.
 
-    The confirmation also covers the work that ``then`` describes, in some ``accounts``. An offered command gets the
-    ``wanted`` options. ``is_alone`` is for the primary of a join. The ``lost`` nodes never return.
+    The confirmation also covers the work in ``accounts`` that the sentence ``next_work`` describes. An offered command
+    gets the ``wanted`` options. ``is_alone`` is for the primary of a join. The ``lost`` nodes never return.
     Raises ``RepairRefused`` or ``DoctorError``.
     """
     cluster = session.cluster
@@ -100,30 +133,59 @@ async def get_system_account(
     dialogue = session.dialogue
     if not lacks_system_account(cluster, session.access):
         return
-    needed = [] if options.system_key or dialogue.can_ask else ["--system-key"]
-    needed += ["--temporary-keys"] if not options.temporary_keys and needing_keys(session, accounts) else []
-    shells = {name: each for name, each in session.shells.items() if name not in lost}
+
+    missing_options = _missing_key_options(session, accounts)
+    shells = {name: shell for name, shell in session.shells.items() if name not in lost}
     plan = plan_key(cluster, session.access, shells, lost=lost or None)
-    # the login works, so a timer continues with it
-    if plan is PUSH_ONLY and (needed or options.dry_run):
+    # some servers accept the key already, so an unattended command can continue with that login
+    if plan is PUSH_ONLY and (missing_options or options.dry_run):
         return
     if isinstance(plan, Refusal):
-        raise RepairRefused(plan.reason if is_alone else with_ssh(session, plan, needed))
-    needed += ["--allow-pause"] if plan.pauses and not (options.allow_pause or dialogue.can_ask) else []
-    # the memory streams of other accounts can be unknown
-    stop = Gate(cluster).stopping((plan.node,)) if cluster.size == 1 and plan.node and not is_alone else None
-    loses = stop is not None and bool(stop.lost or stop.unknown) and plan.node not in options.confirmed
-    needed += [f"--yes-destructive={plan.node}"] if loses and not dialogue.can_ask else []
+        raise RepairRefused(plan.reason if is_alone else with_ssh(session, plan, missing_options))
+
+    may_lose_data = not is_alone and _has_unconfirmed_loss(session, plan)
+    if not dialogue.can_ask:
+        if plan.pauses and not options.allow_pause:
+            missing_options.append("--allow-pause")
+        if may_lose_data:
+            missing_options.append(f"--yes-destructive={plan.node}")
     # only a working meta group shows that the other nodes have the same identity
-    if is_alone and not any(isinstance(each.streams, Seen) for each in cluster.listings):
+    if is_alone and not any(isinstance(listing.streams, Seen) for listing in cluster.listings):
         plan = replace(plan, spreads=False)
-    steps = (*plan.lines, then, *keys_lines(session, accounts))
-    dialogue.show(("This needs the system account. Plan:", *(line for each in steps for line in wrapped(each, "  "))))
-    if needed or options.dry_run:
-        command = offer(session, (*wanted, *needed), without="--dry-run")
+
+    _show_plan(session, (*plan.lines, next_work, *keys_lines(session, accounts)))
+    if missing_options or options.dry_run:
+        command = offer(session, (*wanted, *missing_options), without="--dry-run")
         raise RepairRefused(f"no access to the system account. Nothing was changed. {command}")
-    if loses and not dialogue.agrees_to_loss("Streams in memory lose their messages", plan.node):
+    if may_lose_data and not dialogue.agrees_to_loss("Streams in memory lose their messages", plan.node):
         raise Declined("Nothing was changed")
     async with session.change() as change, adding_key(change, plan):
         dialogue.tell("The key stays, however the rest of the plan ends.\n")
     session.is_confirmed = True
+
+
+def _missing_key_options(session: ChangeSession, accounts: Sequence[str]) -> list[str]:
+    """Return the options that the user must add to allow new signing keys in the system account and in ``accounts``."""
+    missing = []
+    if not session.options.system_key and not session.dialogue.can_ask:
+        missing.append("--system-key")
+    if not session.options.temporary_keys and needing_keys(session, accounts):
+        missing.append("--temporary-keys")
+    return missing
+
+
+def _has_unconfirmed_loss(session: ChangeSession, plan: KeyPlan) -> bool:
+    """Tell whether the plan restarts a cluster's only node and may lose data, without ``--yes-destructive``."""
+    if session.cluster.size != 1 or not plan.node:
+        return False
+    consequences = Gate(session.cluster).stopping((plan.node,))
+    # the memory streams of other accounts can be unknown
+    may_lose_data = bool(consequences.lost or consequences.unknown)
+    return may_lose_data and plan.node not in session.options.confirmed
+
+
+def _show_plan(session: ChangeSession, steps: Iterable[str]) -> None:
+    lines = ["This needs the system account. Plan:"]
+    for step in steps:
+        lines.extend(wrapped(step, "  "))
+    session.dialogue.show(lines)

@@ -33,96 +33,108 @@ class FixWork:
 
     @contextmanager
     def recorded(self, codes: Collection[str]) -> Iterator[None]:
-        """Surround the repair of the findings of some checks. Its end also ends earlier repairs of the same."""
+        """Hold the work file while the block repairs the findings of the checks with these ``codes``.
+
+        If the block completes, abandoned repairs are reduced to the part that this one has not dealt with.
+        """
         with self._file:
             yield
             if not self._session.options.dry_run:
-                self._file.take_over(lambda work: _left_after_fix(work, self._session, codes))
+                self._file.take_over(lambda work: _remaining_after_fix(work, self._session, codes))
 
-    def add(self, whole: WholePlan) -> None:
+    def add(self, whole_plan: WholePlan) -> None:
         """Store a plan before its first change."""
-        self._work = _fix_work(self._session, whole, self._work)
+        self._work = _fix_work(self._session, whole_plan, self._work)
         self._file.write(self._work)
 
 
 def restart_work(
     session: ChangeSession, job: str, names: Collection[str], begun: Collection[str], command: str
 ) -> Work:
-    """Return the restart of some nodes. Those that have ``begun`` only need a start.
+    """Return the record of a restart of some nodes. Those that have ``begun`` only need a start.
 
     The ``command`` of ``--run`` is free text in which a secret cannot be recognised, so it is never stored.
     """
-    arguments = () if command else _typed(session)
+    arguments = () if command else _repeatable_arguments(session)
     return Work(
         command="restart",
         identity=identity_of(session.cluster),
         at=time.time(),
         job=job,
         arguments=arguments,
-        directory=_base_of(arguments),
+        directory=_needed_working_directory(arguments),
         servers={name: server_id(session.cluster, name) for name in names if name not in begun},
         nodes=tuple(names),
     )
 
 
-def _fix_work(session: ChangeSession, whole: WholePlan, earlier: Work | None) -> Work:
-    """Return the work of a plan, together with that of the ``earlier`` rounds of the same call."""
+def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | None) -> Work:
+    """Return the record of a plan's work, merged with that of the ``earlier`` rounds of the same call."""
     cluster = session.cluster
-    options = session.options
-    steps = whole.plan.steps
-    earlier = earlier or Work(command="fix", identity=identity_of(cluster), at=0.0)
-    edited = with_new_files(steps)
-    controlled = {restart.node for restart in whole.restarts if restart.command}
-    controlled.update(name for planned in steps for name in planned.step.stops)
-    journal = ("--journal", str(session.journal.directory)) if options.journal else ()
-    access = (*options.service_options, *journal, *session.request.options)
-    arguments = _typed(session)
+    steps = whole_plan.plan.steps
+    if earlier is None:
+        earlier = Work(command="fix", identity=identity_of(cluster), at=0.0)
+
+    servers_to_restart = {name: server_id(cluster, name) for name in with_new_files(steps)}
+    controlled_nodes = {restart.node for restart in whole_plan.restarts if restart.command}
+    for planned in steps:
+        controlled_nodes.update(planned.step.stops)
+
+    journal_option = ("--journal", str(session.journal.directory)) if session.options.journal else ()
+    access_options = (*session.options.service_options, *journal_option, *session.request.options)
+    arguments = _repeatable_arguments(session)
     return replace(
         earlier,
         at=time.time(),
         arguments=arguments,
-        options=access if _can_be_stored(session, access) else None,
-        permits=Permit.options(whole.permits - {Permit.RESTART}),
-        directory=_base_of(arguments),
-        servers={**earlier.servers, **{name: server_id(cluster, name) for name in edited}},
-        nodes=tuple(sorted(controlled)),
-        findings=tuple(sorted({*earlier.findings, *whole.repaired})),
+        options=access_options if _can_be_stored(session, access_options) else None,
+        permits=Permit.options(whole_plan.permits - {Permit.RESTART}),
+        directory=_needed_working_directory(arguments),
+        servers={**earlier.servers, **servers_to_restart},
+        nodes=tuple(sorted(controlled_nodes)),
+        findings=tuple(sorted({*earlier.findings, *whole_plan.repaired})),
         steps=tuple(planned.id for planned in steps),
     )
 
 
-def _left_after_fix(work: Work, session: ChangeSession, codes: Collection[str]) -> Work | None:
-    """Return the part of an abandoned repair that a finished one with some checks has not dealt with."""
+def _remaining_after_fix(work: Work, session: ChangeSession, codes: Collection[str]) -> Work | None:
+    """Return the part of abandoned ``work`` that remains after `fix` has finished for the checks with ``codes``.
+
+    Return ``None`` if nothing remains. The work of another command or cluster stays as it is.
+    """
     cluster = session.cluster
     if work.command != "fix" or work.identity != identity_of(cluster):
         return work
-    left = replace(
-        work,
-        servers={name: former for name, former in work.servers.items() if still_runs(cluster, name, former)},
-        nodes=tuple(node.name for node in cluster.nodes if node.name in work.nodes and not node.is_up),
-        findings=tuple(finding for finding in work.findings if finding.partition("-")[0] not in codes),
-    )
-    return left if left.servers or left.nodes or left.findings else None
+    not_restarted = {name: old_id for name, old_id in work.servers.items() if still_runs(cluster, name, old_id)}
+    not_up = tuple(node.name for node in cluster.nodes if node.name in work.nodes and not node.is_up)
+    other_findings = tuple(finding_id for finding_id in work.findings if finding_id.partition("-")[0] not in codes)
+    if not (not_restarted or not_up or other_findings):
+        return None
+    return replace(work, servers=not_restarted, nodes=not_up, findings=other_findings)
 
 
-def _typed(session: ChangeSession) -> tuple[str, ...]:
-    """Return the arguments of this call, without those that a person decides anew; none if they contain a secret."""
-    arguments = tuple(
-        word
-        for previous, word in pairwise(("", *session.options.typed))
-        if word.partition("=")[0] not in _FOR_ONE_CALL and previous != "--yes-destructive"
-    )
-    return arguments if _can_be_stored(session, arguments) else ()
+def _repeatable_arguments(session: ChangeSession) -> tuple[str, ...]:
+    """Return the typed arguments without those that apply to one call only; none if they contain a secret."""
+    arguments = []
+    for previous, argument in pairwise(("", *session.options.typed)):
+        option = argument.partition("=")[0]
+        is_confirmed_name = previous == "--yes-destructive"
+        if option not in _FOR_ONE_CALL and not is_confirmed_name:
+            arguments.append(argument)
+    return tuple(arguments) if _can_be_stored(session, arguments) else ()
 
 
 def _can_be_stored(session: ChangeSession, arguments: Iterable[str]) -> bool:
+    """Tell whether the arguments are printable and contain no secret."""
     line = " ".join(arguments)
     return line.isprintable() and session.dialogue.secrets.redact(line) == line
 
 
-def _base_of(arguments: Iterable[str]) -> str:
+def _needed_working_directory(arguments: Iterable[str]) -> str:
     """Return the working directory if an argument is a relative path, else an empty string."""
-    values = (word.rpartition("=")[2] for word in arguments)
-    is_relative = any(not value.startswith("/") and os.path.lexists(value) for value in values)
-    directory = str(Path.cwd()) if is_relative else ""
+    values = (argument.rpartition("=")[2] for argument in arguments)
+    has_relative_path = any(not value.startswith("/") and os.path.lexists(value) for value in values)
+    if not has_relative_path:
+        return ""
+    directory = str(Path.cwd())
     return directory if directory.isprintable() else ""

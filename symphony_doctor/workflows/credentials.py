@@ -18,8 +18,12 @@ from symphony_doctor.workflows.access_step import with_ssh
 
 
 async def find_signer(session: ChangeSession) -> Signer | None:
-    """Return a seed whose users the servers accept; ``None`` after a dry run. Raises ``DoctorError``."""
-    account = system_account(await session.observe()) or ""
+    """Return a signer of system users that the servers accept, and add a key for it if necessary.
+
+    Return ``None`` after a dry run. Raises ``DoctorError``.
+    """
+    cluster = await session.observe()
+    account = system_account(cluster) or ""
     try:
         seed = await _working_seed(session, account)
         if seed is None:
@@ -33,32 +37,43 @@ async def find_signer(session: ChangeSession) -> Signer | None:
 
 
 async def _working_seed(session: ChangeSession, account: str) -> str | None:
-    """Return a seed that needs no change. While no server is up, nothing can be tried."""
+    """Return a seed for the account that works without a change; ``None`` if the doctor's key must be added or spread.
+
+    If no server is up, the seed is returned untested. Raises ``RepairRefused`` if all servers reject Symphony's seed.
+    """
     access = session.access
     cluster = session.cluster
     try:
         seed = await access.signer(account, cluster)
     except RepairRefused:
         return None
-    every = endpoints_of(cluster, access)
+    endpoints = endpoints_of(cluster, access)
     user = temporary_user(Access(account, (USER_INFO,)), seed, time.time())
-    accepted = await system_key.accepting(every, user, session.request.seconds)
-    if len(accepted) == len(every):
+    accepting_endpoints = await system_key.accepting(endpoints, user, session.request.seconds)
+    if len(accepting_endpoints) == len(endpoints):
         return seed
-    is_added = any(each.key_salt for each in (found.token for found in cluster.accounts if found.key == account))
-    if not is_added and not accepted:
+    has_doctor_key = any(candidate.token.key_salt for candidate in cluster.accounts if candidate.key == account)
+    if has_doctor_key:
+        return None
+    if not accepting_endpoints:
         raise RepairRefused(f"the servers reject a user from the seed in symphony.config. Run {doctor_command('run')}")
-    return None if is_added else seed
+    return seed
 
 
 async def _add_key(session: ChangeSession, account: str) -> str | None:
-    """Plan, confirm and add the key. An interrupted run is continued."""
-    found = await system_key.find(session.access, session.cluster, session.request.seconds)
-    plan = PUSH_ONLY if await found.accepting() else plan_key(session.cluster, session.access, session.shells)
+    """Plan, confirm and add a signing key to the system account. Return its seed; ``None`` after a dry run.
+
+    An interrupted run is continued.
+    """
+    key = await system_key.find(session.access, session.cluster, session.request.seconds)
+    servers_with_key = await key.accepting()
+    plan = PUSH_ONLY if servers_with_key else plan_key(session.cluster, session.access, session.shells)
     if isinstance(plan, Refusal):
         raise RepairRefused(with_ssh(session, plan))
-    lines = (line for each in plan.lines for line in wrapped(each, "  "))
-    session.dialogue.show(("symphony.config has no seed of the system account. Plan, once for the cluster:", *lines))
+    lines = ["symphony.config has no seed of the system account. Plan, once for the cluster:"]
+    for sentence in plan.lines:
+        lines.extend(wrapped(sentence, "  "))
+    session.dialogue.show(lines)
     if session.options.dry_run:
         return None
     async with session.change() as change, adding_key(change, plan):

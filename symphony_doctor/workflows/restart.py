@@ -1,4 +1,4 @@
-"""The command ``restart``: choose the nodes, show what it costs, ask, and restart them under the locks."""
+"""The command ``restart``: choose the nodes, show the costs, ask, and restart them under the locks."""
 
 from __future__ import annotations
 
@@ -45,17 +45,18 @@ from symphony_doctor.workflows.begun_work import restart_work
 FAILED = 1
 INCOMPLETE = 3
 
-_ELECTIONS: Final = 2 * timing.ELECTION
+_ELECTION_SECONDS: Final = 2 * timing.ELECTION
 """Seconds for which the gate waits for leaders: a refusal halfway costs more than the wait."""
 
-_MAX_LOSSES: Final = 20
-_COSTS: Final = {
+_MAX_LISTED_LOSSES: Final = 20
+_MAX_LISTED_ITEMS: Final = 3
+_OPTION_COSTS: Final = {
     "--allow-pause": "With --allow-pause, streams with 1 or 2 replicas pause with their node.",
     "--allow-unknown": "With --allow-unknown, unseen streams may pause, or lose data in memory.",
     "--system-key": "With --system-key, the first restart adds a signing key to the system account,\n"
     "so that the doctor sees all streams. The key stays until `fix undo`.",
 }
-_REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
+_HOW_TO_REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
 
 
 class RestartOptions(Struct, frozen=True):
@@ -100,6 +101,22 @@ class Result(Struct):
     nodes: list[NodeResult]
 
 
+class _Schedule(Struct, frozen=True, kw_only=True):
+    """The nodes of one call, by the work that remains for them."""
+
+    record: RestartRecord
+    begun: set[str]
+    """an earlier call has stopped them, so they need at most a start"""
+    done: set[str]
+    """an earlier call has restarted them, and they are up"""
+    pending: list[str]
+    """all chosen nodes that are not done, in the order of their restarts"""
+    to_restart: list[str]
+    """the pending nodes, except those that have begun and are up again"""
+    unreachable: list[str]
+    """the nodes that are meant too, but cannot be controlled from here"""
+
+
 class RollingRestart:
     """One call of ``restart``."""
 
@@ -107,10 +124,10 @@ class RollingRestart:
         self._session = session
         self._options = options
         self._tell = session.dialogue.tell
-        session.elections = min(options.within, _ELECTIONS)
+        session.elections = min(options.within, _ELECTION_SECONDS)
         self._nodes: dict[str, NodeResult] = {}
         self._consent = options.consent
-        self._key: KeyPlan | None = None
+        self._key_plan: KeyPlan | None = None
 
     async def run(self) -> Result:
         """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
@@ -121,293 +138,417 @@ class RollingRestart:
         unread = [name for name in options.names if name not in shells and cluster.node(name)]
         if unread and ssh_option(session):
             raise UsageError(f"{listing(unread)} cannot be restarted from here.\n{self._next_step(options.names)}")
-        names = _chosen(cluster, shells, options)
-        record = self._record(cluster, names)
-        begun = {name for name in names if _has_begun(record, cluster, name, options.command)}
-        done = {name for name, each in record.last.items() if each.phase == Phase.DONE and node_of(cluster, name).is_up}
-        left = in_order(cluster, (name for name in names if name not in done), begun)
-        turns = [name for name in left if not (name in begun and node_of(cluster, name).is_up)]
-        first = self._plan_access(turns)
-        left = in_order(cluster, sorted(left, key=lambda name: name != first), begun)
-        others = [] if options.names else [node.name for node in cluster.nodes if node.name not in shells]
-        for name in (*sorted(done), *left, *others):
-            state = State.SKIPPED if name in done else State.PLANNED if name in left else State.UNREACHABLE
-            self._nodes[name] = NodeResult(name, state, _version(cluster, name), None)
-        for name in left:
-            self._nodes[name].commands = _commands(shells[name], cluster, options.command, has_begun=name in begun)
-        objections = await self._objections(left, begun)
-        self._show(shells, objections, self._notes(record, begun - done))
-        if refusal := self._refusal(objections, turns):
-            step = self._next_step([*turns, *others])
-            return self._result(FAILED, f"{refusal}{step}\nNothing was changed.")
-        if self._session.options.dry_run:
+        names = _choose_nodes(cluster, shells, options.names, options.command)
+        schedule = self._make_schedule(cluster, shells, names)
+        self._list_nodes(cluster, shells, schedule)
+
+        objections = await self._objections(schedule.pending, schedule.begun)
+        self._show_plan(shells, objections, self._notes(schedule))
+        refusal = self._refuse_unsafe_nodes(objections, schedule.to_restart)
+        if refusal:
+            next_step = self._next_step([*schedule.to_restart, *schedule.unreachable])
+            return self._result(FAILED, f"{refusal}{next_step}\nNothing was changed.")
+        if session.options.dry_run:
             return self._result(0, "Dry run: nothing was changed.")
-        consent = self._with_losses(objections)
+        consent = self._confirm_losses(objections)
         if self._in_state(State.REFUSED):
             return self._result(FAILED, "Nothing was changed.")
+
         try:
             async with session.change() as change:
-                if self._record(cluster, names).last != record.last:
+                if self._open_record(cluster, names).last != schedule.record.last:
                     raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
-                return await self._recorded_restart(change, consent, record, left, begun)
+                return await self._recorded_restart(change, consent, schedule)
         except (Declined, Outdated, KeyFailed, GateRefused, RestartFailed) as error:
             return self._result(FAILED, f"{error}.")
 
-    def _record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
+    def _make_schedule(self, cluster: Cluster, shells: Mapping[str, NodeShell], names: Sequence[str]) -> _Schedule:
+        """Order the restarts that earlier calls have not finished, and plan the access that they need."""
+        record = self._open_record(cluster, names)
+        begun = {name for name in names if _has_begun(record, cluster, name, self._options.command)}
+        restarted = [name for name, entry in record.last.items() if entry.phase == Phase.DONE]
+        done = {name for name in restarted if node_of(cluster, name).is_up}
+        pending = in_order(cluster, (name for name in names if name not in done), begun)
+        up_again = {name for name in begun if node_of(cluster, name).is_up}
+        to_restart = [name for name in pending if name not in up_again]
+
+        # the node that gets the system account's key restarts as early as the order allows
+        key_node = self._plan_access(to_restart)
+        key_node_first = sorted(pending, key=lambda name: name != key_node)
+        pending = in_order(cluster, key_node_first, begun)
+
+        unreachable = []
+        if not self._options.names:
+            unreachable = [node.name for node in cluster.nodes if node.name not in shells]
+        return _Schedule(
+            record=record, begun=begun, done=done, pending=pending, to_restart=to_restart, unreachable=unreachable
+        )
+
+    def _list_nodes(self, cluster: Cluster, shells: Mapping[str, NodeShell], schedule: _Schedule) -> None:
+        """Enter each node of the schedule in the result, with its state, its version and its planned commands."""
+        for name in (*sorted(schedule.done), *schedule.pending, *schedule.unreachable):
+            if name in schedule.done:
+                state = State.SKIPPED
+            elif name in schedule.pending:
+                state = State.PLANNED
+            else:
+                state = State.UNREACHABLE
+            self._nodes[name] = NodeResult(name, state, version_before=_running_version(cluster, name), version=None)
+        for name in schedule.pending:
+            self._nodes[name].commands = _service_commands(
+                shells[name], cluster, self._options.command, has_begun=name in schedule.begun
+            )
+
+    def _open_record(self, cluster: Cluster, names: Iterable[str]) -> RestartRecord:
+        """Return the journal's record of this restart, with the progress of an earlier call that it resumes."""
         options = self._options
         identity = identity_of(cluster)
         return open_record(
             self._session.journal, names, options.command, identity=identity, now=time.time(), resumes=options.resumes
         )
 
-    def _needed(self, names: Sequence[str]) -> list[str]:
+    def _missing_options(self, names: Sequence[str]) -> list[str]:
         """Return the options that these restarts need for their pauses and their access, beyond the given ones."""
-        session = self._session
         cluster = self._session.cluster
         given = self._options.consent
         gate = Gate(cluster, is_preview=True)
-        up = [each for each in cluster.nodes if each.name in names and each.is_up]
-        serving = [each.name for each in up if gate.serves((each.name,))]
-        pauses = any(gate.stopping((name,)).stopped_consumers for name in serving) or any(
-            each.stream.config.num_replicas < TOLERANT and name in each.stream.listed_by | each.stream.assigned
-            for name in serving
-            for each in gate.stopping((name,)).unavailable
-        )
-        needed = ["--allow-pause"] if pauses and not given.pauses else []
-        if given.unknown or not is_blind(cluster) or not any(gate.stopping((name,)).unknown for name in serving):
-            return needed
-        # the others work without such a node, and it may be unable to pass a key on
-        if all(is_cut_off(cluster, each) and not lacking_files(cluster, each) for each in up):
-            return needed if self._key else [*needed, "--allow-unknown"]
-        can_add = lacks_system_account(cluster, session.access) and session.access.holders(
-            trusted_signers(cluster), cluster
-        )
-        return [*needed, "--system-key"] if can_add and not session.options.system_key else needed
+        running = [node for node in cluster.nodes if node.name in names and node.is_up]
+        serving = [node.name for node in running if gate.serves((node.name,))]
 
-    def _plan_access(self, turns: Sequence[str]) -> str:
-        """Plan the key and the consent that options give or a terminal proposes. Return the node of the key."""
-        session = self._session
+        missing = []
+        if not given.pauses and any(_causes_pause(gate, name) for name in serving):
+            missing.append("--allow-pause")
+        has_unseen_streams = is_blind(cluster) and any(gate.stopping((name,)).unknown for name in serving)
+        if given.unknown or not has_unseen_streams:
+            return missing
+
+        # the others work without a node that is cut off, and it may be unable to pass a key on
+        if all(is_cut_off(cluster, node) and not lacking_files(cluster, node) for node in running):
+            if self._key_plan is None:
+                missing.append("--allow-unknown")
+        elif self._can_add_system_key() and not self._session.options.system_key:
+            missing.append("--system-key")
+        return missing
+
+    def _can_add_system_key(self) -> bool:
+        """Tell whether access to the system account is missing, and a node has an operator's seed to add a key."""
         cluster = self._session.cluster
-        given = self._consent
-        proposed = self._needed(turns) if session.dialogue.can_ask else []
-        pauses = "--allow-pause" in proposed
-        unknown = "--allow-unknown" in proposed
-        self._consent = replace(given, pauses=given.pauses or pauses, unknown=given.unknown or unknown)
-        if (session.options.system_key or "--system-key" in proposed) and lacks_system_account(cluster, session.access):
-            if isinstance(key := plan_key(cluster, session.access, session.shells, turns), Refusal):
-                self._tell("\n".join(wrapped(f"Cannot add the key: {key.reason}.")))
+        access = self._session.access
+        return lacks_system_account(cluster, access) and bool(access.holders(trusted_signers(cluster), cluster))
+
+    def _plan_access(self, names: Sequence[str]) -> str:
+        """Set the consent for these restarts, and plan a signing key for the system account if one is wanted.
+
+        In a terminal, missing options count as given, because a person confirms the plan.
+        Return the node that gets the key; empty without one.
+        """
+        session = self._session
+        cluster = session.cluster
+        proposed = self._missing_options(names) if session.dialogue.can_ask else []
+        if "--allow-pause" in proposed:
+            self._consent = replace(self._consent, pauses=True)
+        if "--allow-unknown" in proposed:
+            self._consent = replace(self._consent, unknown=True)
+
+        wants_key = session.options.system_key or "--system-key" in proposed
+        if wants_key and lacks_system_account(cluster, session.access):
+            key_plan = plan_key(cluster, session.access, session.shells, names)
+            if isinstance(key_plan, Refusal):
+                self._tell("\n".join(wrapped(f"Cannot add the key: {key_plan.reason}.")))
             else:
-                self._key = key
-        return self._key.node if self._key else ""
+                self._key_plan = key_plan
+        return self._key_plan.node if self._key_plan else ""
 
     def _next_step(self, names: Sequence[str]) -> str:
         """Return the command with all options that these restarts need; if none would work, the one that shows why."""
         session = self._session
-        cluster = self._session.cluster
-        ssh = ssh_option(self._session)
-        names = [name for name in in_order(cluster, names) if ssh or name in session.shells]
-        needed = self._needed(names)
-        gate = Gate(cluster, is_preview=True)
-        sees = self._consent.unknown or session.options.system_key or bool({*needed} - {"--allow-pause"})
-        consent = Consent(pauses=True, unknown=sees, losses=frozenset(names))
-        away = _away(cluster)
-        # while a node is away, only its own restart can be judged
-        judged = [name for name in names if name in away] or names
-        if any(name not in session.shells or lacking_files(cluster, node_of(cluster, name)) for name in names):
-            needed[:0] = ssh
-        if needed and not any(gate.without_consent((name,), Operation.RESTART, consent) for name in judged):
-            costs = (_COSTS[each] for each in needed if each in _COSTS and not session.dialogue.can_ask)
-            return "\n".join((*costs, offer(session, needed)))
-        causes = "".join(f"{name} is {'cut off' if node_of(cluster, name).is_up else 'down'}. " for name in away)
+        cluster = session.cluster
+        ssh = ssh_option(session)
+        reachable = [name for name in in_order(cluster, names) if ssh or name in session.shells]
+        missing = self._missing_options(reachable)
+        needs_ssh = any(
+            name not in session.shells or lacking_files(cluster, node_of(cluster, name)) for name in reachable
+        )
+        options = [*ssh, *missing] if needs_ssh else missing
+
+        if options and self._would_pass_gate(reachable, missing):
+            costs = []
+            if not session.dialogue.can_ask:
+                costs = [_OPTION_COSTS[option] for option in options if option in _OPTION_COSTS]
+            return "\n".join((*costs, offer(session, options)))
+
+        causes = ""
+        for name in _down_or_cut_off(cluster):
+            state = "cut off" if node_of(cluster, name).is_up else "down"
+            causes += f"{name} is {state}. "
         return f"{causes}To find the cause, run:\n  {diagnosis(session)}"
 
+    def _would_pass_gate(self, names: Sequence[str], added_options: Sequence[str]) -> bool:
+        """Tell whether the gate would permit these restarts with more options, if pauses and losses were accepted."""
+        cluster = self._session.cluster
+        adds_access_option = "--allow-unknown" in added_options or "--system-key" in added_options
+        covers_unknown = self._consent.unknown or self._session.options.system_key or adds_access_option
+        consent = Consent(pauses=True, unknown=covers_unknown, losses=frozenset(names))
+        # while a node is down or cut off, only its own restart can be judged
+        absent = _down_or_cut_off(cluster)
+        judged = [name for name in names if name in absent]
+        if not judged:
+            judged = list(names)
+        gate = Gate(cluster, is_preview=True)
+        return not any(gate.without_consent((name,), Operation.RESTART, consent) for name in judged)
+
     async def _objections(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
-        """Return all objections to each node now, so that a refusal comes before the first restart.
+        """Return the gate's objections to each node in advance, so that a refusal comes before the first restart.
 
         While an earlier node is down or catches up, only the losses of the later ones can be known.
         """
-        found = dict[str, tuple[Objection, ...]]()
-        is_whole = True
+        session = self._session
+        by_node: dict[str, tuple[Objection, ...]] = {}
+        are_earlier_nodes_healthy = True
         for name in names:
-            node = node_of(self._session.cluster, name)
-            operation = operation_for(node, "" if name in begun else self._options.command)
-            if name in begun and node.is_up:
-                found[name] = ()
+            node = node_of(session.cluster, name)
+            has_begun = name in begun
+            operation = operation_for(node, "" if has_begun else self._options.command)
+            if has_begun and node.is_up:
+                by_node[name] = ()
+            elif are_earlier_nodes_healthy:
+                # called to wait for elections and replicas; its result lacks the objections that are accepted
+                await session.objections((name,), operation, self._consent_for_plan(self._consent))
+                by_node[name] = Gate(session.cluster).objections((name,), operation)
             else:
-                if is_whole:
-                    await self._session.objections((name,), operation, self._previewed(self._consent))
-                every = Gate(self._session.cluster).objections((name,), operation)
-                found[name] = tuple(each for each in every if is_whole or each.ground is Ground.MEMORY)
-            is_whole &= node.is_up and name not in begun and not is_cut_off(self._session.cluster, node)
-        return found
+                objections = Gate(session.cluster).objections((name,), operation)
+                by_node[name] = tuple(objection for objection in objections if objection.ground is Ground.MEMORY)
+            if not node.is_up or has_begun or is_cut_off(session.cluster, node):
+                are_earlier_nodes_healthy = False
+        return by_node
 
-    def _open(self, consent: Consent, name: str, objections: Iterable[Objection]) -> list[Objection]:
-        stop = Gate(self._session.cluster).stopping((name,))
-        return [each for each in objections if not self._previewed(consent).covers(each, stop)]
+    def _unaccepted(self, consent: Consent, name: str, objections: Iterable[Objection]) -> list[Objection]:
+        """Return the objections to a node's restart that a consent does not cover."""
+        consequences = Gate(self._session.cluster).stopping((name,))
+        consent = self._consent_for_plan(consent)
+        return [objection for objection in objections if not consent.covers(objection, consequences)]
 
-    def _previewed(self, consent: Consent) -> Consent:
-        """Return the consent for the plan. With a key, the gate sees all streams from the second restart on."""
-        return replace(consent, unknown=True) if self._key else consent
+    def _consent_for_plan(self, consent: Consent) -> Consent:
+        """Extend a consent to unseen streams if a key is planned: the gate sees them from the second restart on."""
+        return replace(consent, unknown=True) if self._key_plan else consent
 
-    def _show(
+    def _show_plan(
         self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], notes: Iterable[str]
     ) -> None:
+        """Print each node with its commands and objections, then the notes. Also enter the objections in the result."""
         shown: set[Objection] = set()
-        cluster = self._session.cluster
-        leader = meta_leader(cluster)
         lines = [f"Restart {plural(len(objections), 'node')}, one at a time:"]
-        for at, (name, found) in enumerate(objections.items(), 1):
-            roles = ["meta leader"] * (name == leader) + ["down"] * (not node_of(cluster, name).is_up)
-            roles += ["cut off"] * (node_of(cluster, name).is_up and name in _away(cluster))
-            host = f" on {shells[name].control_host}" if shells[name].control_host else ""
-            remark = f" ({', '.join(roles)})" if roles else ""
-            lines.append(f"  {at}. {one_line(name + remark + host)}")
-            lines += (f"     $ {one_line(each)}" for each in self._nodes[name].commands)
-            self._nodes[name].objections = tuple(each.sentence for each in found)
-            for each in (each for each in found if each not in shown or each.ground is not Ground.UNKNOWN):
-                shown.add(each)
-                most = _MAX_LOSSES if each.ground is Ground.MEMORY else 3
-                reason = f"{each.text}: {first_few(each.items, most)}" if each.items else each.text
-                lines += wrapped(f"{one_line(reason)}.", "     ")
-        self._tell("\n".join((*lines, *(line for each in notes for line in wrapped(one_line(each))))))
+        for number, (name, node_objections) in enumerate(objections.items(), 1):
+            lines.append(f"  {number}. {_node_heading(self._session.cluster, name, shells[name])}")
+            lines.extend(f"     $ {one_line(command)}" for command in self._nodes[name].commands)
+            self._nodes[name].objections = tuple(objection.sentence for objection in node_objections)
+            for objection in node_objections:
+                # missing evidence is mentioned once, not for each node
+                if objection.ground is Ground.UNKNOWN and objection in shown:
+                    continue
+                shown.add(objection)
+                lines.extend(_objection_lines(objection))
+        for note in notes:
+            lines.extend(wrapped(one_line(note)))
+        self._tell("\n".join(lines))
 
-    def _notes(self, record: RestartRecord, begun: set[str]) -> Iterator[str]:
+    def _notes(self, schedule: _Schedule) -> Iterator[str]:
+        """Yield the sentences below the plan: on earlier calls, unreachable nodes, signing keys and outages."""
         cluster = self._session.cluster
-        if skipped := self._in_state(State.SKIPPED):
-            at = max(record.last[name].at for name in skipped)
-            yield f"An earlier call has restarted {listing(skipped)} ({at}). Use --no-resume to repeat that."
-        if begun:
-            ran = " and run the command" if self._options.command else ""
-            yield f"An earlier call has stopped {listing(sorted(begun))}{ran}. Use --no-resume to repeat that."
-        if unreachable := self._in_state(State.UNREACHABLE):
-            yield f"{listing(unreachable)} cannot be restarted from here. {_REACH}."
-        yield from self._key.lines if self._key else ()
-        yield from keys_lines(self._session, (each.account for each in cluster.streams if each.config.num_replicas > 1))
-        if self._consent.pauses and not self._options.consent.pauses:
+        skipped = self._in_state(State.SKIPPED)
+        if skipped:
+            last_time = max(schedule.record.last[name].at for name in skipped)
+            yield f"An earlier call has restarted {listing(skipped)} ({last_time}). Use --no-resume to repeat that."
+        stopped = sorted(schedule.begun - schedule.done)
+        if stopped:
+            and_command = " and run the command" if self._options.command else ""
+            yield f"An earlier call has stopped {listing(stopped)}{and_command}. Use --no-resume to repeat that."
+        unreachable = self._in_state(State.UNREACHABLE)
+        if unreachable:
+            yield f"{listing(unreachable)} cannot be restarted from here. {_HOW_TO_REACH}."
+
+        if self._key_plan:
+            yield from self._key_plan.lines
+        replicated_accounts = (stream.account for stream in cluster.streams if stream.config.num_replicas > 1)
+        yield from keys_lines(self._session, replicated_accounts)
+
+        are_pauses_proposed = self._consent.pauses and not self._options.consent.pauses
+        if are_pauses_proposed:
             yield "Streams and consumers with 1 or 2 replicas pause while their node is down."
         if cluster.size == 1:
             yield "Symphony is unavailable while its only node restarts."
-        elif is_blind(cluster) and self._key is None:
+        elif is_blind(cluster) and self._key_plan is None:
             yield "Without the system account, the meta leader is unknown, and only leaders report on replicas."
 
-    def _refusal(self, objections: Mapping[str, Sequence[Objection]], turns: Sequence[str]) -> str:
-        """Return the lines on what prevents the plan; empty if at most a loss must be confirmed."""
-        given = replace(self._consent, losses=frozenset(objections))
-        lines = dict[str, None]()
-        away = _away(self._session.cluster)
-        needed = [] if self._session.dialogue.can_ask else self._needed(turns)
-        # the gate would refuse halfway, after a node that is away has returned
-        for name in turns[1:] if needed and turns[0] in away else ():
-            self._nodes[name].state = State.REFUSED
-        for name, found in objections.items():
-            left = self._open(given, name, found)
-            if len(self._open(self._consent, name, found)) > len(left):
-                lines[f"The restart of {name} loses data. To confirm it, add {confirmation(name)}"] = None
-            # all else follows from a lost quorum
-            for each in [each for each in left if each.ground is Ground.QUORUM] or left:
-                self._nodes[name].state = State.REFUSED
-                if each.ground is Ground.UNKNOWN and not needed and not away and not self._session.options.system_key:
-                    lines[_COSTS["--allow-unknown"]] = None
-                elif each.advice and not away and self._open(replace(given, pauses=True), name, (each,)):
-                    lines[f"{each.advice}."] = None
-        refused = self._in_state(State.REFUSED)
-        return "\n".join((f"{listing(refused)} must not be restarted now.", *lines, "")) if refused else ""
+    def _refuse_unsafe_nodes(self, objections: Mapping[str, Sequence[Objection]], to_restart: Sequence[str]) -> str:
+        """Mark the nodes that must not restart as refused, and return lines that name them and give advice.
 
-    def _with_losses(self, objections: Mapping[str, Sequence[Objection]]) -> Consent:
-        """Ask for the name of each node that loses data, and mark it as refused without that."""
+        Return an empty string if none is refused. A loss of data alone refuses no node: it can still be confirmed.
+        """
+        absent = _down_or_cut_off(self._session.cluster)
+        missing_options = [] if self._session.dialogue.can_ask else self._missing_options(to_restart)
+        if missing_options and to_restart[0] in absent:
+            # the gate would refuse halfway, after the absent node has returned
+            for name in to_restart[1:]:
+                self._nodes[name].state = State.REFUSED
+
+        with_losses = replace(self._consent, losses=frozenset(objections))
+        advice = []
+        for name, node_objections in objections.items():
+            blocking = self._unaccepted(with_losses, name, node_objections)
+            has_unconfirmed_loss = len(self._unaccepted(self._consent, name, node_objections)) > len(blocking)
+            if has_unconfirmed_loss:
+                advice.append(f"The restart of {name} loses data. To confirm it, add {confirmation(name)}")
+            if blocking:
+                self._nodes[name].state = State.REFUSED
+            if not absent:
+                advice.extend(self._advice(name, blocking, with_losses, missing_options))
+
+        refused = self._in_state(State.REFUSED)
+        if not refused:
+            return ""
+        lines = [f"{listing(refused)} must not be restarted now.", *dict.fromkeys(advice)]
+        return "\n".join(lines) + "\n"
+
+    def _advice(
+        self, name: str, blocking: Sequence[Objection], consent: Consent, missing_options: Sequence[str]
+    ) -> Iterator[str]:
+        """Yield advice on the objections that block a node's restart, except those that ``--allow-pause`` removes."""
+        quorum_objections = [objection for objection in blocking if objection.ground is Ground.QUORUM]
+        if quorum_objections:
+            # all else follows from a lost quorum
+            blocking = quorum_objections
+        suggests_allow_unknown = not missing_options and not self._session.options.system_key
+        with_pauses = replace(consent, pauses=True)
+        for objection in blocking:
+            if objection.ground is Ground.UNKNOWN and suggests_allow_unknown:
+                yield _OPTION_COSTS["--allow-unknown"]
+            elif objection.advice and self._unaccepted(with_pauses, name, (objection,)):
+                yield f"{objection.advice}."
+
+    def _confirm_losses(self, objections: Mapping[str, Sequence[Objection]]) -> Consent:
+        """Ask for the name of each node that loses data, and mark it as refused without that.
+
+        Return the consent with the losses of all these nodes, so the caller must stop if one is refused.
+        """
         consent = self._consent
-        for name, found in objections.items():
-            if self._open(consent, name, found):
+        for name, node_objections in objections.items():
+            if self._unaccepted(consent, name, node_objections):
                 if not self._session.dialogue.agrees_to_loss(f"Lose this data on {name}", name):
                     self._nodes[name].state = State.REFUSED
                     self._tell(f"The restart of {name} loses data. To confirm it, use {confirmation(name)}")
                 consent = replace(consent, losses=consent.losses | {name})
         return consent
 
-    async def _recorded_restart(
-        self, change: Change, consent: Consent, record: RestartRecord, left: Sequence[str], begun: set[str]
-    ) -> Result:
+    async def _recorded_restart(self, change: Change, consent: Consent, schedule: _Schedule) -> Result:
         """Restart the nodes, and let the next diagnosis know if this call ends before the last of them."""
         session = self._session
-        work = restart_work(session, record.job, left, begun, self._options.command)
+        work = restart_work(session, schedule.record.job, schedule.pending, schedule.begun, self._options.command)
         with WorkFile(session.journal, session.dialogue.warn) as file:
             file.write(work)
+            # this call replaces the abandoned calls of the same job
             file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
-            async with adding_key(change, self._key) if self._key else nullcontext():
-                result = await self._restart(change, consent, record, left, begun)
+            key_context = adding_key(change, self._key_plan) if self._key_plan else nullcontext()
+            async with key_context:
+                result = await self._restart(change, consent, schedule)
             if result.status == FAILED:
                 file.keep()
             return result
 
-    async def _restart(
-        self, change: Change, consent: Consent, record: RestartRecord, left: Sequence[str], begun: set[str]
-    ) -> Result:
-        def note(name: str, phase: Phase) -> None:
-            record.note(name, phase, server_id(self._session.cluster, name) if phase is Phase.STOPPING else "")
+    async def _restart(self, change: Change, consent: Consent, schedule: _Schedule) -> Result:
+        """Restart the pending nodes in turn, and write each phase to the journal. Stop at the first failure."""
+        record = schedule.record
+
+        def note_phase(name: str, phase: Phase) -> None:
+            stopping_server = server_id(self._session.cluster, name) if phase is Phase.STOPPING else ""
+            record.note(name, phase, stopping_server)
             if phase is Phase.DONE:
                 self._nodes[name].state = State.RESTARTED
 
-        restarter = Restarter(change, consent, self._options.within, note)
-        record.begin(left)
+        restarter = Restarter(change, consent, self._options.within, note_phase)
+        record.begin(schedule.pending)
         try:
-            await restarter.in_turn(left, self._options.command, begun=begun)
+            await restarter.in_turn(schedule.pending, self._options.command, begun=schedule.begun)
         except (GateRefused, RestartFailed) as error:
             self._nodes[restarter.current].state = State.FAILED
             record.fail(restarter.current, str(error))
-            rest = self._in_state(State.PLANNED)
-            untouched = f"Not restarted: {listing(rest)}. " if rest else ""
-            step = "Run the same command again to continue."
-            needed = self._needed([restarter.current, *rest]) if isinstance(error, GateRefused) else ()
-            if needed and not self._session.dialogue.can_ask:
-                step = self._next_step([restarter.current, *rest])
-            return self._result(FAILED, f"{error}\n{untouched}{step}")
+            return self._result(FAILED, self._failure_message(restarter.current, error))
         return self._summary()
 
+    def _failure_message(self, failed_node: str, error: GateRefused | RestartFailed) -> str:
+        """Return the error, the nodes that were not restarted, and how to continue."""
+        waiting = self._in_state(State.PLANNED)
+        not_restarted = f"Not restarted: {listing(waiting)}. " if waiting else ""
+        remaining = [failed_node, *waiting]
+        needs_options = isinstance(error, GateRefused) and bool(self._missing_options(remaining))
+        if needs_options and not self._session.dialogue.can_ask:
+            next_step = self._next_step(remaining)
+        else:
+            next_step = "Run the same command again to continue."
+        return f"{error}\n{not_restarted}{next_step}"
+
     def _summary(self) -> Result:
+        """Return the result after the last restart. It is incomplete if some nodes were unreachable."""
         cluster = self._session.cluster
-        restarted = self._in_state(State.RESTARTED)
-        versions = sorted({version for node in cluster.nodes if (version := _version(cluster, node.name))})
-        text = f"Restarted {listing(restarted)}." + (f" The servers run {listing(versions)}." if versions else "")
-        if unreachable := self._in_state(State.UNREACHABLE):
+        text = f"Restarted {listing(self._in_state(State.RESTARTED))}."
+        versions = {_running_version(cluster, node.name) for node in cluster.nodes}
+        known_versions = sorted(version for version in versions if version)
+        if known_versions:
+            text += f" The servers run {listing(known_versions)}."
+        unreachable = self._in_state(State.UNREACHABLE)
+        if unreachable:
             return self._result(INCOMPLETE, f"{text}\nNot restarted: {listing(unreachable)}.")
         return self._result(0, text)
 
     def _in_state(self, state: State) -> list[str]:
-        return [name for name, each in self._nodes.items() if each.state is state]
+        return [name for name, node in self._nodes.items() if node.state is state]
 
     def _result(self, status: int, message: str) -> Result:
-        for name, each in self._nodes.items():
-            each.version = _version(self._session.cluster, name)
-        return Result(status, self._session.options.dry_run, message, list(self._nodes.values()))
+        """Return the result with an exit ``status``, and with the version that each node runs at the end."""
+        for name, node in self._nodes.items():
+            node.version = _running_version(self._session.cluster, name)
+        return Result(
+            status=status, dry_run=self._session.options.dry_run, message=message, nodes=list(self._nodes.values())
+        )
 
 
-def _chosen(cluster: Cluster, shells: Mapping[str, NodeShell], options: RestartOptions) -> list[str]:
-    """Return the nodes to restart. Raises ``UsageError`` if a named one cannot be controlled, or none at all."""
-    for name in options.names:
+def _choose_nodes(cluster: Cluster, shells: Mapping[str, NodeShell], named: Sequence[str], command: str) -> list[str]:
+    """Return the ``named`` nodes, or else all that can be reached. ``command`` is that of ``--run``.
+
+    Raises ``UsageError`` if one of them cannot be controlled, or if no node can.
+    """
+    for name in named:
         if cluster.node(name) is None:
             nodes = ", ".join(node.name for node in cluster.nodes) or "none"
             raise UsageError(f"The cluster has no node {name}. Its nodes: {nodes}")
         if name not in shells:
-            raise UsageError(f"{name} cannot be restarted from here. {_REACH}")
-    names = list(dict.fromkeys(options.names or shells))
+            raise UsageError(f"{name} cannot be restarted from here. {_HOW_TO_REACH}")
+    names = list(dict.fromkeys(named)) if named else list(shells)
     if not names:
-        raise UsageError(f"No node can be restarted from here. {_REACH}")
+        raise UsageError(f"No node can be restarted from here. {_HOW_TO_REACH}")
     for name in names:
-        shell = shells[name]
-        commands = shell.control_commands("restart")
-        if not commands or commands[0].startswith("#"):
-            raise UsageError(f"{name}: cannot restart its pod. Check the permission to list pods")
-        if options.command and shell.pod is not None and not shell.works_while_stopped:
-            raise UsageError(f"--run: the pod of {name} cannot be stopped, since it has no persistent volume")
-        for other in shells.values():
-            is_same = (other.control_host, other.control_commands("restart")) == (shell.control_host, commands)
-            # the gate would be asked for one node, and another one would stop
-            if is_same and other.name != name:
-                raise UsageError(
-                    f"`{'; '.join(commands)}` would restart both {name} and {other.name}. "
-                    "Use --service with {node} or {directory}"
-                )
+        _require_control(name, shells, command)
     return names
+
+
+def _require_control(name: str, shells: Mapping[str, NodeShell], command: str) -> None:
+    """Raise ``UsageError`` unless the node can be restarted alone, and stopped for the ``command`` of ``--run``."""
+    shell = shells[name]
+    restart_commands = shell.control_commands("restart")
+    # a shell comment stands in for a command that is unknown
+    if not restart_commands or restart_commands[0].startswith("#"):
+        raise UsageError(f"{name}: cannot restart its pod. Check the permission to list pods")
+    if command and shell.pod is not None and not shell.works_while_stopped:
+        raise UsageError(f"--run: the pod of {name} cannot be stopped, since it has no persistent volume")
+    for other in shells.values():
+        is_same_host = other.control_host == shell.control_host
+        has_same_commands = other.control_commands("restart") == restart_commands
+        # the gate would be asked for one node, and another one would stop
+        if is_same_host and has_same_commands and other.name != name:
+            raise UsageError(
+                f"`{'; '.join(restart_commands)}` would restart both {name} and {other.name}. "
+                "Use --service with {node} or {directory}"
+            )
 
 
 def _has_begun(record: RestartRecord, cluster: Cluster, name: str, command: str) -> bool:
@@ -416,12 +557,17 @@ def _has_begun(record: RestartRecord, cluster: Cluster, name: str, command: str)
     if last is None:
         return False
     if last.phase == Phase.STOPPING and not command:
-        former = last.parameters.get("server")
-        return bool(former) and server_id(cluster, name) not in {former, ""}
+        # the call ended during the restart, which took place if the server has a new id
+        old_id = last.parameters.get("server")
+        if not old_id:
+            return False
+        current_id = server_id(cluster, name)
+        return current_id not in {old_id, ""}
     return last.phase in {Phase.STARTING, Phase.DONE}
 
 
-def _commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bool) -> tuple[str, ...]:
+def _service_commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bool) -> tuple[str, ...]:
+    """Return the shell commands that remain for a node. The ``command`` of ``--run`` comes between stop and start."""
     node = node_of(cluster, shell.name)
     if has_begun and node.is_up:
         return ()
@@ -430,10 +576,53 @@ def _commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bo
     return shell.control_commands(operation_for(node))
 
 
-def _away(cluster: Cluster) -> list[str]:
-    return [each.name for each in cluster.nodes if each.is_down or is_cut_off(cluster, each)]
+def _down_or_cut_off(cluster: Cluster) -> list[str]:
+    """Return the names of the nodes that are down, or that run without responding to the leaders of their streams."""
+    return [node.name for node in cluster.nodes if node.is_down or is_cut_off(cluster, node)]
 
 
-def _version(cluster: Cluster, name: str) -> str | None:
+def _running_version(cluster: Cluster, name: str) -> str | None:
+    """Return the version of a node's server; ``None`` if it is unknown or the node is not up."""
     node = cluster.node(name)
-    return node.version.value if node is not None and node.is_up and isinstance(node.version, Seen) else None
+    if node is None or not node.is_up:
+        return None
+    return node.version.value if isinstance(node.version, Seen) else None
+
+
+def _causes_pause(gate: Gate, name: str) -> bool:
+    """Tell whether a node's stop pauses consumers, or streams with 1 or 2 replicas of which it has one."""
+    consequences = gate.stopping((name,))
+    if consequences.stopped_consumers:
+        return True
+    for unavailable in consequences.unavailable:
+        stream = unavailable.stream
+        has_replica_on_node = name in stream.listed_by or name in stream.assigned
+        if stream.config.num_replicas < TOLERANT and has_replica_on_node:
+            return True
+    return False
+
+
+def _node_heading(cluster: Cluster, name: str, shell: NodeShell) -> str:
+    """Return a node's heading in the plan, such as ``node1 (meta leader) on host1``."""
+    remarks = []
+    if name == meta_leader(cluster):
+        remarks.append("meta leader")
+    if not node_of(cluster, name).is_up:
+        remarks.append("down")
+    elif name in _down_or_cut_off(cluster):
+        remarks.append("cut off")
+    heading = name
+    if remarks:
+        heading += f" ({', '.join(remarks)})"
+    if shell.control_host:
+        heading += f" on {shell.control_host}"
+    return one_line(heading)
+
+
+def _objection_lines(objection: Objection) -> list[str]:
+    """Return an objection as indented lines of the plan. A loss of data names more of its streams and consumers."""
+    reason = objection.text
+    if objection.items:
+        limit = _MAX_LISTED_LOSSES if objection.ground is Ground.MEMORY else _MAX_LISTED_ITEMS
+        reason += f": {first_few(objection.items, limit)}"
+    return wrapped(f"{one_line(reason)}.", "     ")

@@ -33,40 +33,45 @@ def open_session(
     needs_terminal: bool = False,
 ) -> ChangeSession:
     """Return the session of a command. ``problems`` name the plugins that were not loaded; see also ``Dialogue``."""
-    dialogue = Dialogue(new_secrets() if secrets is None else secrets, options.yes, is_json, needs_terminal)
+    if secrets is None:
+        secrets = new_secrets()
+    dialogue = Dialogue(secrets, yes=options.yes, is_json=is_json, needs_terminal=needs_terminal)
     slow_reads = request.slow_reads or SlowReads(dialogue.warn)
     request = replace(with_absolute_paths(request), slow_reads=slow_reads)
-    return ChangeSession(request, options, dialogue, _Live(dialogue.secrets, problems), checks)
+    return ChangeSession(request, options, dialogue, _LiveObserver(dialogue.secrets, problems), checks)
 
 
 def with_absolute_paths(request: Request) -> Request:
     """Return the request with absolute paths: the journal must mean the same files from any working directory."""
-    directories = tuple(replace(each, directory=each.directory.absolute()) for each in request.directories)
+    directories = tuple(replace(node, directory=node.directory.absolute()) for node in request.directories)
     return replace(request, directories=directories)
 
 
-class _Live(Struct, frozen=True):
+class _LiveObserver(Struct, frozen=True):
+    """The means of a session to read and diagnose a live cluster."""
+
     secrets: Secrets
     problems: Sequence[str]
 
     async def observe(self, request: Request) -> Cluster:
-        return await observe(await _present(request), self.secrets)
+        """Read the cluster, without running checks."""
+        request = await _with_current_addresses(request)
+        return await observe(request, self.secrets)
 
     async def diagnose(self, request: Request, checks: Sequence[Check], wait: float | None) -> Diagnosis:
+        """Read the cluster and run checks. With any ``wait``, even 0 seconds, findings count only if they last."""
+        request = await _with_current_addresses(request)
         return await diagnose_with_snapshot(
-            await _present(request),
-            checks,
-            self.secrets,
-            problems=self.problems,
-            wait=wait or 0.0,
-            confirms=wait is not None,
+            request, checks, self.secrets, problems=self.problems, wait=wait or 0.0, confirms=wait is not None
         )
 
 
-async def _present(request: Request) -> Request:
-    """Return the request with the present addresses of containers, which a restart can change."""
-    if not any(each.container is not None or isinstance(each.host, ContainerHost) for each in request.directories):
-        return request
-    return replace(
-        request, directories=await asyncio.to_thread(with_containers, request.directories, request.environment)
+async def _with_current_addresses(request: Request) -> Request:
+    """Return the request with the current addresses of containers, which a restart can change."""
+    has_containers = any(
+        node.container is not None or isinstance(node.host, ContainerHost) for node in request.directories
     )
+    if not has_containers:
+        return request
+    directories = await asyncio.to_thread(with_containers, request.directories, request.environment)
+    return replace(request, directories=directories)

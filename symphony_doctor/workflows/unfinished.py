@@ -26,129 +26,181 @@ from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
     """Return the report with the newest unfinished call of each job in the directory of a journal."""
-    found: dict[tuple[str, str], UnfinishedCommand] = {}
+    newest_by_job: dict[tuple[str, str], UnfinishedCommand] = {}
     for _, work in abandoned_work(journal):
         if work.identity != identity_of(cluster) or is_expired(work, cluster.observed_at):
             continue
-        left = _of_restart(work, cluster) if work.command == "restart" else _of_fix(work, report, cluster, journal)
-        if left is not None:
-            found.setdefault((work.command, work.job), left)
-    return replace(report, unfinished=tuple(found.values()))
+        if work.command == "restart":
+            unfinished = _describe_restart(work, cluster)
+        else:
+            unfinished = _describe_fix(work, report, cluster, journal)
+        if unfinished is not None:
+            newest_by_job.setdefault((work.command, work.job), unfinished)
+    return replace(report, unfinished=tuple(newest_by_job.values()))
 
 
-def _of_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
+def _describe_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
+    """Describe the nodes that an interrupted `restart` has left down or not reached; ``None`` without such nodes."""
     down = _left_down(work, cluster)
     waiting = _not_restarted(work, cluster)
     states = []
     if down:
-        states.append(_still_down(down))
+        states.append(_still_down_text(down))
     if waiting:
-        states.append(f"{join_names(waiting)} {'were' if waiting[1:] else 'was'} not restarted")
-    return _unfinished(work, "; ".join(states), work.arguments) if states else None
+        verb = "were" if len(waiting) > 1 else "was"
+        states.append(f"{join_names(waiting)} {verb} not restarted")
+    return _unfinished_command(work, "; ".join(states), work.arguments) if states else None
 
 
-def _of_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> UnfinishedCommand | None:
-    if down := _left_down(work, cluster):
-        if step := _half_done_step(work, down, journal):
-            return _of_half_done_step(work, step, down, cluster)
-        if empty := _without_their_copy(work, down, cluster):
-            state = (
-                f"do not start {join_names(empty)} without a store. First rename jetstream.new there to jetstream, "
-                "or copy the store of a stopped node"
-            )
-            return _unfinished(work, state, ())
-        return _unfinished(work, _still_down(down), _with_volumes(_with_start(work), cluster))
-    ids = {found.id for found in report.findings}
-    if remaining := _codes([finding for finding in work.findings if finding in ids]):
-        state = f"{join_names(remaining)} {'are' if remaining[1:] else 'is'} not repaired"
-        return _unfinished(work, state, work.arguments)
-    if waiting := _not_restarted(work, cluster):
-        restart = _with_options(work, "restart", *waiting, *work.permits)
-        return _unfinished(work, f"its changes are not in effect until a restart of {join_names(waiting)}", restart)
+def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> UnfinishedCommand | None:
+    """Describe the most urgent part that an interrupted `fix` has left undone; ``None`` if nothing remains."""
+    down = _left_down(work, cluster)
+    if down:
+        return _describe_stopped_nodes(work, down, cluster, journal)
+
+    current_ids = {finding.id for finding in report.findings}
+    unrepaired = _codes([finding_id for finding_id in work.findings if finding_id in current_ids])
+    if unrepaired:
+        verb = "are" if len(unrepaired) > 1 else "is"
+        return _unfinished_command(work, f"{join_names(unrepaired)} {verb} not repaired", work.arguments)
+
+    waiting = _not_restarted(work, cluster)
+    if waiting:
+        state = f"its changes are not in effect until a restart of {join_names(waiting)}"
+        return _unfinished_command(work, state, _with_access_options(work, "restart", *waiting, *work.permits))
+
     skipped = {result.code for result in report.results_of(Status.SKIPPED)}
-    if unseen := [code for code in _codes(work.findings) if code in skipped]:
-        return _unfinished(work, f"this diagnosis cannot see whether it repaired {join_names(unseen)}", work.arguments)
+    unchecked = [code for code in _codes(work.findings) if code in skipped]
+    if unchecked:
+        state = f"this diagnosis cannot see whether it repaired {join_names(unchecked)}"
+        return _unfinished_command(work, state, work.arguments)
     return None
 
 
-def _without_their_copy(work: Work, down: Sequence[str], cluster: Cluster) -> list[str]:
-    """Return the nodes that still lack the copy of a store, if so few that no check holds back their start.
+def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, journal: Path) -> UnfinishedCommand:
+    """Describe the nodes that `fix` has left ``down``. Offer to start them, unless their files are incomplete."""
+    step = _half_done_step(work, down, journal)
+    if step:
+        return _describe_half_done_step(work, step, down, cluster)
+    empty = _nodes_awaiting_store(work, down, cluster)
+    if empty:
+        state = (
+            f"do not start {join_names(empty)} without a store. First rename jetstream.new there to jetstream, "
+            "or copy the store of a stopped node"
+        )
+        return _unfinished_command(work, state, ())
+    arguments = _with_debug_pods(_arguments_with_start(work), cluster)
+    return _unfinished_command(work, _still_down_text(down), arguments)
 
-    A node that starts empty can drop the messages of an interest stream.
+
+def _nodes_awaiting_store(work: Work, down: Sequence[str], cluster: Cluster) -> list[str]:
+    """Return the stopped nodes that are still empty, although the repair of DL002 or DL008 copies a store to them.
+
+    A node that starts empty can drop the messages of an interest stream. If no majority has a store, return none:
+    a check then holds back their start.
     """
     if {"DL002", "DL008"}.isdisjoint(_codes(work.findings)):
         return []
     empty = [node.name for node in cluster.nodes if is_store_empty(node)]
-    return [name for name in empty if name in down] if cluster.size - len(empty) >= cluster.majority else []
+    if cluster.size - len(empty) < cluster.majority:
+        return []
+    return [name for name in empty if name in down]
 
 
-def _codes(findings: Sequence[str]) -> list[str]:
-    return sorted({finding.partition("-")[0] for finding in findings})
+def _codes(finding_ids: Sequence[str]) -> list[str]:
+    """Return the sorted codes of the checks with which the ids of some findings begin."""
+    return sorted({finding_id.partition("-")[0] for finding_id in finding_ids})
 
 
-def _still_down(names: Sequence[str]) -> str:
-    return f"{join_names(names)} {'are' if names[1:] else 'is'} still down"
+def _still_down_text(names: Sequence[str]) -> str:
+    verb = "are" if len(names) > 1 else "is"
+    return f"{join_names(names)} {verb} still down"
 
 
 def _not_restarted(work: Work, cluster: Cluster) -> list[str]:
-    return [name for name, former in sorted(work.servers.items()) if still_runs(cluster, name, former)]
+    """Return the nodes that the work must restart, and that still run the same server process."""
+    return [name for name, old_id in sorted(work.servers.items()) if still_runs(cluster, name, old_id)]
 
 
 def _left_down(work: Work, cluster: Cluster) -> list[str]:
     """Return the nodes of the work that are down. One that has started since is down for another reason."""
-    down = (node for node in cluster.nodes if node.name in work.nodes and node.is_down)
-    return [node.name for node in down if all((log.started_at or 0.0) < work.at for log in items_of(node.log))]
+    names = []
+    for node in cluster.nodes:
+        if node.name not in work.nodes or not node.is_down:
+            continue
+        start_times = (log.started_at or 0.0 for log in items_of(node.log))
+        if all(started_at < work.at for started_at in start_times):
+            names.append(node.name)
+    return names
 
 
 def _half_done_step(work: Work, down: Sequence[str], directory: Path) -> str:
-    """Return the id of a procedure that was replacing files on stopped nodes. They must not start with half of them."""
+    """Return the id of a step that was interrupted while it replaced files on stopped nodes; empty without one.
+
+    These nodes must not start with half of the new files. ``directory`` is that of the journal.
+    """
     try:
         entries = Journal(directory, lambda _: ()).entries()
     except InputError:
         return ""
     for step, entry in last_of_each(entries).items():
-        if step in work.steps and entry.action == PROCEDURE and entry.phase == journals.BEGAN:
-            steps = entry.parameters.get("steps", "")
-            if is_repeatable(steps) or is_irreversible(steps):
-                continue
-            stopped = entry.before.get("nodes", ())
-            if entry.before.get("replaced") and set(down).issuperset(stopped):
-                return step
+        is_interrupted_procedure = entry.action == PROCEDURE and entry.phase == journals.BEGAN
+        if step not in work.steps or not is_interrupted_procedure:
+            continue
+        procedure = entry.parameters.get("steps", "")
+        if is_repeatable(procedure) or is_irreversible(procedure):
+            continue
+        stopped_nodes = entry.before.get("nodes", ())
+        if entry.before.get("replaced") and set(down).issuperset(stopped_nodes):
+            return step
     return ""
 
 
-def _of_half_done_step(work: Work, step: str, down: Sequence[str], cluster: Cluster) -> UnfinishedCommand:
-    """Offer the undo only if the logs show that no node has run with the new files."""
-    if all(items_of(node.log) for node in cluster.nodes if node.name in down):
-        state = f"{_still_down(down)}, and step {step} is half done. Undo it before any start"
-        return _unfinished(work, state, _with_options(work, "fix", "undo", step))
-    state = f"{_still_down(down)}, and step {step} may be half done. Read the logs before any start"
-    return _unfinished(work, state, _with_options(work, "run"))
+def _describe_half_done_step(work: Work, step: str, down: Sequence[str], cluster: Cluster) -> UnfinishedCommand:
+    """Describe a half-done step. Offer its undo only if the logs show that no node has run with the new files."""
+    # `down` has no node whose log shows a later start, so it is enough that the logs were read
+    has_all_logs = all(items_of(node.log) for node in cluster.nodes if node.name in down)
+    if has_all_logs:
+        state = f"{_still_down_text(down)}, and step {step} is half done. Undo it before any start"
+        return _unfinished_command(work, state, _with_access_options(work, "fix", "undo", step))
+    state = f"{_still_down_text(down)}, and step {step} may be half done. Read the logs before any start"
+    return _unfinished_command(work, state, _with_access_options(work, "run"))
 
 
-def _with_options(work: Work, *words: str) -> tuple[str, ...]:
-    return () if work.options is None else (*words, *work.options)
+def _with_access_options(work: Work, *arguments: str) -> tuple[str, ...]:
+    """Append the options that reach the nodes. Return no arguments if these options could not be stored."""
+    return () if work.options is None else (*arguments, *work.options)
 
 
-def _with_start(work: Work) -> tuple[str, ...]:
-    """Extend a repair to the nodes that it has left down: other checks report them."""
-    arguments = work.arguments
+def _arguments_with_start(work: Work) -> tuple[str, ...]:
+    """Return the arguments of a repair, extended to start the nodes that it has left down; none if none were stored."""
+    if not work.arguments:
+        return ()
+    arguments = list(work.arguments)
+    if any(argument.startswith("--select") for argument in work.arguments):
+        # The QU checks report stopped nodes. Once the nodes with vanished stores (DL008) have stopped,
+        # they are an empty majority (DL002).
+        codes = "QU,DL002" if "DL008" in _codes(work.findings) else "QU"
+        arguments += ["--select", codes]
+    if "--restart" not in work.arguments:
+        arguments.append("--restart")
+    return tuple(arguments)
+
+
+def _with_debug_pods(arguments: tuple[str, ...], cluster: Cluster) -> tuple[str, ...]:
+    """Add ``--debug-pods`` if a repair needs it to read the pods that it has left stopped."""
     if not arguments:
         return ()
-    # once the nodes with vanished stores have stopped, they are an empty majority
-    codes = "QU,DL002" if "DL008" in _codes(work.findings) else "QU"
-    selection = ("--select", codes) if any(word.startswith("--select") for word in arguments) else ()
-    return (*arguments, *selection, *(() if "--restart" in arguments else ("--restart",)))
+    pods = (pod_of(node) for node in cluster.nodes)
+    is_needed = any(needs_second_pod(pod) for pod in pods if pod is not None)
+    is_given = any(argument.startswith("--debug-pods") for argument in arguments)
+    if is_needed and not is_given:
+        return (*arguments, "--debug-pods")
+    return arguments
 
 
-def _with_volumes(arguments: tuple[str, ...], cluster: Cluster) -> tuple[str, ...]:
-    """Let a repair read the pods that it has left stopped."""
-    is_needed = any(pod and needs_second_pod(pod) for pod in map(pod_of, cluster.nodes))
-    is_given = any(word.startswith("--debug-pods") for word in arguments)
-    return (*arguments, "--debug-pods") if arguments and is_needed and not is_given else arguments
-
-
-def _unfinished(work: Work, state: str, arguments: Sequence[str]) -> UnfinishedCommand:
+def _unfinished_command(work: Work, state: str, arguments: Sequence[str]) -> UnfinishedCommand:
+    """Return the report's entry on some work: its ``state``, and the command to run next if there are ``arguments``."""
     began = datetime.fromtimestamp(work.at, UTC).strftime("%H:%M UTC")
     command = shell_line("symphony-doctor", *arguments) if arguments else ""
     if command and work.directory not in {"", str(Path.cwd())}:
