@@ -20,13 +20,13 @@ def load_checks(directories: tuple[Path, ...] | None, judging: Judging = DEFAULT
     try:
         check_judging(judging, loaded.catalogue, allows_unknown=directories is None)
     except UnknownCode as error:
-        raise _with_lost(error, loaded) from None
+        raise _with_load_failures(error, loaded) from None
     return loaded
 
 
 def providers(directories: tuple[Path, ...]) -> tuple[Provider, ...]:
     """Return the sources of checks: installed packages and the given directories."""
-    return (*installed_providers(), *(directory_provider(each) for each in directories))
+    return (*installed_providers(), *(directory_provider(directory) for directory in directories))
 
 
 def not_loaded(loaded: Loaded) -> tuple[str, ...]:
@@ -37,15 +37,21 @@ def not_loaded(loaded: Loaded) -> tuple[str, ...]:
 def choose(loaded: Loaded, wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
     """Select from the loaded checks. Raises ``UnknownCode``, which also lists the checks that failed to load."""
     wanted = tuple(wanted)
-    for each in loaded.of_probe:
-        if any(pattern.upper() in {each.code, each.code[:2]} or pattern == each.name for pattern in wanted):
-            raise UnknownCode(f"{each.code} is a check of {doctor_command('probe')}")
+    for check in loaded.of_probe:
+        family = check.code[:2]
+        is_wanted = any(pattern.upper() in {check.code, family} or pattern == check.name for pattern in wanted)
+        if is_wanted:
+            raise UnknownCode(f"{check.code} is a check of {doctor_command('probe')}")
     try:
         return select(loaded.checks, wanted, ignored)
     except UnknownCode as error:
-        raise _with_lost(error, loaded) from None
+        raise _with_load_failures(error, loaded) from None
 
 
-def _with_lost(error: UnknownCode, loaded: Loaded) -> UnknownCode:
-    lost = not_loaded(loaded)
-    return UnknownCode(". Not loaded: ".join([str(error), *(["; ".join(lost)] if lost else [])]))
+def _with_load_failures(error: UnknownCode, loaded: Loaded) -> UnknownCode:
+    """Add the checks that failed to load to an error: the unknown code may be one of theirs."""
+    message = str(error)
+    failures = not_loaded(loaded)
+    if failures:
+        message += ". Not loaded: " + "; ".join(failures)
+    return UnknownCode(message)

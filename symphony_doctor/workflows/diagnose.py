@@ -44,12 +44,12 @@ from symphony_doctor.workflows.unfinished import with_unfinished
 if TYPE_CHECKING:
     from symphony_doctor.sources.bundle import Origin
 
-_PAUSE = 1.0
-"""Seconds between two looks while waiting."""
+_PAUSE_SECONDS = 1.0
+"""Seconds between two diagnoses while waiting."""
 
 
 def new_secrets() -> Secrets:
-    """Return the registry of one run, under a key of its own."""
+    """Return a new registry of secrets for one run, with a random key for their fingerprints."""
     return remember(Secrets(token_bytes(32)))
 
 
@@ -77,26 +77,31 @@ def for_people(
     given: RepairOptions | None = None,
     attempted: Collection[str] = (),
 ) -> Report:
-    """Return the report with the command that sees more, and with the commands of `fix` that repair its findings."""
+    """Return the report with the command that sees more, and with the commands of `fix` that repair its findings.
+
+    After a call of `fix`, ``given`` are its options and ``attempted`` the findings that it has tried to repair.
+    """
     report = with_next_command(report, cluster, request)
     if request.bundles:
         from symphony_doctor.workflows.bundle_offers import with_commands_at_origin
 
         return with_commands_at_origin(report, cluster, _origins(request), request.judging)
-    # `fix` refuses where it cannot reach the ports
-    if is_cut_off() or not any(each.finding.remedies for each in report.roots):
+    # `fix` refuses if it cannot reach the ports
+    if is_cut_off() or not any(root.finding.remedies for root in report.roots):
         return report
     from symphony_doctor.workflows.fix.directions import with_direction_commands
     from symphony_doctor.workflows.fix.offers import with_fix_commands
 
     services = services_in(cluster, request)
     options = options_of(request, cluster)
-    given = given and replace(given, value_of="")
+    if given is not None:
+        given = replace(given, value_of="")
     report = with_fix_commands(report, cluster, request, options, services, given=given, attempted=attempted)
     return with_direction_commands(report, cluster, request, options, services, given)
 
 
 def _origins(request: Request) -> list[Origin]:
+    """Read on which machine, and how, each bundle of the request was collected."""
     from symphony_doctor.sources.bundle import read_origin
 
     return [read_origin(path) for path in request.bundles]
@@ -118,41 +123,51 @@ async def diagnose_with_snapshot(
 
     With ``confirms``, findings about live state need a second sample, unless their check had findings ``before``. A
     caller that waits for findings to end leaves it off: its next round is the second sample. If it is ``stoppable``,
-    Ctrl-C returns what is there, marked as interrupted. ``hosts`` are connections to use again.
+    Ctrl-C returns the report so far, marked as interrupted. ``hosts`` are connections to use again.
     """
-    sampler = Sampler(request, tuple(checks), secrets, hosts, stoppable)
-    reasons = tuple(problems)
-    codes = {each.code for each in sampler.checks if confirms and not wait}
-    codes -= {each.code for each in before.findings} if before is not None else set()
+    sampler = Sampler(request=request, checks=tuple(checks), secrets=secrets, hosts=hosts, stoppable=stoppable)
+    load_problems = tuple(problems)
+    codes_to_confirm: set[str] = set()
+    if confirms and not wait:
+        codes_to_confirm = {check.code for check in sampler.checks}
+    if before is not None:
+        codes_to_confirm -= {finding.code for finding in before.findings}
+
     # the pauses are not those of `poll`, because Ctrl-C must end them
-    until = now() + wait
+    deadline = now() + wait
     while True:
-        began = time.process_time()
-        report, cluster = await _diagnose_once(sampler, codes, reasons)
+        cpu_time_before = time.process_time()
+        report, cluster = await _diagnose_once(sampler, codes_to_confirm, load_problems)
         if report.is_interrupted:
             tell_interrupted()
-        if report.is_interrupted or report.is_healthy or now() >= until:
             return report, cluster
-        tell_waiting(before, report, sampler.checks, until - now(), secrets)
+        if report.is_healthy or now() >= deadline:
+            return report, cluster
+        tell_waiting(before, report, sampler.checks, deadline - now(), secrets)
         before = report
-        pause = min(pause_after(time.process_time() - began, _PAUSE), max(0.0, until - now()))
-        if await (pause_or_stop(pause) if stoppable else asyncio.sleep(pause, result=False)):
+        cpu_seconds = time.process_time() - cpu_time_before
+        remaining_seconds = max(0.0, deadline - now())
+        pause = min(pause_after(cpu_seconds, _PAUSE_SECONDS), remaining_seconds)
+        if not stoppable:
+            await asyncio.sleep(pause)
+        elif await pause_or_stop(pause):
             tell_interrupted()
             return replace(report, is_interrupted=True), cluster
 
 
 async def _diagnose_once(sampler: Sampler, codes: Collection[str], problems: Iterable[str]) -> tuple[Report, Cluster]:
-    found = await sampler.judge(codes)
-    cluster = found.cluster
+    """Return one report and the newest sample. Findings with the ``codes`` are confirmed by a second sample."""
+    judged = await sampler.judge(codes)
+    cluster = judged.cluster
     judging = sampler.request.judging
     # only remedies need the search for the nodes' services
-    has_findings = any(each.findings for each in found.outcomes)
+    has_findings = any(outcome.findings for outcome in judged.outcomes)
     surroundings = surroundings_of(sampler.request, cluster) if has_findings else None
     with checking_notice(cluster):
         report = report_of(
-            found.outcomes, cluster, later=found.later, problems=problems, judging=judging, surroundings=surroundings
+            judged.outcomes, cluster, later=judged.later, problems=problems, judging=judging, surroundings=surroundings
         )
-    return replace(report, is_interrupted=found.is_interrupted), found.later or cluster
+    return replace(report, is_interrupted=judged.is_interrupted), judged.later or cluster
 
 
 def judge(request: Request, checks: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:
@@ -181,44 +196,71 @@ def options_of(request: Request, cluster: Cluster) -> tuple[str, ...]:
     """Return the options with which another command reaches the same cluster, from any directory."""
     if request.repeated is not None:
         return request.repeated
-    # in a form that works from any directory
-    places = (str(node.directory.absolute()) if node.host is None else node.place for node in request.directories)
-    nodes = [word for place in places for word in ("--node", place)]
-    nodes += ["--sudo"] if nodes and "--sudo" in request.options else []
+    options = []
+    for directory in request.directories:
+        place = str(directory.directory.absolute()) if directory.host is None else directory.place
+        options += ["--node", place]
+    if request.directories and "--sudo" in request.options:
+        options.append("--sudo")
     if not request.network:
-        return tuple(nodes)
-    # the first server may be down while nodes restart
-    urls = ",".join(node.client_url for node in cluster.nodes if node.client_url)
+        return tuple(options)
+
     access = access_of(request, cluster)
-    servers = ("--server", urls or access.server) if urls or access.server else ()
-    return (*(nodes or servers), *access.tls, *access.credentials)
+    if not request.directories:
+        # list all servers: the first one may be down while nodes restart
+        urls = ",".join(node.client_url for node in cluster.nodes if node.client_url)
+        servers = urls or access.server
+        if servers:
+            options += ["--server", servers]
+    return (*options, *access.tls, *access.credentials)
 
 
 def access_of(request: Request, cluster: Cluster) -> Access:
     """Return how NATS was reached, as options of the nats command line; a password is never one of them."""
-    who = request.credentials
-    tls = request.tls
-    options = (
-        ("--tlsca", tls.authority),
-        ("--tlscert", tls.certificate),
-        ("--tlskey", tls.key),
-    )
-    others = {each.source for each in cluster.access if each.failure or each.means is Means.ACCOUNT_CREDENTIALS}
-    system = next((each for each in (who, *request.further_credentials) if each and each.label not in others), None)
-    creds, nkey = (system.creds_file, system.nkey_file) if system is not None else (None, None)
-    given = by_account(filter(None, (who, *request.further_credentials, *request.repair_credentials)))
     return Access(
         server=request.servers[0].text if request.servers else "",
         make_credentials=credentials_command(cluster, request),
         is_firewalled=is_firewalled(),
-        tls=tuple(word for name, path in options if path is not None for word in (name, str(path.absolute()))),
-        credentials=("--creds", str(creds.absolute())) if creds else ("--nkey", str(nkey.absolute())) if nkey else (),
-        accounts={
-            account: ("--creds", str(each.creds_file.absolute()))
-            for account, each in given.items()
-            if each.creds_file is not None
-        },
+        tls=_tls_options(request),
+        credentials=_system_login_options(request, cluster),
+        accounts=_account_login_options(request),
     )
+
+
+def _tls_options(request: Request) -> tuple[str, ...]:
+    """Return the options of the nats command line for the TLS files of a request."""
+    paths = {"--tlsca": request.tls.authority, "--tlscert": request.tls.certificate, "--tlskey": request.tls.key}
+    options = []
+    for option, path in paths.items():
+        if path is not None:
+            options += [option, str(path.absolute())]
+    return tuple(options)
+
+
+def _system_login_options(request: Request, cluster: Cluster) -> tuple[str, ...]:
+    """Return the option for the first given credentials that may be the system account's; empty unless in a file."""
+    unsuitable = {
+        access.source for access in cluster.access if access.failure or access.means is Means.ACCOUNT_CREDENTIALS
+    }
+    for credentials in (request.credentials, *request.further_credentials):
+        if credentials is None or credentials.label in unsuitable:
+            continue
+        if credentials.creds_file:
+            return ("--creds", str(credentials.creds_file.absolute()))
+        if credentials.nkey_file:
+            return ("--nkey", str(credentials.nkey_file.absolute()))
+        return ()
+    return ()
+
+
+def _account_login_options(request: Request) -> dict[str, tuple[str, ...]]:
+    """Return the ``--creds`` option for each account that has a given file, by the account's public key."""
+    given = filter(None, (request.credentials, *request.further_credentials, *request.repair_credentials))
+    options: dict[str, tuple[str, ...]] = {}
+    for account, credentials in by_account(given).items():
+        if credentials.creds_file is not None:
+            options[account] = ("--creds", str(credentials.creds_file.absolute()))
+    return options
 
 
 def write(
@@ -231,18 +273,18 @@ def write(
     verbosity: int = 0,
 ) -> None:
     """Write the report to standard output or to a file; a secret that this run has read is masked in it."""
-    # before it is a document: there, lines are broken, and a secret with them
+    # mask before rendering, which can break a secret across lines
     report, masked = secrets.clean_value(summarise(report, format_))
     if format_ == "json":
         from symphony_doctor.reports.json_v1 import to_json_parts
 
         write_clean(to_json_parts(report), secrets, output, form=FORMS[format_], masked=masked)
         return
-    terminal = output is None and sys.stdout.isatty()
+    is_terminal = output is None and sys.stdout.isatty()
     document = FORMATS[format_](
         report,
         verbosity=verbosity,
-        width=shutil.get_terminal_size().columns if terminal else 80,
+        width=shutil.get_terminal_size().columns if is_terminal else 80,
         color=output is None and is_colored(color=color),
     )
     if format_ == "terminal" and output is None and is_ascii():

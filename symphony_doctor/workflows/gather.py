@@ -51,35 +51,40 @@ async def gather(
     *,
     before_retry: Callable[[], None] | None = None,
 ) -> Snapshot:
-    """Return all that was seen and what was asked for, of bundles, of the cluster itself, or of both.
+    """Return a snapshot of the evidence from bundles, from the live cluster, or from both.
 
-    What it waits for is shown on standard error, where somebody looks. ``hosts`` are where the
-    nodes' files are, where these were read before. ``before_retry`` is called if contradictory evidence is discarded.
-    With ``slow_reads`` in the request, all is read again while the files of a node time out and it gets more time.
+    A terminal shows the progress on standard error. ``hosts`` are open connections to the nodes' files, to use again.
+    ``before_retry`` is called if contradictory evidence is discarded. With ``slow_reads`` in the request, everything is
+    read again as long as the files of a node time out and the node gets more time.
     """
     if hosts is None:
-        async with node_hosts(request.directories, request.environment) as own:
-            return await gather(request, secrets, own, before_retry=before_retry)
+        async with node_hosts(request.directories, request.environment) as new_hosts:
+            return await gather(request, secrets, new_hosts, before_retry=before_retry)
     while True:
-        async with with_progress_display(request, secrets.redact) as attended:
-            snapshot = await _gather(replace(attended, outline=_outline), secrets, hosts, before_retry)
-        slow = _given_more_time(request, snapshot, hosts)
-        if not slow:
+        async with with_progress_display(request, secrets.redact) as with_progress:
+            snapshot = await _take_snapshot(replace(with_progress, outline=_outline), secrets, hosts, before_retry)
+        slow_places = _extend_timeouts(request, snapshot, hosts)
+        if not slow_places:
             if request.is_for_change:
                 _require_ports(snapshot)
             return snapshot
         # a late answer on the former connection would be taken for that of the next query
-        await hosts.reconnect(slow)
-        directories = (replace(node, failed_until=0.0) if node.place in slow else node for node in request.directories)
+        await hosts.reconnect(slow_places)
+        directories = (
+            replace(node, failed_until=0.0) if node.place in slow_places else node for node in request.directories
+        )
         request = replace(request, directories=tuple(directories))
 
 
 def _require_ports(snapshot: Snapshot) -> None:
-    """Refuse to begin a change whose result this machine could not see. Raises ``NoEvidenceError``."""
+    """Raise ``NoEvidenceError`` if this machine reaches no port of the nodes, and so could not check a change.
+
+    Only a command's first snapshot is tested: a change that has begun is not refused.
+    """
     tunnels = current_tunnels()
     if tunnels is None or tunnels.has_begun_change:
         return
-    instances = [seen.instance for seen in snapshot.observations if isinstance(seen, NodeFiles)]
+    instances = [files.instance for files in snapshot.observations if isinstance(files, NodeFiles)]
     # the closed ports of stopped servers do not show a firewall
     are_stopped = all(isinstance(instance, Seen) and instance.value.is_running is False for instance in instances)
     if tunnels.cut_off is not None and not are_stopped:
@@ -87,197 +92,225 @@ def _require_ports(snapshot: Snapshot) -> None:
     tunnels.has_begun_change = True
 
 
-def _given_more_time(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> set[str]:
-    """Return the places of the nodes whose files timed out, and that get another try."""
+def _extend_timeouts(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> set[str]:
+    """Give more time to the nodes whose files timed out. Return the places of those that get another try."""
     slow_reads = request.slow_reads
     places = set[str]()
     if slow_reads is None or request.control.is_over:
         return places
-    for files in (seen for seen in snapshot.observations if isinstance(seen, NodeFiles)):
+    for files in snapshot.observations:
+        if not isinstance(files, NodeFiles):
+            continue
         place = files.directory
         reason = timeout_in(files)
         has_answered = place in hosts.addresses or isinstance(files.nats_config, Seen)
-        if reason is None and has_answered:
+        if reason is not None:
+            is_extended = slow_reads.extend(place, request.seconds, reason, has_answered=has_answered)
+            if is_extended:
+                places.add(place)
+        elif has_answered:
             slow_reads.note_success(place)
-        elif reason is not None and slow_reads.extend(place, request.seconds, reason, has_answered=has_answered):
-            places.add(place)
     return places
 
 
-async def _gather(
+async def _take_snapshot(
     request: Request, secrets: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
 ) -> Snapshot:
-    before = None
-    if request.bundles:
-        from symphony_doctor.sources.bundle import merged, read_bundle
+    """Read the bundles and the live sources of a request, and merge them into one snapshot."""
+    if not request.bundles:
+        return await _live_snapshot(request, secrets, hosts, before_retry)
+    from symphony_doctor.sources.bundle import merged, read_bundle
 
-        before = merged(map(read_bundle, request.bundles))
-        if not request.is_live:
-            return before
-    earlier, observations = await _earlier(request, secrets, hosts)
-    began = time.time()
-    if observations is None:
-        observations = await _settled(
-            replace(request, earlier=earlier or request.earlier), secrets, hosts, before_retry
-        )
-    _learn(secrets, observations)
-    now = without_secrets(
-        Snapshot(
-            # pauses must not make a new stream look old, or a consumer look idle
-            observed_at=began if request.is_gentle else time.time(),
-            network=request.network,
-            credentials=_has_system_user(request, observations),
-            files=bool(request.directories),
-            observations=tuple(observations),
-            earlier=earlier,
-        ),
-        secrets.redact,
-    )
-    if before is None:
-        return now
+    bundled = merged(map(read_bundle, request.bundles))
+    if not request.is_live:
+        return bundled
+    live = await _live_snapshot(request, secrets, hosts, before_retry)
     return replace(
-        now,
-        network=now.network or before.network,
-        credentials=now.credentials or before.credentials,
-        files=now.files or before.files,
-        observations=(*before.observations, *now.observations),
+        live,
+        network=live.network or bundled.network,
+        credentials=live.credentials or bundled.credentials,
+        files=live.files or bundled.files,
+        observations=(*bundled.observations, *live.observations),
     )
+
+
+async def _live_snapshot(
+    request: Request, secrets: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
+) -> Snapshot:
+    """Take the requested samples of the live cluster, and return them as a snapshot with secrets masked."""
+    earlier, interrupted_sample = await _take_earlier_samples(request, secrets, hosts)
+    began = time.time()
+    if interrupted_sample is None:
+        final_request = replace(request, earlier=earlier or request.earlier)
+        observations = await _collect_consistent(final_request, secrets, hosts, before_retry)
+    else:
+        observations = interrupted_sample
+    _note_public_names(secrets, observations)
+    snapshot = Snapshot(
+        # the pauses of a gentle run must not make a new stream look old, or a consumer look idle
+        observed_at=began if request.is_gentle else time.time(),
+        network=request.network,
+        credentials=_has_system_user(request, observations),
+        files=bool(request.directories),
+        observations=tuple(observations),
+        earlier=earlier,
+    )
+    return without_secrets(snapshot, secrets.redact)
 
 
 def _outline(observations: Iterable[Observation]) -> Cluster:
-    """Join observations to nodes with their addresses. Streams and accounts are left out: they may take seconds."""
-
-    def light(each: Observation) -> Observation:
-        if isinstance(each, NodeFiles):
-            return replace(each, account_files=NOT_ASKED, stream_directories=NOT_ASKED, store=NOT_ASKED)
-        return replace(each, jetstream=NOT_ASKED) if isinstance(each, ServerAnswers) else each
-
-    kinds = NodeFiles | ServerAnswers | RouteProbe | LoadBalancerFile
-    return assemble((light(each) for each in observations if isinstance(each, kinds)), time.time(), Scope())
+    """Assemble only the nodes and their addresses. Streams and accounts are omitted: they may take seconds."""
+    reduced: list[Observation] = []
+    for observation in observations:
+        if isinstance(observation, NodeFiles):
+            reduced.append(replace(observation, account_files=NOT_ASKED, stream_directories=NOT_ASKED, store=NOT_ASKED))
+        elif isinstance(observation, ServerAnswers):
+            reduced.append(replace(observation, jetstream=NOT_ASKED))
+        elif isinstance(observation, RouteProbe | LoadBalancerFile):
+            reduced.append(observation)
+    return assemble(reduced, time.time(), Scope())
 
 
 def _has_system_user(request: Request, observations: Iterable[Observation]) -> bool:
-    """Tell whether the run had a user of the system account. Given credentials count, unless known as others."""
-    used = [each.means for each in observations if isinstance(each, UsedAccess)]
-    is_given = request.credentials is not None and Means.ACCOUNT_CREDENTIALS not in used
-    return is_given or any(each.is_system for each in used)
+    """Tell whether the run had a user of the system account.
+
+    Given credentials count as one, unless some turned out to belong to an ordinary account.
+    """
+    used_means = [observation.means for observation in observations if isinstance(observation, UsedAccess)]
+    is_given = request.credentials is not None and Means.ACCOUNT_CREDENTIALS not in used_means
+    return is_given or any(means.is_system for means in used_means)
 
 
-def _learn(secrets: Secrets, observations: Iterable[Observation]) -> None:
-    """Tell the names that stand in every document anyway, so that none is taken for a secret there."""
-    every = tuple(observations)
-    secrets.note_places(places_in(every))
-    secrets.note_names(names_in(every))
+def _note_public_names(secrets: Secrets, observations: Iterable[Observation]) -> None:
+    """Register the paths and names that appear in every report, so that they are not masked as secrets."""
+    observations = tuple(observations)
+    secrets.note_places(places_in(observations))
+    secrets.note_names(names_in(observations))
 
 
-async def _settled(
+async def _collect_once(request: Request, secrets: Secrets, hosts: NodeHosts) -> list[Observation]:
+    """Query all live sources of the request one time."""
+    return await collect(request, secrets.fingerprint, hosts, secrets.redact, partial(_note_public_names, secrets))
+
+
+async def _collect_consistent(
     request: Request, secrets: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
 ) -> list[Observation]:
-    """Look; where what was seen contradicts itself, look once more: see ``contradictions``."""
-    seen = await collect(request, secrets.fingerprint, hosts, secrets.redact, partial(_learn, secrets))
-    found = contradictions(seen)
-    if not found or not request.network:
-        return seen
-    if request.earlier is not None and found == contradictions(request.earlier.observations):
-        return seen  # it has lasted since the earlier sample
+    """Collect observations, and retry once if they contradict each other: see ``contradictions``."""
+    first = await _collect_once(request, secrets, hosts)
+    conflicts = contradictions(first)
+    if not conflicts or not request.network:
+        return first
+    has_lasted = request.earlier is not None and conflicts == contradictions(request.earlier.observations)
+    if has_lasted:
+        return first
+
     with request.control.telling("servers", "retrying because of contradictory responses", timing.HEARTBEAT):
-        over = await request.control.pause(timing.HEARTBEAT)
-    if over:
-        return seen
+        is_interrupted = await request.control.pause(timing.HEARTBEAT)
+    if is_interrupted:
+        return first
     if before_retry is not None:
         before_retry()
-    again = await collect(request, secrets.fingerprint, hosts, secrets.redact, partial(_learn, secrets))
-    return seen if request.control.is_over else list(drop_contradictions(found, again))
+    second = await _collect_once(request, secrets, hosts)
+    if request.control.is_over:
+        return first
+    return list(drop_contradictions(conflicts, second))
 
 
-async def _earlier(
+async def _take_earlier_samples(
     request: Request, secrets: Secrets, hosts: NodeHosts
 ) -> tuple[Sample | None, list[Observation] | None]:
-    """Ask the servers before the look that counts, as often as was asked for; return what they said first.
+    """Take all requested samples except the final one. Return the first of them, to compare the final one with.
 
-    Where it was interrupted, the last of these looks is the one that counts, and is returned too.
+    The second value is ``None``, except after an interrupt: the newest sample, which then serves as the final one.
     """
+    if not request.network:
+        return None, None
     first = None
-    # logs and load balancers say the same some seconds later
-    again = replace(request, logs=(), load_balancers=(), record=None, keep_log=None, profiles=None, walks_paths=False)
-    for _ in range(request.samples - 1 if request.network else 0):
-        at = time.time()
-        seen = await collect(
-            replace(again, earlier=first), secrets.fingerprint, hosts, secrets.redact, partial(_learn, secrets)
-        )
+    # logs and load balancers do not change within seconds
+    reduced = replace(request, logs=(), load_balancers=(), record=None, keep_log=None, profiles=None, walks_paths=False)
+    for _ in range(request.samples - 1):
+        began = time.time()
+        observations = await _collect_once(replace(reduced, earlier=first), secrets, hosts)
         if request.control.is_over:
-            return first, seen
-        first = first or Sample.of(at, seen)
+            return first, observations
+        if first is None:
+            first = Sample.of(began, observations)
         with request.control.telling("servers", "taking the next sample", request.interval):
-            over = await request.control.pause(request.interval)
-        if over:
-            return None, seen
+            is_interrupted = await request.control.pause(request.interval)
+        if is_interrupted:
+            return None, observations
     return first, None
 
 
 async def observe(request: Request, secrets: Secrets, hosts: NodeHosts | None = None) -> Cluster:
     """Gather the state of the cluster once, without connecting as its clients do, and without its backups."""
-    return cluster_of(await gather(replace(request, walks_paths=False, backups=None), secrets, hosts))
+    snapshot = await gather(replace(request, walks_paths=False, backups=None), secrets, hosts)
+    return cluster_of(snapshot)
 
 
 async def until_stopped(
     work: Callable[[Request], Awaitable[T]], request: Request, *, stoppable: bool
 ) -> tuple[T, bool]:
-    """Gather evidence, and tell whether Ctrl-C ended it early. A second Ctrl-C ends the doctor."""
+    """Run ``work``, and return its result and whether Ctrl-C ended it early. A second Ctrl-C ends the doctor."""
     if not stoppable:
         return await work(request), False
-    with _stop() as stop:
-        found = await work(replace(request, control=ProgressControl(stop=stop)))
-    return found, stop.is_set()
+    with _stop_on_ctrl_c() as stop:
+        result = await work(replace(request, control=ProgressControl(stop=stop)))
+    return result, stop.is_set()
 
 
 async def pause_or_stop(seconds: float) -> bool:
-    """Wait so long, or until the first Ctrl-C; tell whether there was one."""
-    with _stop() as stop:
+    """Wait for some seconds, or until Ctrl-C. Return true if Ctrl-C ended the wait."""
+    with _stop_on_ctrl_c() as stop:
         return await ProgressControl(stop=stop).pause(seconds)
 
 
-def cluster_of(seen: Snapshot) -> Cluster:
-    """Join what was seen to the cluster that checks look at."""
-    cluster = assemble(seen.observations, seen.observed_at, Scope(seen.network, seen.credentials, seen.files))
-    if seen.earlier is None:
+def cluster_of(snapshot: Snapshot) -> Cluster:
+    """Assemble the cluster model that checks examine, with its earlier sample if the snapshot has one."""
+    scope = Scope(network=snapshot.network, credentials=snapshot.credentials, files=snapshot.files)
+    cluster = assemble(snapshot.observations, snapshot.observed_at, scope)
+    if snapshot.earlier is None:
         return cluster
-    observations = (*seen.earlier.observations, *_unchanging(seen.observations))
-    before = assemble(observations, seen.earlier.observed_at, Scope(seen.network, seen.credentials, seen.files))
-    return with_earlier(cluster, before)
+    earlier_observations = (*snapshot.earlier.observations, *_unchanging(snapshot.observations))
+    earlier_cluster = assemble(earlier_observations, snapshot.earlier.observed_at, scope)
+    return with_earlier(cluster, earlier_cluster)
 
 
 def _unchanging(observations: Iterable[Observation]) -> Iterator[Observation]:
-    """Yield what is read only once and holds for both samples. It gives nodes and accounts the same names in both."""
-    for each in observations:
-        if isinstance(each, NodeFiles):
-            yield replace(each, stream_directories=NOT_ASKED, store=NOT_ASKED)
-        elif isinstance(each, ResolverPack | RouteProbe | ServiceAnswer | UsedAccess):
-            yield each
+    """Yield the observations that are read only once and hold for both samples.
+
+    They give nodes and accounts the same names in both.
+    """
+    for observation in observations:
+        if isinstance(observation, NodeFiles):
+            yield replace(observation, stream_directories=NOT_ASKED, store=NOT_ASKED)
+        elif isinstance(observation, ResolverPack | RouteProbe | ServiceAnswer | UsedAccess):
+            yield observation
 
 
 @contextmanager
-def _stop() -> Iterator[asyncio.Event]:
-    """Give what the first Ctrl-C sets. What it did before, it does again from then on, and at the end."""
+def _stop_on_ctrl_c() -> Iterator[asyncio.Event]:
+    """Yield an event that the first Ctrl-C sets. The previous handler is restored then, or at the end of the block."""
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
-    before = signal.getsignal(signal.SIGINT)
+    previous_handler = signal.getsignal(signal.SIGINT)
 
-    def restore() -> None:
+    def restore_handler() -> None:
         loop.remove_signal_handler(signal.SIGINT)
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)
 
-    def first() -> None:
-        restore()
+    def on_first_interrupt() -> None:
+        restore_handler()
         stop.set()
 
-    # what runs in the background, or in a thread, is not interrupted by Ctrl-C
-    if before in {signal.SIG_IGN, None} or threading.current_thread() is not threading.main_thread():
+    # Ctrl-C interrupts neither a background process nor a thread
+    if previous_handler in {signal.SIG_IGN, None} or threading.current_thread() is not threading.main_thread():
         yield stop
         return
-    loop.add_signal_handler(signal.SIGINT, first)
+    loop.add_signal_handler(signal.SIGINT, on_first_interrupt)
     try:
         yield stop
     finally:
         if not stop.is_set():
-            restore()
+            restore_handler()

@@ -13,7 +13,7 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.model.check import Check, fault_in_identity
 from symphony_doctor.reports.areas import OTHER, area_of
 
-_CLONE = ("checks/__init__.py", "symphony_doctor/api.py", "tools/make_docs.py", "tests/integration")
+_CLONE_FILES = ("checks/__init__.py", "symphony_doctor/api.py", "tools/make_docs.py", "tests/integration")
 """Files that a clone of the project has, and an installed package has not."""
 
 _CHECK = Template('''\
@@ -100,12 +100,13 @@ def test_${lower}_near_miss_debug_is_off(tmp_path: Path) -> None:
 def write_in_directory(directory: Path, code: str, name: str, checks: Iterable[Check]) -> tuple[Path, Path]:
     """Write a check for ``--checks-dir``, and its tests in the folder ``tests`` there; return both files.
 
-    ``checks`` have their codes and names already. Raises ``UsageError`` and ``InputError``.
+    ``checks`` are the existing ones, whose codes and names are taken. Raises ``UsageError`` and ``InputError``.
     """
-    _refuse(code, name, checks)
-    check = directory / f"{_module(name)}.py"
-    proofs = directory / "tests" / f"test_{_module(name)}.py"
-    _write({check: _check(code, name, f"\nAPI_VERSION = {VERSION}\n"), proofs: _proofs(code, is_built_in=False)})
+    _require_free_identity(code, name, checks)
+    check = directory / f"{_module_name(name)}.py"
+    proofs = directory / "tests" / f"test_{_module_name(name)}.py"
+    source = _check_source(code, name, version_line=f"\nAPI_VERSION = {VERSION}\n")
+    _write_new_files({check: source, proofs: _proofs_source(code, is_built_in=False)})
     return check, proofs
 
 
@@ -114,40 +115,43 @@ def write_built_in(clone: Path, code: str, name: str, checks: Iterable[Check]) -
 
     Raises ``UsageError`` and ``InputError``.
     """
-    if not all((clone / each).exists() for each in _CLONE):
+    if not all((clone / path).exists() for path in _CLONE_FILES):
         raise UsageError(f"--built-in: {clone} is not a clone of symphony-doctor; change to its top directory")
-    _refuse(code, name, checks)
-    check = clone / "checks" / _folder(code) / f"{_module(name)}.py"
-    proofs = clone / "tests" / "integration" / "checks" / f"test_{_module(name)}.py"
-    _write({check: _check(code, name, ""), proofs: _proofs(code, is_built_in=True)})
-    done = subprocess.run(
+    _require_free_identity(code, name, checks)
+    check = clone / "checks" / _area_folder(code) / f"{_module_name(name)}.py"
+    proofs = clone / "tests" / "integration" / "checks" / f"test_{_module_name(name)}.py"
+    source = _check_source(code, name, version_line="")
+    _write_new_files({check: source, proofs: _proofs_source(code, is_built_in=True)})
+    process = subprocess.run(
         [sys.executable, clone / "tools" / "make_docs.py"], capture_output=True, text=True, check=False, cwd=clone
     )
-    if done.returncode:
-        reason = (done.stderr.strip().splitlines() or ["it failed"])[-1]
+    if process.returncode:
+        error_lines = process.stderr.strip().splitlines()
+        reason = error_lines[-1] if error_lines else "it failed"
         raise InputError(f"Created {check} and {proofs}. Cannot update the documents with tools/make_docs.py: {reason}")
     return check, proofs
 
 
-def _folder(code: str) -> str:
-    """Return the folder of the area that shows a code; empty for a code of no area."""
+def _area_folder(code: str) -> str:
+    """Return the folder below ``checks`` for the report area of a code; empty if the code belongs to no area."""
     area = area_of(code)
     return "" if area == OTHER else area.lower().replace(" ", "_")
 
 
-def _refuse(code: str, name: str, checks: Iterable[Check]) -> None:
+def _require_free_identity(code: str, name: str, checks: Iterable[Check]) -> None:
+    """Raise ``UsageError`` if the code or the name is malformed, or belongs to an existing check."""
     fault = fault_in_identity(code, name)
     if fault is not None:
         raise UsageError(fault)
-    for each in checks:
-        if each.code == code:
-            raise UsageError(f"Code {code} belongs to the check {each.name} of {each.origin}; choose another code")
-        if each.name == name:
-            raise UsageError(f"Name {name} belongs to the check {each.code} of {each.origin}; choose another name")
+    for check in checks:
+        if check.code == code:
+            raise UsageError(f"Code {code} belongs to the check {check.name} of {check.origin}; choose another code")
+        if check.name == name:
+            raise UsageError(f"Name {name} belongs to the check {check.code} of {check.origin}; choose another name")
 
 
-def _write(texts: Mapping[Path, str]) -> None:
-    """Write new files; none of them where one exists already."""
+def _write_new_files(texts: Mapping[Path, str]) -> None:
+    """Write each text to its path. Write nothing if one of the files exists already."""
     for path in texts:
         if path.exists() or path.is_symlink():
             raise UsageError(f"{path} exists already; choose another --name")
@@ -160,16 +164,24 @@ def _write(texts: Mapping[Path, str]) -> None:
             raise InputError(f"Cannot write {path}: {error.strerror}") from None
 
 
-def _check(code: str, name: str, version: str) -> str:
+def _check_source(code: str, name: str, version_line: str) -> str:
+    """Return the Python source of an example check."""
     heading = f"{name.replace('-', ' ').capitalize()}."
-    return _CHECK.substitute(code=code, name=name, heading=heading, function=f"find_{_module(name)}", version=version)
+    function = f"find_{_module_name(name)}"
+    return _CHECK.substitute(code=code, name=name, heading=heading, function=function, version=version_line)
 
 
-def _proofs(code: str, *, is_built_in: bool) -> str:
-    helpers = ("" if is_built_in else "checks_in, ") + "healthy, judge, read_directories"
-    checks, argument = ("", "") if is_built_in else ("\nCHECKS = checks_in(Path(__file__).parents[1])\n", ", CHECKS")
+def _proofs_source(code: str, *, is_built_in: bool) -> str:
+    """Return the Python source of the example check's tests. Unless it is built in, they load it from its directory."""
+    helpers = "healthy, judge, read_directories"
+    checks = ""
+    argument = ""
+    if not is_built_in:
+        helpers = f"checks_in, {helpers}"
+        checks = "\nCHECKS = checks_in(Path(__file__).parents[1])\n"
+        argument = ", CHECKS"
     return _PROOFS.substitute(code=code, lower=code.lower(), helpers=helpers, checks=checks, argument=argument)
 
 
-def _module(name: str) -> str:
+def _module_name(name: str) -> str:
     return name.replace("-", "_")

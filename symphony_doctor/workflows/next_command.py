@@ -23,68 +23,107 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
 _RUN = (PROGRAM, "run")
-_LONGER_TIMEOUT = 60
-_OF_LOAD_BALANCER = ("--url", "--load-balancer")
+_LONGER_TIMEOUT_SECONDS = 60
+_LOAD_BALANCER_OPTIONS = ("--url", "--load-balancer")
 
 
 def with_next_command(report: Report, cluster: Cluster, request: Request) -> Report:
-    """Return the report with the command that sees more, if one can. Those that change nothing come first."""
+    """Return the report with a command that collects missing evidence, and with whether the diagnosis lacked access.
+
+    Commands that change nothing are preferred.
+    """
     if request.bundles:
         return report
-    gaps = [gap for result in report.applicable for gap in result.gaps]
+    gaps: list[Gap] = []
+    for result in report.applicable:
+        gaps.extend(result.gaps)
     down = {node.name for node in cluster.nodes if node.is_down}
-    reasons = {gap.missing.reason for gap in gaps if gap.node not in down and request.network}
-    reading = _to_read_nodes(gaps, cluster, request)
-    making = _to_add_key(report, cluster, request) if Reason.NO_CREDENTIALS in reasons else ()
-    command = reading or _to_log_in(report, reasons, cluster, request) or making
-    report = replace(report, next_command=command, next_reads_nodes=bool(reading))
+    reasons: set[Reason | None] = set()
+    if request.network:
+        reasons = {gap.missing.reason for gap in gaps if gap.node not in down}
+    lacks_credentials = Reason.NO_CREDENTIALS in reasons
+
+    read_command = _command_to_read_nodes(gaps, cluster, request)
+    key_command = _command_to_add_key(report, cluster, request) if lacks_credentials else ()
+    command = read_command
+    if not command:
+        command = _command_to_log_in(report, reasons, cluster, request)
+    if not command:
+        command = key_command
+    report = replace(report, next_command=command, next_reads_nodes=bool(read_command))
     if request.verification is not None or not request.network:
         return report
-    is_unread = any("files" not in node.sources and node.name not in down for node in report.nodes)
+
+    has_unread_node = any("files" not in node.sources and node.name not in down for node in report.nodes)
     # a node that is down and not set up does not know its peers
-    is_alone = all(node.is_down and isinstance(node.nats_config, Missing) for node in cluster.nodes)
-    is_lacking = Reason.NO_CREDENTIALS in reasons or is_unread or is_alone
-    return replace(report, lacks_access=is_lacking, credentials_command=making)
+    are_peers_unknown = all(node.is_down and isinstance(node.nats_config, Missing) for node in cluster.nodes)
+    lacks_access = lacks_credentials or has_unread_node or are_peers_unknown
+    return replace(report, lacks_access=lacks_access, credentials_command=key_command)
 
 
-def _to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
-    verification = request.verification
+def _command_to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
+    """Return this call's command with the first option that would read more files of nodes; empty if none would."""
+    if request.verification is None:
+        command = (*_RUN, *request.options)
+    else:
+        command = (PROGRAM, "verify", *request.verification.names, *request.options)
     reasons = {gap.missing.reason for gap in gaps}
-    again = (*(_RUN if verification is None else (PROGRAM, "verify", *verification.names)), *request.options)
-    if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0 and "--sudo" not in again:
+    has_sudo = "--sudo" in command
+
+    if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0 and not has_sudo:
         # unlike sudo in front, the option keeps the user's settings, and sudo need not find the program
         has_local_node = any(node.host is None for node in request.directories)
-        return (*again, "--sudo") if has_local_node else ("sudo", *again)
-    if request.debug_image is None and any(map(_has_unread_volumes, cluster.nodes)):
-        return (*again, "--debug-pods")
+        return (*command, "--sudo") if has_local_node else ("sudo", *command)
+    if request.debug_image is None and any(_has_unread_volumes(node) for node in cluster.nodes):
+        return (*command, "--debug-pods")
+    if _needs_longer_timeout(gaps, cluster, request):
+        return (*command, "--timeout", f"{_LONGER_TIMEOUT_SECONDS}s")
+    has_ssh_node = "--ssh" in command or any(isinstance(node.host, SshHost) for node in request.directories)
+    if has_ssh_node and Reason.REMOTE_PERMISSION_DENIED in reasons and not has_sudo:
+        return (*command, "--sudo")
+    if _needs_ssh(gaps, cluster, request):
+        return (*command, *ssh_options(command))
+    return ()
+
+
+def _needs_longer_timeout(gaps: Collection[Gap], cluster: Cluster, request: Request) -> bool:
+    """Tell whether a call with ``--ssh`` and a short timeout has run out of time on a running node."""
+    if "--ssh" not in request.options or request.seconds >= _LONGER_TIMEOUT_SECONDS:
+        return False
     running = {node.name for node in cluster.nodes if node.is_up}
-    is_slow = any(gap.node in running and gap.missing.reason in SLOW_READS for gap in gaps)
-    if is_slow and "--ssh" in request.options and request.seconds < _LONGER_TIMEOUT:
-        return (*again, "--timeout", f"{_LONGER_TIMEOUT}s")
-    has_ssh_node = "--ssh" in again or any(isinstance(node.host, SshHost) for node in request.directories)
-    if has_ssh_node and Reason.REMOTE_PERMISSION_DENIED in reasons and "--sudo" not in again:
-        return (*again, "--sudo")
+    return any(gap.node in running and gap.missing.reason in SLOW_READS for gap in gaps)
+
+
+def _needs_ssh(gaps: Collection[Gap], cluster: Cluster, request: Request) -> bool:
+    """Tell whether adding ``--ssh`` could reach nodes whose files were not read."""
     if "--ssh" in request.options:
-        return ()
-    unread = {node.name for node in cluster.nodes if node.directory is None} & {gap.node for gap in gaps}
-    has_peers = (unread and has_other_hosts(cluster, request)) or (request.network and _has_lost_routes(cluster))
-    return (*again, *ssh_options(again)) if has_peers else ()
+        return False
+    unread = {node.name for node in cluster.nodes if node.directory is None}
+    if any(gap.node in unread for gap in gaps) and has_other_hosts(cluster, request):
+        return True
+    return request.network and _has_lost_routes(cluster)
 
 
 def _has_lost_routes(cluster: Cluster) -> bool:
-    """Tell whether the one node that was read is an instance of this host that had peers, and has no routes now."""
-    read = [node for node in cluster.nodes if node.directory is not None]
-    if len(read) != 1 or "://" in (read[0].directory or "") or not isinstance(read[0].instance, Seen):
+    """Tell whether the only node that was read is installed on this host, and has replicated streams but no routes."""
+    read_nodes = [node for node in cluster.nodes if node.directory is not None]
+    if len(read_nodes) != 1:
         return False
-    config = read[0].nats_config
+    node = read_nodes[0]
+    is_remote = "://" in (node.directory or "")
+    if is_remote or not isinstance(node.instance, Seen):
+        return False
+
+    config = node.nats_config
     if isinstance(config, Seen):
         block = config.value.cluster
-        has_none = config.value.lacking("cluster.routes") is None and (block is None or not block.routes)
+        are_routes_known = config.value.lacking("cluster.routes") is None
+        has_no_routes = are_routes_known and (block is None or not block.routes)
     else:
-        has_none = is_unusable(config)
+        has_no_routes = is_unusable(config)
     # a cluster that was reduced to one node on purpose has no replicated streams left
     has_replicas = any(stream.config.num_replicas > 1 for stream in cluster.streams)
-    return has_none and has_replicas
+    return has_no_routes and has_replicas
 
 
 def _has_unread_volumes(node: Node) -> bool:
@@ -94,57 +133,95 @@ def _has_unread_volumes(node: Node) -> bool:
     return pod is not None and needs_second_pod(pod) and has_unread_store
 
 
-def _to_log_in(report: Report, reasons: set[Reason | None], cluster: Cluster, request: Request) -> tuple[str, ...]:
-    """Return a diagnosis without the option that keeps it from the seeds. Only without seeds does it need a file."""
+def _command_to_log_in(
+    report: Report, reasons: set[Reason | None], cluster: Cluster, request: Request
+) -> tuple[str, ...]:
+    """Return a `run` command that could log in after this one could not; empty if no change of options helps.
+
+    If the nodes have a suitable seed, drop the options that prevent its use. Only without seeds, ask for a file.
+    """
     if reasons.isdisjoint({Reason.NO_CREDENTIALS, Reason.CREDENTIALS_REFUSED}):
         return ()
     if has_system_key(cluster, or_operator=True):
-        is_rejected = Reason.CREDENTIALS_REFUSED in reasons and not any("nats" in x.sources for x in report.nodes)
-        options = tuple(x for x in _without(request.options, ("--creds",) * is_rejected) if x != "--no-seeds")
+        options = request.options
+        has_logged_in = any("nats" in node.sources for node in report.nodes)
+        if Reason.CREDENTIALS_REFUSED in reasons and not has_logged_in:
+            options = _without_options(options, ("--creds",))
+        options = tuple(option for option in options if option != "--no-seeds")
         return (*_RUN, *options) if options != request.options else ()
+
     # a symphony.config that could not be read, or one of several identities, can have the seeds
     may_have_seeds = report.has_unread_config or has_seed(operator_keys(cluster), cluster)
-    return (
-        () if may_have_seeds or Reason.NO_CREDENTIALS not in reasons else (*_RUN, *request.options, "--creds", "FILE")
-    )
+    if may_have_seeds or Reason.NO_CREDENTIALS not in reasons:
+        return ()
+    return (*_RUN, *request.options, "--creds", "FILE")
 
 
-def _to_add_key(report: Report, cluster: Cluster, request: Request) -> tuple[str, ...]:
-    """Return `credentials` if a node may restart for it. Problems come first: `fix` gets its own access."""
+def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> tuple[str, ...]:
+    """Return the `credentials` command if the cluster has no problem and a node may restart for it; otherwise nothing.
+
+    Problems come first, and `fix` gets the access that it needs.
+    """
     command = credentials_command(cluster, request)
-    if not command or report.is_interrupted or any(each.severity > Severity.INFO for each in report.findings):
+    if not command or report.is_interrupted:
+        return ()
+    if any(finding.severity > Severity.INFO for finding in report.findings):
         return ()
     from symphony_doctor.safety.blind_restart import lacking_files, restart_obstacle
     from symphony_doctor.safety.gate import Gate
 
     gate = Gate(cluster, is_preview=True)
-    read = [node for node in cluster.nodes if isinstance(node.account_files, Seen)]
-    if all(lacking_files(cluster, node) or restart_obstacle(gate, node, Operation.RESTART) for node in read):
+    read_nodes = [node for node in cluster.nodes if isinstance(node.account_files, Seen)]
+    if all(lacking_files(cluster, node) or restart_obstacle(gate, node, Operation.RESTART) for node in read_nodes):
         return ()
-    # with the same nodes it comes to the same result
-    return credentials_command(cluster, replace(request, is_named=True)) if len(read) > 1 else command
+    if len(read_nodes) > 1:
+        # with this call's options, `credentials` reads the same nodes and finds the one that may restart
+        return credentials_command(cluster, replace(request, is_named=True))
+    return command
 
 
 def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
     """Return the command that makes system credentials; nothing if no node has a seed for it."""
-    if not request.uses_seeds or request.bundles or not has_system_key(cluster, or_operator=True):
+    if not request.uses_seeds or request.bundles:
         return ()
-    # nothing else is needed where the node of this machine has the seed
-    sudo = ("--sudo",) if "--sudo" in request.options else ()
-    return (PROGRAM, "credentials", *(_without(request.options, _OF_LOAD_BALANCER) if request.is_named else sudo))
+    if not has_system_key(cluster, or_operator=True):
+        return ()
+    command = (PROGRAM, "credentials")
+    if request.is_named:
+        return (*command, *_without_options(request.options, _LOAD_BALANCER_OPTIONS))
+    # the node was found on this machine and has the seed, so no other option is needed
+    if "--sudo" in request.options:
+        return (*command, "--sudo")
+    return command
 
 
-def _without(options: tuple[str, ...], names: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the options without some that have a value."""
-    return tuple(word for before, word in pairwise(("", *options)) if before not in names and word not in names)
+def _without_options(options: tuple[str, ...], names: tuple[str, ...]) -> tuple[str, ...]:
+    """Remove the options with these ``names``, each together with the value that follows it."""
+    return tuple(word for previous, word in pairwise(("", *options)) if previous not in names and word not in names)
 
 
 def has_other_hosts(cluster: Cluster, request: Request) -> bool:
     """Tell whether the cluster has nodes on hosts that ``--ssh`` could reach."""
-    if any(each.container is not None or (each.host and each.host.program != "ssh") for each in request.directories):
-        return False
+    for directory in request.directories:
+        uses_other_transport = directory.host is not None and directory.host.program != "ssh"
+        if directory.container is not None or uses_other_transport:
+            return False
+    return bool(_peer_hosts(cluster) - LOOPBACK_HOSTS)
+
+
+def _peer_hosts(cluster: Cluster) -> set[str]:
+    """Return the hosts of the configured routes; if no nats.config was read, those that servers announce to clients."""
+    hosts: set[str] = set()
     configs = [node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen)]
-    hosts = {route.host for config in configs if config.cluster for route in config.cluster.routes}
-    greetings = [] if configs else [node.greeting for node in cluster.nodes]
-    urls = (url for each in greetings if not isinstance(each, Missing) for url in each.value.connect_urls)
-    return bool((hosts | {url.rpartition(":")[0].strip("[]") for url in urls}) - LOOPBACK_HOSTS)
+    if configs:
+        for config in configs:
+            if config.cluster:
+                hosts.update(route.host for route in config.cluster.routes)
+        return hosts
+    for node in cluster.nodes:
+        if isinstance(node.greeting, Missing):
+            continue
+        for url in node.greeting.value.connect_urls:
+            host, _, _port = url.rpartition(":")
+            hosts.add(host.strip("[]"))
+    return hosts

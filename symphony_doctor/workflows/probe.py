@@ -46,40 +46,45 @@ from symphony_doctor.workflows.gather import observe, pause_or_stop, until_stopp
 _CLIENT_CHECKS: Final = frozenset({"PR001", "PR002", "PR003", "PR004"})
 _BUCKET_CHECK = "PR003"
 _OIDC_CHECK = "PR005"
-_PAUSE: Final = 1.0
+_PAUSE_SECONDS: Final = 1.0
 
 
 async def probe_cluster(
     request: Request, checks: Sequence[Check], secrets: Secrets, *, problems: Iterable[str] = (), wait: float = 0.0
 ) -> Report:
-    """Probe the cluster; with ``wait`` again until it passes. Only the steps that ``checks`` judge are made."""
+    """Probe the cluster with the steps that ``checks`` need. Repeat until it passes, for up to ``wait`` seconds."""
     request = replace(request, read_logs=False)
-    reasons = tuple(problems)
-    until = time.monotonic() + wait
-    before: Report | None = None
+    load_problems = tuple(problems)
+    deadline = time.monotonic() + wait
+    previous_report: Report | None = None
+    codes = frozenset(check.code for check in checks)
+    work = partial(_observe_and_probe, secrets=secrets, codes=codes)
     while True:
-        work = partial(_observe_and_probe, secrets=secrets, codes=frozenset(each.code for each in checks))
         cluster, is_stopped = await until_stopped(work, request, stoppable=True)
-        report = replace(judge(request, checks, cluster, problems=reasons), is_interrupted=is_stopped)
+        report = judge(request, checks, cluster, problems=load_problems)
+        report = replace(report, is_interrupted=is_stopped)
         if is_stopped:
             tell_interrupted()
-        if is_stopped or report.is_healthy or time.monotonic() >= until:
             return report
-        tell_waiting(before, report, checks, until - time.monotonic(), secrets)
-        before = report
-        if await pause_or_stop(_PAUSE):
+        if report.is_healthy or time.monotonic() >= deadline:
+            return report
+        tell_waiting(previous_report, report, checks, deadline - time.monotonic(), secrets)
+        previous_report = report
+        if await pause_or_stop(_PAUSE_SECONDS):
             return replace(report, is_interrupted=True)
 
 
 async def _observe_and_probe(request: Request, secrets: Secrets, codes: frozenset[str]) -> Cluster:
+    """Find the servers, probe them and the OIDC providers, and return the cluster with the results."""
     cluster = await observe(request, secrets)
     search = partial(further_servers, cluster, request.urls, request.tls, request.seconds)
-    if further := await request.control.do("servers", "connecting", request.seconds, search, lambda _: []):
-        cluster = await observe(replace(request, servers=(*request.servers, *further)), secrets)
-    async with with_progress_display(request, secrets.redact) as shown:
+    more_servers = await request.control.do("servers", "connecting", request.seconds, search, lambda _: [])
+    if more_servers:
+        cluster = await observe(replace(request, servers=(*request.servers, *more_servers)), secrets)
+    async with with_progress_display(request, secrets.redact) as with_progress:
         with _stop_before_termination(request.control.stop), as_client():
             results, providers = await asyncio.gather(
-                _as_client(shown, cluster, codes), _providers(shown, cluster, codes)
+                _probe_as_client(with_progress, cluster, codes), _oidc_providers(with_progress, cluster, codes)
             )
     tunnels = current_tunnels()
     if tunnels is not None and tunnels.has_forwarded_as_fallback:
@@ -87,42 +92,59 @@ async def _observe_and_probe(request: Request, secrets: Secrets, codes: frozense
     return replace(cluster, probe=Seen(replace(results, providers=providers), "probe"))
 
 
-async def _providers(request: Request, cluster: Cluster, codes: frozenset[str]) -> Evidence[tuple[OidcProvider, ...]]:
+async def _oidc_providers(
+    request: Request, cluster: Cluster, codes: frozenset[str]
+) -> Evidence[tuple[OidcProvider, ...]]:
+    """Read the discovery documents of the OIDC providers, if their check is among the ``codes``."""
     if _OIDC_CHECK not in codes:
         return NOT_ASKED
     work = partial(discover_providers, cluster, request.tls.authority, request.seconds)
     return await request.control.do("OIDC", "reading the discovery document", request.seconds, work, lambda why: why)
 
 
-async def _as_client(request: Request, cluster: Cluster, codes: frozenset[str]) -> ProbeResults:
+async def _probe_as_client(request: Request, cluster: Cluster, codes: frozenset[str]) -> ProbeResults:
+    """Probe each node and public address as an ordinary user, with a temporary bucket if the ``codes`` need one."""
     if codes.isdisjoint(_CLIENT_CHECKS):
         return ProbeResults()
     access = repair_access_of(request, RepairOptions(), cluster)
-    name = buckets.new_name()
+    bucket_name = buckets.new_name()
     addresses = public_addresses(cluster, request.urls)
-    user = _given_user(request, cluster) or await _own_user(access, cluster, name)
+    user = _given_user(request, cluster)
     if user is None:
-        clients = [ProbeClient(node.name) for node in cluster.nodes]
-        clients += (ProbeClient(each.endpoint.url, is_public=True) for each in addresses)
-        login = ProbeStep(failure=Missing.of(Reason.NO_ORDINARY_USER))
-        return ProbeResults(clients=tuple(replace(each, login=login) for each in clients))
-    bucket = buckets.Bucket(name, _replicas(cluster)) if _BUCKET_CHECK in codes else None
+        user = await _make_probe_user(access, cluster, bucket_name)
+    if user is None:
+        no_login = ProbeStep(failure=Missing.of(Reason.NO_ORDINARY_USER))
+        node_clients = [ProbeClient(node.name, login=no_login) for node in cluster.nodes]
+        public_clients = [ProbeClient(address.endpoint.url, is_public=True, login=no_login) for address in addresses]
+        return ProbeResults(clients=(*node_clients, *public_clients))
+
+    bucket = buckets.Bucket(bucket_name, _bucket_replicas(cluster)) if _BUCKET_CHECK in codes else None
     async with contextlib.AsyncExitStack() as stack:
-        logins = Logins(cluster, user, access.tls, access.pods, request.seconds, stack)
-        results = await Prober(cluster, addresses, logins, bucket).run(request.control, request.seconds)
-    written = bucket.result if bucket is not None else ProbeBucket()
-    results = with_rejected_user(results)
-    return ProbeResults(user.account or "", user.label, results, written, is_own_user=user.made is not None)
+        logins = Logins(cluster, user, tls=access.tls, pods=access.pods, seconds=request.seconds, stack=stack)
+        clients = await Prober(cluster, addresses, logins, bucket).run(request.control, request.seconds)
+    return ProbeResults(
+        account=user.account or "",
+        source=user.label,
+        clients=with_rejected_user(clients),
+        bucket=bucket.result if bucket is not None else ProbeBucket(),
+        is_own_user=user.made is not None,
+    )
 
 
 def _given_user(request: Request, cluster: Cluster) -> Credentials | None:
     """Return the first credentials file that is not of the system account, which has no JetStream."""
-    system = {each.source for each in cluster.access if each.means is Means.SYSTEM_CREDENTIALS and not each.failure}
-    given = (each for each in (request.credentials, *request.further_credentials) if each and each.creds_file)
-    return next((each for each in given if each.label not in system and each.account != system_account(cluster)), None)
+    system_labels = {
+        access.source for access in cluster.access if access.means is Means.SYSTEM_CREDENTIALS and not access.failure
+    }
+    for credentials in (request.credentials, *request.further_credentials):
+        if credentials is None or not credentials.creds_file:
+            continue
+        if credentials.label not in system_labels and credentials.account != system_account(cluster):
+            return credentials
+    return None
 
 
-async def _own_user(access: RepairAccess, cluster: Cluster, bucket: str) -> Credentials | None:
+async def _make_probe_user(access: RepairAccess, cluster: Cluster, bucket: str) -> Credentials | None:
     """Make a user of the Symphony account that can read and write no other bucket; ``None`` without the seed."""
     account = cluster.symphony_account
     if account is None:
@@ -138,7 +160,7 @@ async def _own_user(access: RepairAccess, cluster: Cluster, bucket: str) -> Cred
     return Credentials(made=made, label="symphony.config", inbox_prefix=inbox)
 
 
-def _replicas(cluster: Cluster) -> int:
+def _bucket_replicas(cluster: Cluster) -> int:
     """Return the replica count for the nodes that were found, or Symphony's own if it knows more nodes."""
     reported = cluster.cluster_info.value.replicas if isinstance(cluster.cluster_info, Seen) else 1
     return max(replicas_wanted(cluster.size), reported)
@@ -146,29 +168,33 @@ def _replicas(cluster: Cluster) -> int:
 
 @contextlib.contextmanager
 def _stop_before_termination(stop: asyncio.Event | None) -> Iterator[None]:
-    """Let SIGTERM and SIGHUP end the probe as Ctrl-C does, so that `timeout` and systemd leave no bucket."""
+    """Let SIGTERM and SIGHUP end the probe as Ctrl-C does, so that `timeout` and systemd leave no bucket.
+
+    The signal sets ``stop``. After the block has cleaned up, the program exits with the status of that signal.
+    """
     if stop is None or threading.current_thread() is not threading.main_thread():
         yield
         return
     loop = asyncio.get_running_loop()
-    handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGHUP)}
-    received: list[int] = []
+    previous_handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGHUP)}
+    received_signals: list[int] = []
 
     def terminate(number: int, _frame: object) -> None:
-        received.append(number)
+        received_signals.append(number)
         if number == signal.SIGHUP:
             discard_terminal_output()
         else:
-            signal.signal(signal.SIGTERM, handlers[signal.SIGTERM])
+            # a second SIGTERM does not wait for the cleanup
+            signal.signal(signal.SIGTERM, previous_handlers[signal.SIGTERM])
         loop.call_soon_threadsafe(stop.set)
 
-    for number, handler in handlers.items():
+    for number, handler in previous_handlers.items():
         if callable(handler):
             signal.signal(number, terminate)
     try:
         yield
     finally:
-        for number, handler in handlers.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)
-    if received:
-        raise SystemExit(SIGNAL_STATUS + received[0])
+    if received_signals:
+        raise SystemExit(SIGNAL_STATUS + received_signals[0])

@@ -18,6 +18,7 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, with_earlier
 from symphony_doctor.model.keys import newest_token, system_account
+from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.polling import now
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -33,13 +34,13 @@ from symphony_doctor.sources.observation import (
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import cluster_of, gather, until_stopped
 
-_FROM_FILES: Final = frozenset({
+_CHANGING_FILE_KINDS: Final = frozenset({
     Kind.ACCOUNT_FILES, Kind.ACCOUNTS, Kind.STREAM_DIRECTORIES, Kind.STREAMS, Kind.STORE, Kind.LOG, Kind.MEMORY_USE,
     Kind.CPU_THROTTLING, Kind.DISK_WAITS, Kind.POD, Kind.INSTANCE, Kind.STORED_COPIES, Kind.CLIENT_PATHS,
 })  # fmt: skip
-"""The evidence in ``_FILES`` that changes while a server runs."""
+"""The evidence in ``_FILE_OBSERVATIONS`` that changes while a server runs."""
 
-_FILES: Final = (NodeFiles, GivenLog, LoadBalancerFile, WalkedPaths, BackupDirectory)
+_FILE_OBSERVATIONS: Final = (NodeFiles, GivenLog, LoadBalancerFile, WalkedPaths, BackupDirectory)
 
 
 class Judged(Struct, frozen=True):
@@ -61,47 +62,69 @@ class Sampler(Struct, frozen=True):
     stoppable: bool
 
     async def judge(self, codes: Collection[str]) -> Judged:
-        """Run all checks, and confirm the findings of those with the ``codes``."""
+        """Run all checks, and confirm the findings of those with the ``codes`` on a second sample.
+
+        Checks that compare two samples get a second one too. If it refutes a finding, a third sample is reported.
+        """
         request = self.request
         began = now()
-        seen, stopped = await until_stopped(self._gather, request, stoppable=self.stoppable)
+        snapshot, is_interrupted = await until_stopped(self._gather, request, stoppable=self.stoppable)
         taken_at = now()
-        cluster = cluster_of(seen)
-        first = Judged(self._run(self.checks, cluster), cluster, is_interrupted=stopped)
-        is_slow = taken_at - began >= request.seconds and not request.is_gentle
-        # a node that hangs would take as long again; a cluster that is only slow has the most passing states
-        hangs = is_slow and not all(node.is_up for node in cluster.nodes)
-        found = suspects(first.outcomes) if codes and request.network and not hangs else []
-        found = [each for each in found if each.code in codes and not has_mute(each, request.judging.mutes)]
-        comparing = unconfirmed(first.outcomes) if seen.earlier is None else ()
-        if stopped or not request.is_live or not (found or comparing):
+        cluster = cluster_of(snapshot)
+        first = Judged(self._run_checks(self.checks, cluster), cluster, is_interrupted=is_interrupted)
+        suspected = self._findings_to_confirm(first, codes, sample_seconds=taken_at - began)
+        comparing_checks = unconfirmed(first.outcomes) if snapshot.earlier is None else ()
+        if is_interrupted or not request.is_live:
+            return first
+        if not suspected and not comparing_checks:
             return first
 
-        suspected = {each.code for each in found}
-        repeating = [each for each in self.checks if each.code in suspected]
-        needs = {kind for each in (*comparing, *repeating) for kind in each.needs}
-        # only the JWT in the resolver's directory lists the key that the doctor has added to the system account
-        system = newest_token(system_account(cluster) or "", cluster)
-        needs |= {Kind.ACCOUNT_FILES} if system is not None and system.key_salt else set()
-        if await self._pause(taken_at):
-            return replace(first, is_interrupted=True)
-        seen, stopped = await until_stopped(partial(self._again, seen, needs), request, stoppable=self.stoppable)
-        if stopped:
+        suspected_codes = {finding.code for finding in suspected}
+        repeated_checks = [check for check in self.checks if check.code in suspected_codes]
+        needs = _needed_evidence((*comparing_checks, *repeated_checks), cluster)
+        is_interrupted = await self._pause(taken_at)
+        if not is_interrupted:
+            gather_again = partial(self._gather_again, snapshot, needs)
+            snapshot, is_interrupted = await until_stopped(gather_again, request, stoppable=self.stoppable)
+        if is_interrupted:
             return replace(first, is_interrupted=True)
         taken_at = now()
-        second = replace(cluster_of(seen), earlier=cluster.earlier)
-        later = with_earlier(second, cluster)
-        compared = {each.check.code: each for each in self._run(comparing, later)}
-        outcomes = tuple(compared.get(each.check.code, each) for each in first.outcomes)
-        if not refutes(self._run(repeating, second), first.outcomes, found):
-            return Judged(outcomes, cluster, later)
+        second = replace(cluster_of(snapshot), earlier=cluster.earlier)
+        both_samples = with_earlier(second, cluster)
+        outcomes = _with_replaced(first.outcomes, self._run_checks(comparing_checks, both_samples))
+        repeated_outcomes = self._run_checks(repeated_checks, second)
+        if not refutes(repeated_outcomes, first.outcomes, suspected):
+            return Judged(outcomes, cluster, later=both_samples)
 
         # the related findings, the gaps and the overview of the first sample are outdated too
-        if await self._pause(taken_at) or (third := await self.judge(())).is_interrupted:
+        third = await self._judge_after_pause(taken_at)
+        if third is None:
             return replace(first, is_interrupted=True)
-        return replace(third, outcomes=tuple(with_passed(third.outcomes, outcomes, found, third.cluster)))
+        return replace(third, outcomes=tuple(with_passed(third.outcomes, outcomes, suspected, third.cluster)))
 
-    def _run(self, checks: Iterable[Check], cluster: Cluster) -> tuple[Outcome, ...]:
+    def _findings_to_confirm(
+        self, first: Judged, codes: Collection[str], sample_seconds: float
+    ) -> list[ReportedFinding]:
+        """Return the unmuted findings with these ``codes`` that may be transient; none if a node seems to hang."""
+        request = self.request
+        if not codes or not request.network:
+            return []
+        is_slow = sample_seconds >= request.seconds and not request.is_gentle
+        # a node that hangs would take as long again; a cluster that is only slow has the most transient states
+        if is_slow and not all(node.is_up for node in first.cluster.nodes):
+            return []
+        selected = [finding for finding in suspects(first.outcomes) if finding.code in codes]
+        return [finding for finding in selected if not has_mute(finding, request.judging.mutes)]
+
+    async def _judge_after_pause(self, taken_at: float) -> Judged | None:
+        """Run all checks on the next sample, without confirming their findings. Return ``None`` after Ctrl-C."""
+        is_interrupted = await self._pause(taken_at)
+        if is_interrupted:
+            return None
+        judged = await self.judge(codes=())
+        return None if judged.is_interrupted else judged
+
+    def _run_checks(self, checks: Iterable[Check], cluster: Cluster) -> tuple[Outcome, ...]:
         with checking_notice(cluster):
             return run_lasting(checks, cluster, parameters=self.request.judging.parameters)
 
@@ -109,26 +132,46 @@ class Sampler(Struct, frozen=True):
         return await gather(request, self.secrets, self.hosts)
 
     async def _pause(self, taken_at: float) -> bool:
-        """Wait until the next sample is due, and tell whether Ctrl-C was pressed."""
+        """Wait until the next sample is due. Return true if Ctrl-C ended the wait."""
         seconds = max(0.0, taken_at + timing.SAMPLE_PAUSE - now())
 
         async def wait(request: Request) -> None:
-            async with with_progress_display(request, self.secrets.redact) as shown:
-                with shown.control.telling("servers", "taking the next sample", seconds):
-                    await shown.control.pause(seconds)
+            async with with_progress_display(request, self.secrets.redact) as with_progress:
+                with with_progress.control.telling("servers", "taking the next sample", seconds):
+                    await with_progress.control.pause(seconds)
 
-        return (await until_stopped(wait, self.request, stoppable=self.stoppable))[1]
+        _, is_interrupted = await until_stopped(wait, self.request, stoppable=self.stoppable)
+        return is_interrupted
 
-    async def _again(self, first: Snapshot, needs: Collection[Kind], request: Request) -> Snapshot:
+    async def _gather_again(self, first: Snapshot, needs: Collection[Kind], request: Request) -> Snapshot:
         """Query the servers again. The files are those of the ``first`` sample, unless they are among the ``needs``."""
         request = replace(request, samples=1, earlier=Sample.of(first.observed_at, first.observations))
-        if not request.network or not _FROM_FILES.isdisjoint(needs):
+        needs_files = not _CHANGING_FILE_KINDS.isdisjoint(needs)
+        if needs_files or not request.network:
             return await self._gather(request)
-        servers = replace(request, read_data=False, read_logs=False, logs=(), load_balancers=(), walks_paths=False)
-        second = await self._gather(servers)
-        kept = (each for each in first.observations if isinstance(each, _FILES))
-        fresh = (each for each in second.observations if not isinstance(each, _FILES))
+        servers_only = replace(request, read_data=False, read_logs=False, logs=(), load_balancers=(), walks_paths=False)
+        second = await self._gather(servers_only)
+        kept = (observation for observation in first.observations if isinstance(observation, _FILE_OBSERVATIONS))
+        fresh = (observation for observation in second.observations if not isinstance(observation, _FILE_OBSERVATIONS))
         return replace(second, observations=(*kept, *fresh))
+
+
+def _needed_evidence(checks: Iterable[Check], cluster: Cluster) -> set[Kind]:
+    """Return the kinds of evidence that a second sample needs for these checks, and for the doctor's login."""
+    needs: set[Kind] = set()
+    for check in checks:
+        needs.update(check.needs)
+    # only the JWT in the resolver's directory lists the key that the doctor has added to the system account
+    system_token = newest_token(system_account(cluster) or "", cluster)
+    if system_token is not None and system_token.key_salt:
+        needs.add(Kind.ACCOUNT_FILES)
+    return needs
+
+
+def _with_replaced(outcomes: Iterable[Outcome], newer: Iterable[Outcome]) -> tuple[Outcome, ...]:
+    """Replace each outcome for whose check there is a ``newer`` one."""
+    newer_by_code = {outcome.check.code: outcome for outcome in newer}
+    return tuple(newer_by_code.get(outcome.check.code, outcome) for outcome in outcomes)
 
 
 async def sampled_again(first: Cluster, observe: Callable[[], Awaitable[Cluster]]) -> Cluster:

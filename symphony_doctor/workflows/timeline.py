@@ -20,7 +20,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.timeline.episodes import timeline_of
 from symphony_doctor.workflows.gather import observe
 
-_NO_CHANGE = frozenset({journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED})
+_PHASES_WITHOUT_CHANGE = frozenset({journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED})
 
 
 async def past_of(
@@ -33,37 +33,47 @@ async def past_of(
     begin, _ = _period(since, until, time.time())
     cluster = await observe(replace(request, history_since=begin, read_data=False), secrets)
     entries = journals.Journal(journal, secrets.leaks).entries() if journal is not None else ()
-    return timeline_of(cluster, *_period(since, until, cluster.observed_at), _repairs(entries, cluster)), cluster
+    begin, end = _period(since, until, cluster.observed_at)
+    return timeline_of(cluster, begin, end, _repair_events(entries, cluster)), cluster
 
 
 def _period(since: str, until: str, now: float) -> tuple[float, float]:
-    """Return the begin and the end. A duration or a time of day counts from the other end of the period."""
-    first = read_time(since, now)
-    last = read_time(until, now)
-    is_duration = first.form in {TimeForm.DURATION, TimeForm.NUMBER}
-    if last.form is TimeForm.TIME_OF_DAY and not is_duration:
-        last = read_time(until, max(0.0, first.start) + DAY - 1)
-    elif is_duration or first.form is TimeForm.TIME_OF_DAY:
-        first = read_time(since, max(0.0, min(now, last.start)))
-    begin = max(0.0, first.start)
-    end = min(now, last.start)
+    """Return the start and the end in Unix seconds. A duration or a time of day counts from the other end."""
+    since_time = read_time(since, now)
+    until_time = read_time(until, now)
+    is_duration = since_time.form in {TimeForm.DURATION, TimeForm.NUMBER}
+    if until_time.form is TimeForm.TIME_OF_DAY and not is_duration:
+        # the first such time of day from the start on
+        until_time = read_time(until, max(0.0, since_time.start) + DAY - 1)
+    elif is_duration or since_time.form is TimeForm.TIME_OF_DAY:
+        # counted back from the end
+        since_time = read_time(since, max(0.0, min(now, until_time.start)))
+    begin = max(0.0, since_time.start)
+    end = min(now, until_time.start)
     if begin >= end:
         raise UsageError("--since must be before --until, and before the time of the evidence")
     return begin, end
 
 
-def _repairs(entries: Iterable[journals.Entry], cluster: Cluster) -> Iterator[Event]:
-    """Yield the begin of each step that changed this cluster."""
-    seen: set[str] = set()
-    for each in entries:
-        if each.phase in _NO_CHANGE or each.step in seen or not _is_of(each, cluster):
+def _repair_events(entries: Iterable[journals.Entry], cluster: Cluster) -> Iterator[Event]:
+    """Yield an event for the start of each step in the journal that changed this cluster."""
+    seen_steps: set[str] = set()
+    for entry in entries:
+        if entry.phase in _PHASES_WITHOUT_CHANGE or entry.step in seen_steps:
             continue
-        seen.add(each.step)
+        if not _is_about_cluster(entry, cluster):
+            continue
+        seen_steps.add(entry.step)
         with suppress(ValueError):
-            yield Event(datetime.fromisoformat(each.at).timestamp(), EventKind.REPAIR, "", each.title)
+            began_at = datetime.fromisoformat(entry.at).timestamp()
+            yield Event(began_at, EventKind.REPAIR, "", entry.title)
 
 
-def _is_of(entry: journals.Entry, cluster: Cluster) -> bool:
-    """Tell whether an entry names this cluster. Its nodes can have changed since."""
-    name, _, nodes = entry.cluster.partition(": ")
-    return name == cluster.name and (not nodes or any(map(cluster.node, nodes.split(", "))))
+def _is_about_cluster(entry: journals.Entry, cluster: Cluster) -> bool:
+    """Tell whether an entry names this cluster. One common node is enough: the nodes can have changed since."""
+    cluster_name, _, node_names = entry.cluster.partition(": ")
+    if cluster_name != cluster.name:
+        return False
+    if not node_names:
+        return True
+    return any(cluster.node(name) for name in node_names.split(", "))

@@ -25,7 +25,7 @@ def test_it_ends_when_the_cluster_is_healthy_or_the_time_is_over(healthy_from: f
 
     with mock.patch.multiple(
         diagnose,
-        _PAUSE=1.0,
+        _PAUSE_SECONDS=1.0,
         now=lambda: sum(pauses),
         time=SimpleNamespace(process_time=lambda: 0.0),
         pause_or_stop=pause,

@@ -102,10 +102,10 @@ def test_the_second_interrupt_is_not_waited_out() -> None:
     """The first one asks a gathering to end; the second one ends whatever has not ended by then."""
     script = """
 import asyncio, os, signal
-from symphony_doctor.workflows.gather import _stop
+from symphony_doctor.workflows.gather import _stop_on_ctrl_c
 
 async def main():
-    with _stop() as stop:
+    with _stop_on_ctrl_c() as stop:
         os.kill(os.getpid(), signal.SIGINT)
         await stop.wait()
         print("first", flush=True)
