@@ -41,6 +41,7 @@ from symphony_doctor.workflows.access_step import (
     ssh_option,
 )
 from symphony_doctor.workflows.begun_work import restart_work
+from symphony_doctor.workflows.restart_selection import HOW_TO_REACH, choose_nodes
 
 FAILED = 1
 INCOMPLETE = 3
@@ -56,7 +57,6 @@ _OPTION_COSTS: Final = {
     "--system-key": "With --system-key, the first restart adds a signing key to the system account,\n"
     "so that the doctor sees all streams. The key stays until `fix undo`.",
 }
-_HOW_TO_REACH: Final = "Use --ssh or --node, or run this command on each host in turn"
 
 
 class RestartOptions(Struct, frozen=True):
@@ -138,7 +138,7 @@ class RollingRestart:
         unread = [name for name in options.names if name not in shells and cluster.node(name)]
         if unread and ssh_option(session):
             raise UsageError(f"{listing(unread)} cannot be restarted from here.\n{self._next_step(options.names)}")
-        names = _choose_nodes(cluster, shells, options.names, options.command)
+        names = choose_nodes(cluster, shells, options.names, options.command)
         schedule = self._make_schedule(cluster, shells, names)
         self._list_nodes(cluster, shells, schedule)
 
@@ -365,7 +365,7 @@ class RollingRestart:
             yield f"An earlier call has stopped {listing(stopped)}{and_command}. Use --no-resume to repeat that."
         unreachable = self._in_state(State.UNREACHABLE)
         if unreachable:
-            yield f"{listing(unreachable)} cannot be restarted from here. {_HOW_TO_REACH}."
+            yield f"{listing(unreachable)} cannot be restarted from here. {HOW_TO_REACH}."
 
         if self._key_plan:
             yield from self._key_plan.lines
@@ -510,45 +510,6 @@ class RollingRestart:
         return Result(
             status=status, dry_run=self._session.options.dry_run, message=message, nodes=list(self._nodes.values())
         )
-
-
-def _choose_nodes(cluster: Cluster, shells: Mapping[str, NodeShell], named: Sequence[str], command: str) -> list[str]:
-    """Return the ``named`` nodes, or else all that can be reached. ``command`` is that of ``--run``.
-
-    Raises ``UsageError`` if one of them cannot be controlled, or if no node can.
-    """
-    for name in named:
-        if cluster.node(name) is None:
-            nodes = ", ".join(node.name for node in cluster.nodes) or "none"
-            raise UsageError(f"The cluster has no node {name}. Its nodes: {nodes}")
-        if name not in shells:
-            raise UsageError(f"{name} cannot be restarted from here. {_HOW_TO_REACH}")
-    names = list(dict.fromkeys(named)) if named else list(shells)
-    if not names:
-        raise UsageError(f"No node can be restarted from here. {_HOW_TO_REACH}")
-    for name in names:
-        _require_control(name, shells, command)
-    return names
-
-
-def _require_control(name: str, shells: Mapping[str, NodeShell], command: str) -> None:
-    """Raise ``UsageError`` unless the node can be restarted alone, and stopped for the ``command`` of ``--run``."""
-    shell = shells[name]
-    restart_commands = shell.control_commands("restart")
-    # a shell comment stands in for a command that is unknown
-    if not restart_commands or restart_commands[0].startswith("#"):
-        raise UsageError(f"{name}: cannot restart its pod. Check the permission to list pods")
-    if command and shell.pod is not None and not shell.works_while_stopped:
-        raise UsageError(f"--run: the pod of {name} cannot be stopped, since it has no persistent volume")
-    for other in shells.values():
-        is_same_host = other.control_host == shell.control_host
-        has_same_commands = other.control_commands("restart") == restart_commands
-        # the gate would be asked for one node, and another one would stop
-        if is_same_host and has_same_commands and other.name != name:
-            raise UsageError(
-                f"`{'; '.join(restart_commands)}` would restart both {name} and {other.name}. "
-                "Use --service with {node} or {directory}"
-            )
 
 
 def _has_begun(record: RestartRecord, cluster: Cluster, name: str, command: str) -> bool:
