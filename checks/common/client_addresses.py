@@ -30,7 +30,7 @@ def client_addresses(cluster: Cluster) -> tuple[list[ClientAddress], dict[str, S
     found: dict[tuple[str, bool], dict[ClientConnection, str]] = {}
     for node, seen in sorted(servers.items()):
         if seen.value.recent_connections is None:
-            gaps.append(Gap(node, Missing.of(Reason.UNKNOWN, detail="the closed connections")))
+            gaps.append(Gap(node, Missing.of(Reason.UNKNOWN, detail="the list of closed connections")))
         for each in seen.value.recent_connections or ():
             found.setdefault((each.host, each.is_websocket), {})[each] = node
     return [ClientAddress(*key, found[key]) for key in sorted(found)], {n: s.value for n, s in servers.items()}, gaps

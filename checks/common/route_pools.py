@@ -20,7 +20,7 @@ class RouteEnd(Struct, frozen=True):
 def counted_routes(node: Node) -> Evidence[tuple[Route, ...]]:
     """Return the routes of a node if their connections are known. Responses to STATZ show only that a route exists."""
     if isinstance(node.routes, Seen) and node.routes.is_inferred:
-        return Missing.of(Reason.UNKNOWN, detail="the connections of its routes")
+        return Missing.of(Reason.UNKNOWN, detail="the size of the route pools")
     return node.routes
 
 

@@ -399,7 +399,7 @@ def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -
     """
     for node, seen in (yield from require(cluster, lambda node: node.server)).items():
         if seen.value.client_loads is None:
-            yield Gap(node, Missing.of(Reason.UNKNOWN, detail="the number of subscriptions of each client"))
+            yield Gap(node, Missing.of(Reason.UNKNOWN, detail="the load of each client"))
     programs = by_key(((it.account, it.name or it.host), (node, it)) for node, it in _loads(cluster))
     for (account, name), own in sorted(programs.items()):
         count = sum(it.subscriptions for _, it in own)

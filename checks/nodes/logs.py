@@ -73,7 +73,7 @@ def log_quorum_wait(
     nodes = _nodes(found)
     reached = [each.node for each in found if each.log.quorum_at is not None]
     yield node_finding(
-        title=f"The log of {listing(nodes)} still reports that JetStream has no quorum",
+        title=f"{_logs_still_report(nodes)} that JetStream has no quorum",
         detail=(
             f"{listing(sorted(set(reached)))} had a quorum before, so this is not a normal start."
             if reached
@@ -124,7 +124,7 @@ def log_account_jetstream(
         name = f"account {account_words(cluster, account)}" if account else "an unnamed account"
         file = f"accounts/{account}.jwt" if is_account_key(account) else "accounts"
         yield node_finding(
-            title=f"The log of {listing(nodes)} still reports that JetStream is not enabled for {name}",
+            title=f"{_logs_still_report(nodes)} that JetStream is not enabled for {name}",
             detail="This takes longer than the account resolvers need to synchronise, so retries will not help.",
             subject=Subject("account", account or "not named in the log"),
             nodes=nodes,
@@ -268,7 +268,7 @@ def log_route_errors(
         if peers:
             remote = f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."
         yield node_finding(
-            title=f"The log of {listing(nodes)} still reports route errors: "
+            title=f"{_logs_still_report(nodes)} route errors: "
             + (cause.words if cause else ", ".join(dials) or _REASONS.get(reason, reason)),
             detail=f"{known.cause}. {remote}" if known else remote,
             subject=Subject("route", f"{reason} in the log"),
@@ -310,3 +310,9 @@ def _account_key(cluster: Cluster, named: str) -> str:
     """Return the key of an account that a log calls by its name, where just one has that name."""
     keys = [account.key for account in cluster.accounts if account.name == named]
     return keys[0] if len(keys) == 1 else named
+
+
+def _logs_still_report(nodes: tuple[str, ...]) -> str:
+    if len(nodes) == 1:
+        return f"The log of {listing(nodes)} still reports"
+    return f"The logs of {listing(nodes)} still report"

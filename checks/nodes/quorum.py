@@ -89,7 +89,7 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
             values,
             down,
             f"Quorum is lost: {'' if is_exact else 'at most '}{up} of {quorum.size} {counted} "
-            f"{verb(up, 'is', 'are')} up, {quorum.needed} are needed",
+            f"{verb(up, 'is', 'are')} up, {quorum.needed} {verb(quorum.needed, 'is', 'are')} needed",
             f"{_state(cluster, down)}.{still} Writes are refused.",
             *((_without_quorum(cluster, up),) if up and is_exact and not quorum.remote else ()),
         )
@@ -234,7 +234,8 @@ def _finding(
         words.insert(0, f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
     words += (f"{name} is loading {list_loading(its)}." for name in down if (its := node_of(cluster, name).loading))
     if stopped:
-        words.append(f"The log of {listing(stopped)} ends with a clean shutdown.")
+        logs = verb(len(stopped), f"log of {listing(stopped)} ends", f"logs of {listing(stopped)} end")
+        words.append(f"The {logs} with a clean shutdown.")
     remedies = (*replace_machines(cluster), *bring_up(cluster, down), *further)
     # nodes that were neither read nor found may be up
     unread = {(name,) for name in down if node_of(cluster, name).directory is None}

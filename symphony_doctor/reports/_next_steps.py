@@ -31,7 +31,7 @@ def next_lines(report: Report, *, is_healthy: bool) -> Iterator[str]:
         yield f"To see the rest: {shell_line(*report.next_command)}"
     # a few checks do not show that this is a good time for a restart
     if making and is_healthy and not report.is_narrowed:
-        yield f"Best run now, while the cluster is healthy: {shell_line(*making)}"
+        yield f"While the cluster is healthy, set up access: {shell_line(*making)}"
     elif not is_diagnosis and report.lacks_access:
         yield _without_diagnosis(report)
 

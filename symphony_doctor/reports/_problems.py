@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import islice
 from typing import Final
 
 from msgspec import Struct
@@ -138,18 +137,34 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
     )
 
 
-def related_words(explained: Iterable[ReportedFinding]) -> str:
-    """Return the titles of related findings, worst first, without what they say after a colon.
+def related_words(problem: Problem) -> str:
+    """Return the headlines of the related findings, worst first. Omit those that the reader has already seen.
 
-    Of those of one check only the first is named, with the number of the others.
+    Of the findings of one check, only the first is named, with the number of the others.
     """
-    by_code = by_key((item.code, item) for item in sorted(explained, key=lambda item: -item.severity))
-    parts = [
-        one_line(items[0].finding.title).partition(": ")[0] + (f" ({len(items) - 1} more like it)" if items[1:] else "")
-        for items in by_code.values()
-    ]
-    left = sum(map(len, islice(by_code.values(), _MAX_RELATED, None)))
-    return "; ".join([*parts[:_MAX_RELATED], *([f"{left} more"] if left else [])])
+    code_by_headline = {_headline(root): root.code for root in problem.roots}
+    headlines_by_code: dict[str, list[str]] = {}
+    for related in sorted(problem.explained, key=lambda related: -related.severity):
+        headline = _headline(related)
+        first_code = code_by_headline.setdefault(headline, related.code)
+        if first_code == related.code:
+            headlines_by_code.setdefault(related.code, []).append(headline)
+    groups = list(headlines_by_code.values())
+    parts = [with_others(headlines[0], len(headlines) - 1) for headlines in groups[:_MAX_RELATED]]
+    unnamed_count = sum(len(headlines) for headlines in groups[_MAX_RELATED:])
+    if unnamed_count:
+        parts.append(f"{unnamed_count} more")
+    return "; ".join(parts)
+
+
+def _headline(reported: ReportedFinding) -> str:
+    """Return the title of a finding up to its first colon."""
+    return one_line(reported.finding.title).partition(": ")[0]
+
+
+def with_others(title: str, count: int) -> str:
+    """Return a title that also stands for ``count`` other findings of its check."""
+    return f"{title} ({count} more like it)" if count else title
 
 
 _MAX_RELATED: Final = 3
@@ -207,7 +222,7 @@ def _problem(
         code=one_line(first.code),
         title=one_line(first.finding.title)
         if single
-        else f"{one_line(first.name).replace('-', ' ').capitalize()}: {plural(len(roots), 'finding')}",
+        else f"{plural(len(roots), 'finding')} of the check {one_line(first.name)}",
         cases=() if single else tuple(one_line(root.finding.title) for root in roots[:_MAX_CASES]),
         more_cases=max(0, len(roots) - _MAX_CASES),
         place=place_of(nodes, (first.finding.subject,) if single else (), everywhere, full=most is None),

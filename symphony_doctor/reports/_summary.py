@@ -269,13 +269,13 @@ def access_problems(report: Report) -> tuple[str, ...]:
 
 
 def _denied_places(report: Report) -> dict[tuple[str, Reason], str]:
-    """Return for each node the directory of all files that a permission is missing for: they have one cause."""
+    """Return one place for all the files of a node that may not be read: their common directory, or their list."""
     paths: dict[tuple[str, Reason], set[str]] = {}
     for gap in (gap for result in report.results for gap in result.gaps):
         if gap.node and (reason := gap.missing.reason) in {Reason.PERMISSION_DENIED, Reason.REMOTE_PERMISSION_DENIED}:
             paths.setdefault((gap.node, reason), set()).add(gap.missing.where)
     common = {key: posixpath.commonpath(each) for key, each in paths.items() if all(x.startswith("/") for x in each)}
-    return {key: path for key, path in common.items() if path != "/"}
+    return {key: listing(sorted(paths[key]), 4) if path == "/" else path for key, path in common.items()}
 
 
 def _unreachable(report: Report, reported: set[str]) -> Iterator[str]:
@@ -468,7 +468,8 @@ def skipped_words(report: Report) -> str:
         others = f"; {plural(len(skipped) - len(in_part), 'check')} skipped" if len(in_part) < len(skipped) else ""
         words = f"{plural(len(in_part), 'check')} did not cover {listing(lacking, 3)}"
         return f"{words}: {main_reason(in_part)}{others}"
-    return f"{count}{', most of them' if len(skipped) > 1 else ''}: {main_reason(needed)}"
+    lead = "; main reason" if len(skipped) > 1 else ""
+    return f"{count}{lead}: {main_reason(needed)}"
 
 
 def _evidence_summary(report: Report) -> str:

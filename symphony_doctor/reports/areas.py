@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.check import is_of_family
-from symphony_doctor.model.evidence import Reason
+from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import CopyState, NodeState, Overview
@@ -40,6 +40,12 @@ _CONNECTIONS: Final = {"LB005": "HTTP", "LB006": "WebSocket", "LB007": "NATS"}
 
 _NOT_TRIED: Final = frozenset({Reason.NOT_GIVEN, Reason.OFFLINE, Reason.NOT_REQUESTED})
 
+_WITHOUT_NODE: Final = {
+    Reason.NO_DIRECTORY: "files were not read (--ssh, --node)",
+    Reason.SERVER_DOWN: "a server is down",
+}
+"""Texts for the reasons whose usual sentence begins with "its", and so needs the name of a node before it."""
+
 OTHER: Final = "Other checks"
 """The area of checks from plugins."""
 
@@ -54,6 +60,21 @@ class State(StrEnum):
     """Evidence could not be read, or half of the checks ran on no node; no check found anything."""
 
 
+class SkippedChecks(Struct, frozen=True):
+    """The number of skipped checks among ``total``, and the reason that most of them have."""
+
+    count: int
+    total: int
+    reason: str
+
+    @property
+    def text(self) -> str:
+        """Return the text for the row of an area."""
+        if self.count == self.total:
+            return f"skipped: {self.reason}"
+        return f"{self.count} of {self.total} checks skipped: {self.reason}"
+
+
 class Area(Struct, frozen=True):
     """An area with its state; ``text`` is empty where all of its checks passed."""
 
@@ -64,6 +85,8 @@ class Area(Struct, frozen=True):
     """all of its checks need something that was not given"""
     is_repetition: bool = False
     """its text only repeats a finding"""
+    skipped: SkippedChecks | None = None
+    """the facts behind its text, if that only explains skipped checks"""
 
 
 def areas_of(report: Report) -> tuple[Area, ...]:
@@ -149,20 +172,50 @@ def _area(
         is_seen = 2 * len(left) < len(results) and not any(result.unproven for result in lacking)
         return Area(name, State.PASSED if is_seen else State.SKIPPED, counts(counted))
     if len(skipped) == len(results):
-        return Area(name, State.SKIPPED, f"skipped: {main_reason(skipped)}", all(map(is_optional, skipped)))
+        area = _skipped_area(name, len(skipped), len(results), main_reason(skipped))
+        return replace(area, is_optional=all(map(is_optional, skipped)))
     if lacking:
-        return Area(name, State.SKIPPED, f"{len(lacking)} of {len(results)} checks skipped: {main_reason(lacking)}")
+        return _skipped_area(name, len(lacking), len(results), main_reason(lacking))
     return Area(name, State.PASSED, "")
+
+
+def _skipped_area(name: str, count: int, total: int, reason: str) -> Area:
+    skipped = SkippedChecks(count, total, reason)
+    return Area(name, State.SKIPPED, skipped.text, skipped=skipped)
+
+
+def merge_skipped(areas: Iterable[Area]) -> list[Area]:
+    """Combine the areas whose checks were skipped for the same reason, in the place of the first of them."""
+    merged: dict[str, Area] = {}
+    for area in areas:
+        key = area.skipped.reason if area.skipped else area.name
+        earlier = merged.get(key)
+        if earlier and earlier.skipped and area.skipped:
+            merged[key] = _skipped_area(
+                name=f"{earlier.name}, {area.name}",
+                count=earlier.skipped.count + area.skipped.count,
+                total=earlier.skipped.total + area.skipped.total,
+                reason=area.skipped.reason,
+            )
+        else:
+            merged[key] = area
+    return list(merged.values())
 
 
 def main_reason(skipped: Iterable[CheckResult]) -> str:
     """Return the reason that most of some skipped checks have, without the address where it differs by node."""
-    reasons = Counter(
-        replace(gap.missing, where="").why if gap.missing.reason is not None else gap.missing.why
-        for result in skipped
-        for gap in result.gaps
-    )
+    reasons: Counter[str] = Counter()
+    for result in skipped:
+        reasons.update(_without_node(gap.missing) for gap in result.gaps)
     return one_line(reasons.most_common(1)[0][0]) if reasons else "unknown reason"
+
+
+def _without_node(missing: Missing) -> str:
+    if missing.reason is None:
+        return missing.why
+    if missing.reason in _WITHOUT_NODE and not missing.detail:
+        return _WITHOUT_NODE[missing.reason]
+    return replace(missing, where="").why
 
 
 def _finding_text(name: str, findings: list[ReportedFinding], report: Report) -> str:

@@ -52,8 +52,8 @@ def _problem(problem: Problem) -> Iterator[str]:
         for block in repair.blocks:
             yield from ("", _plain(block.text)) if block.text else ()
             yield from ("", *_code(block.lines)) if block.lines else ()
-    if problem.explained:
-        yield from ("", f"Related findings: {_plain(related_words(problem.explained))}")
+    if related := related_words(problem):
+        yield from ("", f"Related findings: {_plain(related)}")
 
 
 def _code(commands: tuple[str, ...]) -> Iterator[str]:

@@ -17,7 +17,7 @@ from tests.support.recordings import recording
 
 from .operators import VIEWS, Operator
 
-BEST_NOW = "Best run now, while the cluster is healthy: symphony-doctor credentials"
+SET_UP_ACCESS = "While the cluster is healthy, set up access: symphony-doctor credentials"
 
 
 def lines_of(operator, *options):
@@ -43,7 +43,7 @@ def test_the_first_command_leads_to_the_repair(fault, view):
     screen = Screen(" ".join(("run", *options)), "\n".join(lines))
     assert screen.flaws == [], screen.text
     assert "--creds FILE" not in screen.text
-    assert lines[-1].startswith(("To see ", "To repair ", "Best run now", "Next: ")), screen.text
+    assert lines[-1].startswith(("To see ", "To repair ", "While the cluster is healthy", "Next: ")), screen.text
     if useful := [each for each in screen.offers if each.startswith("fix") or each == "run --ssh"]:
         assert screen.offers[0] == useful[0], screen.text
         assert any(line.endswith(useful[0]) for line in lines[-23:]), screen.text
@@ -53,8 +53,8 @@ def test_the_first_command_leads_to_the_repair(fault, view):
 
 def test_a_healthy_cluster_is_the_time_for_credentials():
     lines = lines_of(healthy())
-    assert (len(lines), lines[-2:]) == (12, ["To see the rest: symphony-doctor run --ssh", BEST_NOW])
-    assert lines_of(healthy("symphony-seed-ssh"), "--ssh")[-1] == f"{BEST_NOW} --ssh"
+    assert (len(lines), lines[-2:]) == (12, ["To see the rest: symphony-doctor run --ssh", SET_UP_ACCESS])
+    assert lines_of(healthy("symphony-seed-ssh"), "--ssh")[-1] == f"{SET_UP_ACCESS} --ssh"
     assert lines_of(healthy("system-account-ssh"), "--ssh")[-1].startswith("Healthy: ")
 
 

@@ -21,6 +21,7 @@ SEVERITY_STYLES: Final = {
     Severity.INFO: "bold blue",
 }
 _NARROWEST: Final = 40
+_LONGEST_WORD: Final = 15
 _WORD: Final = re.compile("[^ ]* |[^ ]+")
 """A word with the space after it."""
 
@@ -108,12 +109,17 @@ def _words(spans: Sequence[Span]) -> Iterator[Span]:
 
 
 def cut(text: str, width: int) -> str:
-    """Return a text that fits into so many columns."""
+    """Return a text that fits into so many columns. It ends with a whole word, unless that word is a long name."""
     if cell_len(text) <= width:
         return text
     without_options = text.rpartition(" (")[0]
     if text.endswith(")") and 0 < cell_len(without_options) <= width:
         return without_options
-    while cell_len(text) >= width:
-        text = text[:-1]
-    return f"{text.rstrip()}…"
+    kept = text
+    while cell_len(kept) >= width:
+        kept = kept[:-1]
+    whole_words, _, fragment = kept.rpartition(" ")
+    ends_inside_word = text[len(kept)] != " "
+    if ends_inside_word and whole_words and len(fragment) <= _LONGEST_WORD:
+        kept = whole_words
+    return f"{kept.rstrip()}…"

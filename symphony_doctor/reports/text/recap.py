@@ -1,4 +1,4 @@
-"""The end of a report that is longer than a terminal: each root cause in one line, and the next thing to do."""
+"""The end of a report that is longer than a terminal: the title of each root cause, and the next thing to do."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._next_steps import first_command
-from symphony_doctor.reports._problems import Problem, foremost, problems_of
+from symphony_doctor.reports._problems import Problem, foremost, problems_of, with_others
 from symphony_doctor.reports._summary import access_problems
 from symphony_doctor.reports._words import plural
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
@@ -35,17 +35,24 @@ def add_recap(page: Page, report: Report, rows: int) -> None:
     shown = lines if len(lines) <= room else lines[: room - 1]
     page.blank()
     page.add(("Root causes, the most urgent first (details above):", "bold"))
+    spare_rows = max(0, room - len(lines))
     for severity, label, title, code in shown:
-        text = cut(title, page.width - _LABEL - len(code) - 4)
-        gap = (" " * (_LABEL - len(label)), "")
-        page.wrap([(label, SEVERITY_STYLES[severity]), gap, (text, "")], end=code)
+        lead = [(label, SEVERITY_STYLES[severity]), (" " * (_LABEL - len(label)), "")]
+        uncut = Page(page.width)
+        uncut.wrap([*lead, (title, "")], hanging=_LABEL, end=code)
+        extra_rows = uncut.rows() - 1
+        if extra_rows <= min(spare_rows, 1):
+            page.extend(uncut)
+            spare_rows -= extra_rows
+        else:
+            page.wrap([*lead, (cut(title, page.width - _LABEL - len(code) - 4), "")], end=code)
     if len(shown) < len(lines):
         page.add((" " * _LABEL + f"and {plural(len(lines) - len(shown), 'more root cause')}", ""))
     page.extend(remedy)
 
 
 def _title(problem: Problem) -> str:
-    return f"{len(problem.roots)} like: {problem.cases[0]}" if problem.cases else problem.title
+    return with_others(problem.cases[0], len(problem.roots) - 1) if problem.cases else problem.title
 
 
 def _next_step(problem: Problem, report: Report, width: int) -> Page:

@@ -6,6 +6,7 @@ A pipe gets the same lines without colours. Everything from the cluster has pass
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import zip_longest
 from typing import Final
 
 from rich.cells import cell_len
@@ -14,6 +15,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.report import Report, ReportedFinding, Status
+from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._coverage import access_words
 from symphony_doctor.reports._next_steps import first_command
 from symphony_doctor.reports._problems import Problem, Repair, foremost, problems_of, related_words
@@ -30,7 +32,7 @@ from symphony_doctor.reports._summary import (
     verdict,
 )
 from symphony_doctor.reports._words import clock, plural
-from symphony_doctor.reports.areas import Area, State, areas_of
+from symphony_doctor.reports.areas import Area, State, areas_of, merge_skipped
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
 from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
 from symphony_doctor.reports.text.rebuilds import with_one_cause_per_rebuild
@@ -49,6 +51,8 @@ _STATUS_STYLES: Final = {
     Status.CRASHED: "bold white on red",
 }
 _CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "dim"}
+_AREA_NAME_WIDTH = 15
+_AREA_TEXT_COLUMN = 20
 _CELL = 6
 _SHORTEST_NAME = 12
 
@@ -117,7 +121,7 @@ def _add_outline(page: ReportPage, report: Report, *, is_first: bool) -> None:
     ]:
         if not is_first:
             page.blank()
-        page.areas(areas)
+        page.areas(merge_skipped(areas))
 
 
 def _add_end(page: ReportPage, report: Report, changes: Sequence[str], *, verbose: bool) -> None:
@@ -170,16 +174,20 @@ class ReportPage(Page):
             self.wrap([(f"{line.label}: ", "bold yellow" if line.loud else "dim"), (line.text, "")], hanging=2)
 
     def areas(self, areas: Iterable[Area]) -> None:
-        """Add a line for each area, cut where it is too long: the findings below have the whole text."""
+        """Add a row for each area. A long text takes a second line, and a list of names stands above its text."""
+        room = self.width - _AREA_TEXT_COLUMN
         for area in areas:
             mark, style = _MARKS[area.state]
-            text = cut(area.text, self.width - 20)
-            self.add(
-                ("  ", ""),
-                (mark, style),
-                (f" {area.name:<15} ", ""),
-                (text, "dim" if area.state is State.SKIPPED else ""),
-            )
+            text_style = "dim" if area.state is State.SKIPPED else ""
+            label = [("  ", ""), (mark, style), (f" {area.name:<{_AREA_NAME_WIDTH}} ", "")]
+            indent = [(" " * _AREA_TEXT_COLUMN, "")]
+            if len(area.name) > _AREA_NAME_WIDTH:
+                self.wrap([(mark, style), (f" {area.name}", "")], indent=2, hanging=2)
+                label = indent
+            first_line, *rest = wrap(area.text, room) or [""]
+            self.add(*label, (cut(first_line, room), text_style))
+            if rest:
+                self.add(*indent, (cut(" ".join(rest), room), text_style))
 
     def matrix(self, rows: Sequence[Sequence[str]]) -> None:
         """Add the matrix of a probe. Names are cut where the times would not fit."""
@@ -226,8 +234,8 @@ class ReportPage(Page):
                 self.wrap([(problem.place, "dim")], indent=2)
             self._evidence(problem.evidence)
             self._related(problem.explained)
-        elif problem.explained:
-            self.wrap([("Related: ", "dim"), (related_words(problem.explained), "")], indent=2, hanging=2)
+        elif related := related_words(problem):
+            self.wrap([("Related: ", "dim"), (related, "")], indent=2, hanging=2)
         repairs, left = foremost(problem.repairs) if problem.has_many and not verbose else (problem.repairs, 0)
         if not problem.is_note:
             self._lead_in(repairs)
@@ -270,10 +278,14 @@ class ReportPage(Page):
         if repairs:
             self.blank()
         # those for the case that the first ones do not help come last, without their commands
-        for repair in sorted(repairs, key=lambda repair: not repair.is_first):
+        ordered = sorted(repairs, key=lambda repair: not repair.is_first)
+        for repair, following in zip_longest(ordered, ordered[1:]):
             caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
             label = "Fix: " if repair.is_first else "Otherwise: "
             self.wrap([(label, "bold green"), (repair.title, ""), *caution], indent=2, hanging=2)
+            shares_command = following and following.is_first and following.fix_commands == repair.fix_commands
+            if shares_command and not repair.by_hand:
+                continue
             if repair.fix_lead and repair.fix_commands:
                 self.wrap([(repair.fix_lead, "")], indent=2)
             for command in repair.fix_commands:

@@ -144,8 +144,7 @@ ACCESS  10.0.0.3:4222 did not answer within 5 s
 
   ✓ Configuration
   ✓ Identity
-  – Routes          skipped: unknown reason
-  – Streams         skipped: unknown reason
+  – Routes, Streams skipped: unknown reason
 
 No problem found, but not everything was checked: 2 checks passed, 3 skipped.
 """
@@ -180,7 +179,7 @@ symphony: 3 nodes                                           2026-01-02 03:04 UTC
   ✓ Configuration
   ✓ Routes
 
-ERROR  Replicas too low: 3 findings                                        JS001
+ERROR  3 findings of the check replicas-too-low                            JS001
   - Stream KV_a has 1 replica; expected 3
   - Stream KV_b has 1 replica; expected 3
   - Stream KV_c has 1 replica; expected 3
@@ -239,7 +238,8 @@ symphony-doctor 0.1.0, 2026-01-02 03:04:05 UTC
 Read: files, NATS and INFO of all 3 nodes; 7 checks: 3 passed, 4 failed
 
 Root causes, the most urgent first (details above):
-CRITICAL  The setup wizard ran on node3 separately: 2 identities in on…    ID004
+CRITICAL  The setup wizard ran on node3 separately: 2 identities in one    ID004
+          cluster
 
 Next: Copy symphony.config and nats.config from node1 to node3, then restart it
   (destructive)
