@@ -35,6 +35,7 @@ nav:
       - Monitoring: monitoring.md
   - Something is wrong:
       - Troubleshooting: troubleshooting.md
+      - Follow a failing request: why.md
       - What happened last night: timeline.md
       - Clients cannot connect: client-paths.md
       - Verify stored messages: verify.md
@@ -43,6 +44,7 @@ nav:
       - Support bundles: bundles.md
   - Routine work:
       - Maintenance: maintenance.md
+      - Renew certificates: certificates.md
       - From one instance to three: from-one-to-three.md
   - Disaster:
       - Restore: restore.md
@@ -54,6 +56,9 @@ nav:
       - Measurements: measurements.md
   - Development:
       - Write a check: writing-a-check.md
+      - Write a repair: writing-a-repair.md
+      - From a response to an undo: development/walkthrough.md
+      - Add a field of evidence: development/evidence.md
       - Tests: development/testing.md
       - Design: development/design.md
       - Observations on real servers: development/nats-observations.md
@@ -61,5 +66,5 @@ nav:
       - Checks: reference/checks.md
       - Checks by symptom: reference/symptoms.md
       - Tests of the checks: proofs.md
-      - API for checks: reference/api.md
+      - API for checks and repairs: reference/api.md
       - Licences: reference/licences.md

@@ -1,4 +1,4 @@
-"""The reference of everything that a check can read, from the docstrings of the model."""
+"""The reference of everything that a check or a repair can use, from the docstrings of the model."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from symphony_doctor import api, testing
 _FIRST = ("Cluster", "Node", "Seen", "Missing", "Reason", "State", "Kind", "Finding", "Gap", "Command", "Prediction")
 """The classes that every author needs; the others follow by name."""
 
-_REPAIRS = {"Access", "Action", "Hands", "Refusal", "RepairFailed", "RepairRefused", "RepairUncertain", "Step"}
-"""Classes for the authors of repairs: a check reads none of them."""
+_REPAIRS = ("Action", "Step", "Access", "Refusal", "ActionIO", "RepairRefused", "RepairFailed", "RepairUncertain")
+"""The classes for the authors of repairs, which stand together after the others."""
 
 _DESCRIBED = ("symphony_doctor.model.", "symphony_doctor.safety.")
 
@@ -26,7 +26,7 @@ _DESCRIBED = ("symphony_doctor.model.", "symphony_doctor.safety.")
 def reference() -> str:
     """Return sections for the decorator, each class with its members, the functions, and the helpers for tests."""
     classes = _classes()
-    names = [*_FIRST, *sorted(classes.keys() - set(_FIRST) - _REPAIRS)]
+    names = [*_FIRST, *sorted(classes.keys() - set(_FIRST) - set(_REPAIRS)), *_REPAIRS]
     parts = [_section(name, classes[name]) for name in names]
     decorator = f"## The decorator\n\n`@{_call(api.check, 'check')}`\n\n{_text(inspect.getdoc(api.check) or '')}\n"
     return "\n".join([decorator, *parts, _functions("Functions", api), _functions("Functions for tests", testing)])

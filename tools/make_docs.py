@@ -35,7 +35,10 @@ Entries = dict[str, list[dict[str, str | list[str]]]]
 
 _GENERATED = "<!-- Written by tools/make_docs.py: change the checks, the tests or the entries, and run it again. -->"
 _REFERENCE = "<!-- Written by tools/make_docs.py from the docstrings of the API: change those, and run it again. -->"
-_API = "A check gets a [Cluster](#cluster). Start with [the tutorial](../writing-a-check.md)."
+_API = (
+    "A check gets a [Cluster](#cluster); start with [Write a check](../writing-a-check.md). "
+    "A repair is an [Action](#action); start with [Write a repair](../writing-a-repair.md)."
+)
 _PROOFS = (
     "Every check has three kinds of tests. A *fault* test creates the fault on a real cluster or in real files, and "
     "the check finds it. An *absent* test has no fault, and a *near miss* test has a similar state without a fault. "
@@ -45,7 +48,7 @@ _SYMPTOMS = (
     "This page lists the problems on the product's High Availability page and some others, with the checks that find "
     "them. "
     "`symphony-doctor run` runs all checks; `--select CODE` runs only one. "
-    "If you have an error text, start with [`why`](../troubleshooting.md)."
+    "If you have an error text, start with [`why`](../why.md)."
 )
 _CODE_SPAN = re.compile(r"(`[^`]*`)")
 _SECTION = re.compile(r"^([A-Z][a-z]+(?: [a-z]+){1,5}:|Verify:) ")
@@ -66,7 +69,7 @@ def documents(checks: Sequence[Check]) -> dict[Path, str]:
     return {
         DOCS / "symphony-doctor.schema.json": json.dumps(schema(), indent=2) + "\n",
         DOCS / "reference" / "checks.md": checks_page(checks),
-        DOCS / "reference" / "api.md": f"# API for checks\n\n{_REFERENCE}\n\n{_API}\n\n{reference()}",
+        DOCS / "reference" / "api.md": f"# API for checks and repairs\n\n{_REFERENCE}\n\n{_API}\n\n{reference()}",
         DOCS / "reference" / "symptoms.md": symptoms_page(checks, specification_entries()),
         DOCS / "rules.md": forwarding_page(checks),
     }

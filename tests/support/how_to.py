@@ -26,6 +26,15 @@ RUN_BY = {
         "test_the_commands_for_a_directory_of_checks": r"--checks-dir \./rules",
         "test_the_commands_for_a_built_in_check": r"--built-in|-m pytest tests/",
     },
+    "integration/commands/test_writing_a_repair.py": {
+        "test_the_example_repairs_and_undoes_as_a_package": r"--journal lab/journal"
+    },
+    "hosts/test_certificates.py": {
+        "test_certificates_are_renewed_before_they_expire": (
+            r"cert_file|/tls/server|restart --ssh$|--fail-on warning --wait"
+        ),
+        "test_certificates_are_renewed_after_all_have_expired": r"^for node in |run --ssh --wait 3m",
+    },
     "hosts/test_restart_on_hosts.py": {
         "test_an_upgrade_runs_on_each_host_while_its_service_is_stopped": r"^symphony-doctor restart ",
     },
@@ -79,7 +88,7 @@ NOT_RUN = {
     "It needs a package index. .ci/run installs the wheel and runs its demo": (
         f"{_LAB} && .venv/bin/symphony-doctor demo",
         "pip install .",
-        f"{_FOR_ALL_USERS} 'git+<REPOSITORY-URL>'",
+        f"{_FOR_ALL_USERS} .",
         f"{_FOR_ALL_USERS} git+URL",
         "pipx install git+URL",
         "pipx install 'symphony-doctor[lab] @ git+URL'",

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import re
 import subprocess
 import sys
 import textwrap
@@ -16,18 +15,17 @@ from typing import Any
 import pytest
 
 from symphony_doctor.lab.cluster import Lab
+from tests.support.examples import example_file, install_example
 
 pytestmark = pytest.mark.cluster
 
-DOCUMENT = Path(__file__).parents[3] / "docs" / "writing-a-check.md"
+PAGE = "writing-a-check.md"
 PROGRAM = Path(sys.executable).with_name("symphony-doctor")
 
 
 def template(name: str) -> str:
     """Return a file of the document on writing a check."""
-    found = re.search(rf"<!-- file: {re.escape(name)} -->\n```\w+\n(.*?)```\n", DOCUMENT.read_text(), re.DOTALL)
-    assert found is not None
-    return found[1]
+    return example_file(PAGE, name)
 
 
 def doctor(*arguments: str | Path, path: Path | None = None) -> subprocess.CompletedProcess[str]:
@@ -92,16 +90,7 @@ def live(lab: Lab) -> Run:
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the directory that the template was installed to, as a package with an entry point."""
-    source = tmp_path_factory.mktemp("acme")
-    target = tmp_path_factory.mktemp("site")
-    for name in ("acme_rules.py", "pyproject.toml"):
-        (source / name).write_text(template(name))
-    subprocess.run(
-        [sys.executable, "-m", "pip", "install", "--quiet", "--no-index", "--no-deps", "--no-build-isolation",
-         "--disable-pip-version-check", "--target", target, source],
-        check=True, timeout=120,
-    )  # fmt: skip
-    return target
+    return install_example(PAGE, ("acme_rules.py", "pyproject.toml"), tmp_path_factory.mktemp("example"))
 
 
 def test_the_template_in_a_directory_passes_on_a_real_cluster(live: Run, tmp_path: Path) -> None:
