@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.backup.restore.follower_plan import whole_plan
 from symphony_doctor.backup.restore.history import History
@@ -87,6 +88,16 @@ def test_one_view_of_a_lost_bucket_is_saved_and_the_mirror_of_a_namesake_stays()
     plan = plan_of(mirror("A"), mirror("B"), mirror("FOREIGN", api="other.API"))
     assert actions(plan) == {"A": RestoreAction.REPLACE, "B": RestoreAction.REPLACE_EMPTY}
     assert plan.is_complete
+
+
+@pytest.mark.parametrize(
+    ("last_sequences", "saved"),
+    [((5, 20, 20), "AB"), ((20, 5, 15), "A"), ((12, 5, 20), "AC"), ((0, 20, 0), "B")],
+)
+def test_the_most_advanced_view_of_a_lost_bucket_is_saved(last_sequences: tuple[int, ...], saved: str) -> None:
+    views = (replace(mirror(name), last=last) for name, last in zip("ABC", last_sequences, strict=True))
+    planned = actions(plan_of(*views))
+    assert {name for name, action in planned.items() if action is RestoreAction.REPLACE} == set(saved)
 
 
 def test_a_mirror_on_disk_needs_its_own_word_and_its_mirror_waits_for_it() -> None:

@@ -104,7 +104,9 @@ class _MirrorPlanner:
 
         replaced = {key for key, step in self._steps.items() if step.action is RestoreAction.REPLACE}
         self._preserved_origins = replaced - plan.recreated.keys()
-        """the origins whose changes since the backup are saved before the restore, directly or through a mirror"""
+        """the origins whose changes since the backup are saved before the restore"""
+        self._saved_view_ends = dict[Key, int]()
+        """for each other origin, the highest sequence in those of its views that are saved"""
 
     def add_mirrors(self) -> RestorePlan:
         """Return the plan with a step for each affected mirror. A mirror of a mirror is decided after its origin."""
@@ -213,17 +215,25 @@ class _MirrorPlanner:
                 rebuild.definition, RestoreAction.UNCONFIRMED, live, reason, confirm_with=self._plan.label(key)
             )
 
-        # of the users' views of a lost system bucket, only the first is saved: it has the changes since the backup
-        is_view = _is_view(rebuild.definition)
-        if self._open_stream(key) is None:
-            action = RestoreAction.RESTORE
-        elif is_view and origin_key in self._preserved_origins:
-            action = RestoreAction.REPLACE_EMPTY  # replaced without saving a copy
-        else:
-            action = RestoreAction.REPLACE
-        if is_view:
-            self._preserved_origins.add(origin_key)
-        return StreamStep(rebuild.definition, action, live)
+        open_mirror = self._open_stream(key)
+        if open_mirror is None:
+            return StreamStep(rebuild.definition, RestoreAction.RESTORE, live)
+        if _is_view(rebuild.definition):
+            if self._is_saved_elsewhere(open_mirror, origin_key):
+                # this action replaces the view without saving a copy
+                return StreamStep(rebuild.definition, RestoreAction.REPLACE_EMPTY, live)
+            self._saved_view_ends[origin_key] = open_mirror.last
+        return StreamStep(rebuild.definition, RestoreAction.REPLACE, live)
+
+    def _is_saved_elsewhere(self, view: StreamRecord, origin_key: Key) -> bool:
+        """Tell whether the plan already saves the origin of a user's view, or another view that is at least as far.
+
+        Only the views of a lost system bucket have its changes since the backup, and any of them can have stalled.
+        """
+        if origin_key in self._preserved_origins:
+            return True
+        saved_end = self._saved_view_ends.get(origin_key)
+        return saved_end is not None and view.last <= saved_end
 
     def _is_confirmed(self, key: Key) -> bool:
         """Tell whether the operator has confirmed the replacement of a mirror, under any of its names."""
@@ -263,10 +273,10 @@ def _rebuilt_definition(mirror: StreamRecord, origin: SavedStream) -> SavedStrea
 def _side_effect_notes(plan: RestorePlan) -> Iterator[str]:
     """Yield warnings about the effects of a plan on mirrors, sources and consumers."""
     if plan.version < _RELIABLE_REFILL_VERSION and any(name.startswith("KV_") for _, name in plan.mirrors):
-        yield "Before NATS 2.12, a rebuilt mirror can stall at an updated key. --keys PATTERN rebuilds none."
+        yield "Before NATS 2.12, a rebuilt mirror can stall at an updated key. Use --keys PATTERN to avoid that."
     for follower in plan.followers:
         label = plan.label(follower.key)
-        yield f"Stream {label} keeps its position: its source can get a start and equivalent filters."
+        yield f"Stream {label} keeps its position. For that, the start and the filters of its source can be rewritten."
 
     steps = {step.saved.key: step for step in plan.streams if step.action.changes}
     for key, step in steps.items():
