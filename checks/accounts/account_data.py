@@ -94,7 +94,12 @@ def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
     streams = _streams_of(cluster)
     for account, holders in sorted(orphans.items()):
         is_unhealthy = any(_blames(cluster, node, account) for node in holders)
-        yield _orphan(cluster, account, holders, streams, is_unhealthy=is_unhealthy)
+        finding = _orphan(cluster, account, holders, streams, is_unhealthy=is_unhealthy)
+        if unknown and _kept_jwt(cluster, account) is None:
+            # the account may be in use on a node that was not read, so do not advise deleting its streams
+            harmless = tuple(remedy for remedy in finding.remedies if remedy.risk is not Risk.DESTRUCTIVE)
+            finding = replace(finding, remedies=harmless)
+        yield finding
 
 
 def _blames(cluster: Cluster, name: str, account: str) -> bool:
