@@ -42,7 +42,7 @@ def gap_after_loading(backup: Backup, saved: SavedStream, loaded: State) -> str:
 
 def gap_warning(label: str, gap: str) -> str:
     """Return the warning that the stream named ``label`` lacks data in a backup."""
-    return f"Warning: {label} is not whole in this backup: {gap}."
+    return f"Warning: {label} is incomplete in this backup: {gap}."
 
 
 def saved_key_count(backup: Backup, saved: SavedStream) -> int | None:
@@ -73,7 +73,7 @@ def _gap_in_archive(backup: Backup, saved: SavedStream) -> str:
             return ""
         if blocks := skipped_blocks(archive, saved.last_seq):
             ranges = first_few((f"{block.first:,} to {block.last:,}" for block in blocks), 3)
-            return f"the server has left out the messages {ranges}"
+            return f"the server has omitted the messages {ranges}"
     return ""
 
 

@@ -213,7 +213,7 @@ class SystemKey(Struct, frozen=True):
             if not accepting_servers:
                 return
         addresses = ", ".join(endpoint.address for endpoint in accepting_servers)
-        raise RepairFailed(f"{addresses} still accepts the key")
+        raise RepairFailed(f"the key is still accepted by {addresses}")
 
 
 async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: float) -> list[Endpoint]:

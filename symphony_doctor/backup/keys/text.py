@@ -91,7 +91,7 @@ def result_lines(buckets: Sequence[Comparison], undo: str, *, is_complete: bool)
                 noun = "object" if key.info else "key"
                 restored[noun] += 1
     if restored:
-        yield "To take it back, run:"
+        yield "To undo this, run:"
         yield f"  {undo}"
     counts = " and ".join(plural(count, noun) for noun, count in sorted(restored.items()))
     warning = "" if is_complete else " The restore is incomplete."

@@ -250,7 +250,7 @@ class _Offers(Struct, frozen=True):
                     selection += ["--stream", name]
             yield "  " + retyped(self.typed, self.backup, folder, *selection, *options, verb=verb)
         if len(accounts) > _MAX_LISTED:
-            yield f"  Likewise for {plural(len(accounts) - _MAX_LISTED, 'more account')}: see --json"
+            yield f"  The same for {plural(len(accounts) - _MAX_LISTED, 'more account')}: see --json"
 
 
 def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
@@ -279,7 +279,7 @@ def _replaced_stream_lines(backup: Backup, plan: RestorePlan, result: Result, ty
     for label, folder in copies[:_MAX_LISTED_COPIES]:
         yield f"The former stream {label} is saved in {folder}"
     if len(copies) > _MAX_LISTED_COPIES:
-        yield f"{len(copies) - _MAX_LISTED_COPIES} more are beside them: see {doctor_command('fix log')}."
+        yield f"{doctor_command('fix log')} lists {len(copies) - _MAX_LISTED_COPIES} more."
 
     for key, folders in result.copies.items():
         if key in result.restored:

@@ -79,7 +79,7 @@ def _loss_warnings(losses: Sequence[Loss], sentence: str) -> Iterator[str]:
         sentence.format(data=_lost_data(loss), backup=loss.folder.name) for loss in largest_first[:_MAX_WARNINGS]
     )
     if len(newest) > _MAX_WARNINGS:
-        yield f"Warning: Likewise for {plural(len(newest) - _MAX_WARNINGS, 'more stream')}. --json lists all."
+        yield f"Warning: The same applies to {plural(len(newest) - _MAX_WARNINGS, 'more stream')}. --json lists all."
 
 
 def _lost_data(loss: Loss) -> str:

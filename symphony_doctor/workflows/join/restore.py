@@ -39,7 +39,7 @@ async def with_backups(
         if not missing:
             break
         answer = session.dialogue.ask(
-            f"No backup has {first_few(missing, 3)}. Type its directory, or nothing if none:  "
+            f"No backup has {first_few(missing, 3)}. Type the directory of another backup, or press Enter:  "
         )
         if not answer:
             break
@@ -142,6 +142,6 @@ def result_lines(streams: Iterable[LostStream]) -> Iterator[str]:
         if stream.is_restored:
             yield from wrapped(f"{stream.name} is restored from {stream.backup}. Restart the clients that watch it.")
         else:
-            advice = "To restore it" if stream.backup else "If you have a backup, put its directory for DIR"
+            advice = "To restore it" if stream.backup else "If you have a backup, replace DIR with its directory"
             yield from wrapped(f"WARNING: {stream.name} has lost its messages. {advice}:")
             yield f"  {shell_line('symphony-doctor', *_restore_arguments(stream))}"
