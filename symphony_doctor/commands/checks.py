@@ -72,7 +72,7 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     from symphony_doctor.workflows.check_selection import choose, load_checks
 
     if (code.isdigit() or " " in code) and (error := known_error(code)):
-        checks = f"Checks: {error.checks.replace('!', '').replace('?', '')}.\n" * bool(error.checks)
+        checks = f"Checks: {' '.join(error.checks)}.\n" if error.checks else ""
         click.echo(f"{click.wrap_text(f'{error.cause}. {error.advice}.')}\n{checks}To find the cause in this cluster:")
         click.echo(f"  {doctor_line('why', code if code.isdigit() else error.example)}")
         return

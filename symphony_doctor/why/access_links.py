@@ -53,7 +53,10 @@ def account(context: RequestContext) -> Iterator[Note]:
         owners = [context.name(each.account) for each in context.complaint.streams(cluster)]
         yield unseen("account was named; use --account" + f" with one of {first_few(owners, 3)}" * bool(owners))
         return
-    yield from context.found("AC001 AC003 AC008 AC009! AC012 AC002? AC010?")
+    yield from context.finding_notes("AC001", "AC003", "AC008")
+    yield from context.finding_notes("AC009", only_errors=True)
+    yield from context.finding_notes("AC012")
+    yield from context.finding_notes("AC002", "AC010", is_sure=False)
     lacking = gaps((node.name, node.accounts) for node in cluster.nodes if not node.is_down)
     known = cluster.account(key)
     states = context.live.in_effect(key)
@@ -62,7 +65,7 @@ def account(context: RequestContext) -> Iterator[Note]:
         title = f"{'No node that was read' if lacking else 'No node'} has an account {key}"
         yield failed(title, "Check the name. If the account is new, push its JWT (`nsc push`)", nearest(key, names))
     if known and (known.token.expires_at or float("inf")) <= cluster.observed_at:
-        yield from context.found("ID006!")
+        yield from context.finding_notes("ID006", only_errors=True)
     for node in (each for each in cluster.nodes if not each.is_down):
         state = states.get(node.name)
         if state is not None and state.expired:
@@ -89,14 +92,14 @@ def _jetstream(context: RequestContext) -> Iterator[Note]:
     if uses_jetstream and key == system_account(cluster):
         yield failed(f"{context.name()} is the system account, which has no JetStream", "Use a user of another account")
     elif uses_jetstream and known and known.token.grants_jetstream is False:
-        yield from context.found("AC004")
+        yield from context.finding_notes("AC004")
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it"
         yield failed(f"The JWT of account {context.name()} does not allow JetStream", fix)
     elif uses_jetstream and account_storage.lacks_jetstream(context):
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it to all servers"
         detail = "The JWT that the server has grants no storage. Retries help only if a newer JWT is on its way."
         yield failed(f"JetStream is not enabled for account {context.name()}", fix, detail)
-    elif uses_jetstream or context.error.links.startswith("stream"):
+    elif uses_jetstream or context.error.first_link == "stream":
         yield from account_storage.storage(context)
 
 
@@ -104,7 +107,7 @@ def login(context: RequestContext) -> Iterator[Note]:
     """Judge the doctor's own logins, and the recent ones of the account's clients."""
     live = context.live
     known = context.cluster.account(context.complaint.account)
-    is_of_login = context.error.links.startswith("login")
+    is_of_login = context.error.first_link == "login"
     used = sum(each.client_connections for each in live.in_effect(context.complaint.account).values())
     if known and 0 <= known.token.max_connections <= used:
         names = Counter(each.label for _, each in clients_in(live.clients)).most_common(3)
@@ -115,19 +118,26 @@ def login(context: RequestContext) -> Iterator[Note]:
     for node, step in live.logins.items():
         error = known_error(step.failure.detail) if step.failure and is_limit_of_user(step.failure.detail) else None
         # a lacking permission shows only after the login
-        if step.failure is None or step.failure.reason is Reason.NOT_ALLOWED or (error and error.links == "permission"):
+        if (
+            step.failure is None
+            or step.failure.reason is Reason.NOT_ALLOWED
+            or (error and error.links == ("permission",))
+        ):
             yield Note(f"{live.user.name if live.user else 'a user of the account'} can log in", node)
         elif error:
             yield failed(error.cause, error.advice, f"Reported by the server: {step.failure.detail}", node)
         elif step.failure.reason is Reason.CREDENTIALS_REFUSED and live.user:
-            yield from context.found("ID001 ID004 ID007 CF004")
+            yield from context.finding_notes("ID001", "ID004", "ID007", "CF004")
             rights = rights_of(live.user, live.claims.get(context.complaint.account, {}))
             is_sure = is_of_login or not any(map(rights.get, RESTRICTIONS))
             yield _refused(
                 context, live.user, node, "The doctor tried to log in over TCP, from this machine.", is_sure=is_sure
             )
         elif step.is_fault and step.failure.reason is not Reason.TIMED_OUT:
-            yield from context.found("SV006! ID001 ID004 ID007 SV003! SV009")
+            yield from context.finding_notes("SV006", only_errors=True)
+            yield from context.finding_notes("ID001", "ID004", "ID007")
+            yield from context.finding_notes("SV003", only_errors=True)
+            yield from context.finding_notes("SV009")
             yield failed(f"A login fails: {step.failure.why}", "Check the log of this node", node=node)
         else:
             yield unseen(step.failure, node)
@@ -204,7 +214,7 @@ def _violations(context: RequestContext) -> Iterator[Note]:
     logs = ((node.name, log) for node in context.cluster.nodes for log in items_of(node.log))
     denied = [(node, it) for node, log in logs for it in log.since(since).events if it.kind is LogKind.CLIENT_DENIED]
     own, everyone = (context.client_names(of_user=each) if denied else set() for each in (True, False))
-    is_reported = context.error.links == "permission"
+    is_reported = context.error.links == ("permission",)
     is_unserved = not any(subscriptions_in(each.subscriptions) for each in live.hops[-1:])
     for node, event in denied:
         verb, _, subject = event.about.partition(" to ")
@@ -257,7 +267,7 @@ def _needed(context: RequestContext, rights: Permissions) -> Iterator[tuple[str,
 def client(context: RequestContext) -> Iterator[Note]:
     """Name the account's clients, those that the servers have disconnected, and the requests that they refused."""
     live = context.live
-    yield from context.found("SV005? SV013? SV010? SV015? SV017? SV011? SV018?")
+    yield from context.finding_notes("SV005", "SV013", "SV010", "SV015", "SV017", "SV011", "SV018", is_sure=False)
     for node, peer, _ in _closed(context):
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
         error = known_error(peer.reason)

@@ -116,7 +116,7 @@ def _judge(context: RequestContext, quota: Quota) -> Iterator[Note]:
     is_refusal = _RESOURCE_LIMITS_EXCEEDED in context.error.codes
     may_be_write = not context.complaint.error and context.stream is not None and not context.complaint.is_read
     is_sure = is_full and (is_refusal or may_be_write)
-    findings = [note for note in context.found("JS009", is_sure=is_sure) if _is_of_account(note)]
+    findings = [note for note in context.finding_notes("JS009", is_sure=is_sure) if _is_of_account(note)]
     title = f"Account {context.name()} uses {amount} of its {kind} limit{tier}"
     filling = filling_of_account(context, is_file=quota.is_file, replicas=quota.replicas)
     detail = f"At this limit, the servers refuse all its writes. Each replica counts. {filling.detail}".strip()

@@ -26,14 +26,34 @@ from symphony_doctor.why.log_search import contains, searched_phrases
 from symphony_doctor.why.settings import in_effect
 
 _OF_SERVERS: Final = (
-    "QU001 JS006 ID001 ID002 ID004 CF002 SV009 SV007 SV014 SV008 SV006 QU002 QU004 RT006 RT010 RT011 RT012 JS019"
-    " RT009 JS014 JS018 DL"
+    "QU001",
+    "JS006",
+    "ID001",
+    "ID002",
+    "ID004",
+    "CF002",
+    "SV009",
+    "SV007",
+    "SV014",
+    "SV008",
+    "SV006",
+    "QU002",
+    "QU004",
+    "RT006",
+    "RT010",
+    "RT011",
+    "RT012",
+    "JS019",
+    "RT009",
+    "JS014",
+    "JS018",
+    "DL",
 )
 
 
 def _servers(context: RequestContext) -> Iterator[Note]:
     """Yield the faults that can delay or fail any request."""
-    yield from context.found(_OF_SERVERS, is_sure=False)
+    yield from context.finding_notes(*_OF_SERVERS, is_sure=False)
     if context.error.is_transient:
         yield from past_events(context)
     yield from gaps((node.name, node.server) for node in context.cluster.nodes)
@@ -133,7 +153,7 @@ class Answer(Struct, frozen=True):
 def answer_to(context: RequestContext) -> Answer:
     """Judge the links that can cause the error; all of them if it is unknown."""
     notes_of = {name: list(judge(context)) for name, judge in LINKS.items() if context.error.concerns(name)}
-    for name in context.error.links.split()[:1]:
+    if name := context.error.first_link:
         # a link is more specific than the checks, unless the error names a rule of the server
         is_rule = context.error.needs and not context.error.is_transient
         notes_of[name] = [*_of_error(context), *notes_of[name]] if is_rule else [*notes_of[name], *_of_error(context)]
@@ -154,10 +174,12 @@ def answer_to(context: RequestContext) -> Answer:
 
 def _links_of_origin(context: RequestContext) -> list[str]:
     """Return the links that the error is about. Their present state cannot rule them out."""
-    if not context.error.cause or context.error.is_transient:
+    error = context.error
+    if not error.cause or error.is_transient:
         return []
-    first = context.error.links.split()[:1]
-    return [*first, "key", "object"] if first == ["stream"] else first
+    if error.first_link == "stream":
+        return ["stream", "key", "object"]
+    return [error.first_link]
 
 
 def _rank(note: Note) -> int:
@@ -179,12 +201,15 @@ def _causes(notes: list[Note]) -> tuple[ReportedFinding, ...]:
 
 
 def _of_error(context: RequestContext) -> Iterator[Note]:
+    """Yield the causes that errors.toml lists for the error: findings of checks, then settings that are in effect."""
     error = context.error
-    yield from context.found(error.checks)
-    if in_effect(context, error.needs):
-        yield failed(
-            error.cause,
-            error.advice,
-            in_effect(context, f"{error.needs} {error.shows}"),
-            is_sure=not error.is_transient,
+    for code in error.checks:
+        yield from context.finding_notes(
+            code, is_sure=code not in error.only_possible, only_errors=code in error.only_errors
         )
+    needs = error.needs
+    if needs is None:
+        return
+    if in_effect(context, *needs.patterns, changed=needs.changed, named=needs.named):
+        settings = in_effect(context, *needs.patterns, *error.shows, changed=needs.changed, named=needs.named)
+        yield failed(error.cause, error.advice, settings, is_sure=not error.is_transient)

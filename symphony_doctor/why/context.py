@@ -114,18 +114,22 @@ class RequestContext(Struct, frozen=True):
         users = [(name, token_of(user)) for name, text in serving | own if (user := user_in(text))]
         return {it for name, user in users if user.account in accounts for it in (name, user.subject) if it}
 
-    def found(self, codes: str, about: Complaint | None = None, *, is_sure: bool = True) -> Iterator[Note]:
-        """Yield the findings of some checks that are not about other accounts, streams or consumers.
+    def finding_notes(
+        self, *codes: str, about: Complaint | None = None, is_sure: bool = True, only_errors: bool = False
+    ) -> Iterator[Note]:
+        """Yield a note for each warning or error of some checks or families of checks, in the order of ``codes``.
 
-        A code can be a family. With ``!`` only errors count, and with ``?`` or without ``is_sure`` a finding is only a
-        possible cause.
+        Findings about other accounts, streams or consumers than those of ``about`` are skipped; the default is this
+        complaint. With ``is_sure`` a finding fails its link, otherwise it is only a possible cause.
         """
-        for code in codes.split():
-            least = Severity.ERROR if "!" in code else Severity.WARNING
-            state = LinkState.FAILED if is_sure and "?" not in code else LinkState.PASSED
-            for each in (it for it in self.report.findings if is_of_family(it.code, code.rstrip("!?"))):
-                if each.severity >= least and self.is_about(each, about or self.complaint):
-                    yield Note(each.finding.title, "", state, each)
+        complaint = about or self.complaint
+        min_severity = Severity.ERROR if only_errors else Severity.WARNING
+        state = LinkState.FAILED if is_sure else LinkState.PASSED
+        for code in codes:
+            for reported in self.report.findings:
+                is_selected = is_of_family(reported.code, code) and reported.severity >= min_severity
+                if is_selected and self.is_about(reported, complaint):
+                    yield Note(reported.finding.title, state=state, cause=reported)
 
     def is_about(self, found: ReportedFinding, about: Complaint) -> bool:
         """Tell whether a finding is not about another account, stream, consumer or client than a complaint."""

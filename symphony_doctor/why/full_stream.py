@@ -58,11 +58,13 @@ def full_stream(context: RequestContext) -> Iterator[Note]:
         return
     contents = context.live.contents or context.live.lacking
     if limit := reached_limit(state, context.error):
-        yield from context.found("CO005") if _has_given_up(context) else ()
+        yield from context.finding_notes("CO005") if _has_given_up(context) else ()
         filling = filling_of(context, state, limit)
         is_sure = is_refused or not context.complaint.is_read
         fix = f"{filling.fix}. Otherwise raise {limit}"
-        yield ahead_of(context.found("JS009"), failed(_title(state, limit), fix, filling.detail, is_sure=is_sure))
+        yield ahead_of(
+            context.finding_notes("JS009"), failed(_title(state, limit), fix, filling.detail, is_sure=is_sure)
+        )
     elif limit_of_subjects(state) and isinstance(contents, Missing):
         yield unseen(contents)
     elif limit_of_subjects(state) and isinstance(contents, Contents):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import fnmatch
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from symphony_doctor.formats.nats.stream_meta import flatten
@@ -26,6 +26,8 @@ _DURATIONS: Final = ("max_age", "duplicate_window", "ack_wait", "backoff", "_thr
 _OF_STATE: Final = ("messages", "stored_bytes", "first_sequence", "last_sequence", "consumers")
 _OF_JETSTREAM: Final = ("max_storage", "reserved_storage", "max_memory", "reserved_memory")
 _SIZES: Final = ("bytes", "storage", "memory", "payload", "_size")
+_UNLIMITED: Final = "-1"
+_MAX_SHOWN_SETTINGS: Final = 8
 
 
 def requested_consumers(context: RequestContext) -> Seen[list[ConsumerState]] | None:
@@ -59,29 +61,73 @@ def consumers_of(context: RequestContext) -> Evidence[list[ConsumerState]]:
     return Seen(found, "JSZ", next(filter(None, reasons), None if nodes else context.live.lacking))
 
 
-def in_effect(context: RequestContext, patterns: str) -> str:
-    """Return a sentence with the settings that match some patterns; empty if none of them is set.
+def in_effect(context: RequestContext, *patterns: str, changed: bool = False, named: bool = False) -> str:
+    """Return a sentence with the settings that match some glob patterns; empty if none of them is set.
 
-    ``named`` stands for the settings that the error names, and ``changed`` for those that a refused request changes.
+    ``changed`` adds the settings that a refused request would change, and ``named`` those that the error names.
     """
-    flat: list[tuple[str, str]] = []
-    for path, part in _settings(context) if patterns else ():
-        flatten(part, path, flat)
-    pairs = ((re.sub(r"\.\d+\b", "", path), value.strip('"')) for path, value in flat)
-    # metadata and descriptions can have any text of a tenant
-    every = by_key(each for each in pairs if each[1] != "-1" and not re.search(r"\.(metadata|description)", each[0]))
-    error = re.sub(r"[^a-z]|request", "", context.complaint.error.lower())
-    own = [key for key in every if key.startswith(("stream.", "consumer."))]
+    if not (patterns or changed or named):
+        return ""
+    values_by_key = _values_by_key(context)
+    keys = []
+    if changed:
+        keys += _changed_keys(context, values_by_key)
+    if named:
+        keys += _keys_named_in(context.complaint.error, values_by_key)
+    for pattern in patterns:
+        keys += fnmatch.filter(values_by_key, pattern)
+    if not keys:
+        return ""
+    assignments = []
+    for key in dict.fromkeys(keys):
+        distinct_values = dict.fromkeys(_shown(key, value) for value in values_by_key[key])
+        assignments.append(f"{key} = {first_few(distinct_values, 4)}")
+    return f"In effect: {'; '.join(assignments[:_MAX_SHOWN_SETTINGS])}."
+
+
+def _values_by_key(context: RequestContext) -> dict[str, list[str]]:
+    """Return the values of each setting that is set. The items of a list share one key."""
+    leaves: list[tuple[str, str]] = []
+    for prefix, section in _settings(context):
+        flatten(section, prefix, leaves)
+    values_by_key: dict[str, list[str]] = {}
+    for path, json_value in leaves:
+        key = re.sub(r"\.\d+\b", "", path)
+        value = json_value.strip('"')
+        # metadata and descriptions can have any text of a tenant
+        if value != _UNLIMITED and not re.search(r"\.(metadata|description)", key):
+            values_by_key.setdefault(key, []).append(value)
+    return values_by_key
+
+
+def _changed_keys(context: RequestContext, values_by_key: dict[str, list[str]]) -> list[str]:
+    """Return the keys of the current and of the requested value, for each setting that a refused request changes."""
     kind = "consumer" if context.complaint.consumer else "stream"
-    requested = {key.replace("request", kind, 1): key for key in every if key.startswith("request.")}
-    changed = [(old, new) for old, new in requested.items() if every.get(old) != every[new] and f"{kind}.name" in every]
-    special = {
-        "named": [key for key in own if "_" in key and key.partition(".")[2].replace("_", "") in error],
-        "changed": [key for pair in changed for key in pair if key in every],
-    }
-    keys = dict.fromkeys(it for each in patterns.split() for it in special.get(each) or fnmatch.filter(every, each))
-    found = [f"{key} = {first_few(dict.fromkeys(_shown(key, it) for it in every[key]), 4)}" for key in keys]
-    return f"In effect: {'; '.join(found[:8])}." if found else ""
+    exists = f"{kind}.name" in values_by_key
+    if not exists:
+        return []
+    keys = []
+    for key, values in values_by_key.items():
+        if not key.startswith("request."):
+            continue
+        current_key = key.replace("request", kind, 1)
+        if current_key not in values_by_key:
+            keys.append(key)
+        elif values_by_key[current_key] != values:
+            keys += [current_key, key]
+    return keys
+
+
+def _keys_named_in(error: str, keys: Iterable[str]) -> list[str]:
+    """Return the stream and consumer settings of several words that an error names: MaxRequestBatch is max_batch."""
+    error_letters = re.sub(r"[^a-z]|request", "", error.lower())
+    named_keys = []
+    for key in keys:
+        if key.startswith(("stream.", "consumer.")) and "_" in key:
+            _, _, setting = key.partition(".")
+            if setting.replace("_", "") in error_letters:
+                named_keys.append(key)
+    return named_keys
 
 
 def _shown(key: str, value: str) -> str:

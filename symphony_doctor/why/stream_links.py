@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from symphony_doctor.formats.nats.known_errors import known_error
+from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.model import retention
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -22,21 +22,21 @@ from symphony_doctor.why.responses import ConsumerState, clients_in
 from symphony_doctor.why.settings import consumers_of, in_effect, requested_consumers
 from symphony_doctor.why.subject_links import DOMAIN, imports_of
 
-_STREAM = "JS004 JS035 JS036 DL003 JS009? JS017? JS010? JS003? JS002?"
 _CHANGE = "Change the configuration of the stream, if this is not intended"
 _SIMILAR = 0.8
 """The similarity from which on a name looks like a typing error."""
-_MIRROR = "JS008 JS029"
-_CONSUMER = "JS028 CO006 CO001 CO005 CO004 CO007 CO003?"
+_MIRROR = ("JS008", "JS029")
 
 
 def stream(context: RequestContext) -> Iterator[Note]:
     """Judge whether the stream exists, has a leader, and would store a message."""
     about = context.complaint
     found = context.stream
-    yield from context.found(_STREAM) if about.stream or not about.subject else ()
+    if about.stream or not about.subject:
+        yield from context.finding_notes("JS004", "JS035", "JS036", "DL003")
+        yield from context.finding_notes("JS009", "JS017", "JS010", "JS003", "JS002", is_sure=False)
     # wrong content causes no error, except those whose entries name these checks
-    yield from context.found("JS016 JS025 JS026", is_sure=not about.error)
+    yield from context.finding_notes("JS016", "JS025", "JS026", is_sure=not about.error)
     if not about.stream:
         yield from [unseen("stream was named; use --bucket or --stream")] * (not about.subject)
         for name in unanswered_streams(context):
@@ -46,7 +46,7 @@ def stream(context: RequestContext) -> Iterator[Note]:
     elif found is None:
         yield from _absent(context)
     elif (state := retention.led_state(found)) is None:
-        yield from context.found("QU001 JS006")
+        yield from context.finding_notes("QU001", "JS006")
         yield from gaps_in_streams(context) or [unseen(f"response from a leader of {found.name}")]
     else:
         yield Note(f"{found.name} has {plural(state.messages, 'message')}; {state.leader or 'its server'} leads it")
@@ -76,7 +76,8 @@ def _absent(context: RequestContext) -> Iterator[Note]:
     if about.stream in names:
         yield unseen(f"response from the node that leads {about.stream}")
         return
-    yield from context.found("QU001 JS006 JS005 DL006? JS013? JS020? JS015?")
+    yield from context.finding_notes("QU001", "JS006", "JS005")
+    yield from context.finding_notes("DL006", "JS013", "JS020", "JS015", is_sure=False)
     if lacking := gaps_in_streams(context):
         yield from lacking
         if similar := nearest(about.stream, names, _SIMILAR):
@@ -84,16 +85,25 @@ def _absent(context: RequestContext) -> Iterator[Note]:
         return
     title = f"{f'Account {context.name()} has no' if about.account else 'No account has a'} stream {about.stream}"
     detail = nearest(about.stream, names)
-    if (
-        context.error.needs and not context.error.needs.startswith(("stream.", "consumer"))
-    ) or "LG003" in context.error.checks:
-        # the refused request may be the one that creates it
+    if _may_refuse_creation(context.error):
         yield Note(f"{title}. {detail}")
     else:
         fix = (
             f"Check the name and the account. If the stream is lost, {doctor_command('backup list')} shows its backups"
         )
         yield failed(title, fix, f"It exists in account {others}. " * bool(others) + detail)
+
+
+def _may_refuse_creation(error: KnownError) -> bool:
+    """Tell whether an error can be the response to the request that creates the stream."""
+    if "LG003" in error.checks:  # the check for failed attempts to create a bucket
+        return True
+    if error.needs is None:
+        return False
+    if error.needs.changed or error.needs.named:
+        return True
+    is_rule_of_existing_stream = error.needs.patterns[0].startswith(("stream.", "consumer"))
+    return not is_rule_of_existing_stream
 
 
 def _stores(context: RequestContext, found: Stream, state: StreamState) -> Iterator[Note]:
@@ -103,12 +113,12 @@ def _stores(context: RequestContext, found: Stream, state: StreamState) -> Itera
     is_read = bool(context.complaint.consumer) or subject.startswith("$JS.")
     subjects = [each.subject for each in context.live.hops] or [subject]
     is_taken = any(overlap(it, each) for it in own_subjects(config) for each in subjects)
-    if config.mirror and not is_read and context.error.links.startswith("subscriber"):
+    if config.mirror and not is_read and context.error.first_link == "subscriber":
         yield possible(f"{name} is a mirror, which takes no writes", "Let the owner of its origin make the change")
     elif subject and not (is_read or is_taken or config.mirror or config.sources):
         yield failed(f"{name} does not take {subject}", "Correct the subject", in_effect(context, "stream.subjects"))
     if not is_read and retention.refuses_when_full(config) and retention.reached_limit(state):
-        yield from context.found("JS009", is_sure=not context.complaint.is_read)
+        yield from context.finding_notes("JS009", is_sure=not context.complaint.is_read)
     yield from _traced(context, name)
     if retention.setting(config, "retention") == "interest" and not state.consumers:
         fix = "Create the consumers before clients publish, or use limits retention"
@@ -152,7 +162,7 @@ def _traced(context: RequestContext, name: str) -> Iterator[Note]:
             # the checks stand in for a trace that an old server or the user's permissions rule out
             yield Note(text, node) if trace.reason in {Reason.NOT_READ, Reason.NOT_ALLOWED} else unchecked(text, node)
         elif not context.complaint.subject and not any(it.type in {"js", "sm"} for it in trace.value):
-            yield from context.found("RT006 RT010 RT011")
+            yield from context.finding_notes("RT006", "RT010", "RT011")
             yield failed(f"{name} does not get a traced message", "Move its leader, and check the routes", node=node)
 
 
@@ -160,17 +170,17 @@ def mirror(context: RequestContext) -> Iterator[Note]:
     """Judge the connection of a mirror or a source to its origin."""
     found = context.stream
     if found is None:
-        yield from context.found(_MIRROR, is_sure=not context.complaint.error)
+        yield from context.finding_notes(*_MIRROR, is_sure=not context.complaint.error)
         return
     origins = {"mirror": found.config.mirror} | {f"sources.{at}": it for at, it in enumerate(found.config.sources)}
     state = retention.led_state(found)
     for path, name in ((path, name) for path, name in origins.items() if name):
         api, deliver = (retention.setting(found.config, f"{path}.external.{key}") for key in ("api", "deliver"))
         upstream = next((each for each in state.upstreams if each.name == name), None) if state else None
-        findings = [*context.found(_MIRROR)]
+        findings = [*context.finding_notes(*_MIRROR)]
         is_broken = bool(findings or (upstream and (upstream.error or upstream.active < 0)))
         if is_broken and not api and name not in listed_streams(context) and not gaps_in_streams(context):
-            yield from context.found("JS005", Complaint(stream=name))
+            yield from context.finding_notes("JS005", about=Complaint(stream=name))
             fix = "Create the origin, or correct its name. An origin in another account needs `external`"
             yield failed(f"Account {context.name()} has no stream {name}, the origin of {found.name}", fix)
         if is_broken and api.startswith("$JS."):
@@ -186,10 +196,10 @@ def mirror(context: RequestContext) -> Iterator[Note]:
                 f"Account {context.name()} has no {kind} import of {subject}",
                 f"Export it as a {kind} from the account of {name}, and import it",
             )
-            yield from [*imports_of(context, found.account, subject, kind)] or [*context.found("AC011"), lacks]
+            yield from [*imports_of(context, found.account, subject, kind)] or [*context.finding_notes("AC011"), lacks]
         yield from (
             *findings,
-            *(it for it in context.found("JS028") if it.cause and it.cause.finding.subject.kind == "stream"),
+            *(it for it in context.finding_notes("JS028") if it.cause and it.cause.finding.subject.kind == "stream"),
         )
         if upstream is None:
             yield unseen(f"state of its connection to {name}")
@@ -211,7 +221,9 @@ def consumer(context: RequestContext) -> Iterator[Note]:
     is_led = found and all(it.cluster.get("leader") for it in found) and any(it.is_down for it in context.cluster.nodes)
     yield from pull_notes.refused_pulls(context, is_sure=is_sure)
     yield from pull_notes.unreceived_pulls(context)
-    yield from context.found(f"CO002{'?' if is_led else ''} {_CONSUMER}", is_sure=is_sure)
+    yield from context.finding_notes("CO002", is_sure=is_sure and not is_led)
+    yield from context.finding_notes("JS028", "CO006", "CO001", "CO005", "CO004", "CO007", is_sure=is_sure)
+    yield from context.finding_notes("CO003", is_sure=False)
     if not about.consumer and (context.stream is None or not items_of(every)):
         return
     lacking = gaps([("", every)])
@@ -246,7 +258,9 @@ def _delivers(context: RequestContext, found: ConsumerState) -> Iterator[Note]:
     yield from pull_notes.without_delivery(context, found)
     if not is_named:
         return
-    timing = in_effect(context, "consumer.ack_wait consumer.backoff consumer.max_deliver consumer.max_ack_pending")
+    timing = in_effect(
+        context, "consumer.ack_wait", "consumer.backoff", "consumer.max_deliver", "consumer.max_ack_pending"
+    )
     if found.num_pending and found.num_ack_pending == config.get("max_ack_pending"):
         fix = "Let the client acknowledge each message, or raise max_ack_pending"
         yield possible(f"{name} delivers no more until its client acknowledges", fix, timing)
@@ -256,7 +270,7 @@ def _delivers(context: RequestContext, found: ConsumerState) -> Iterator[Note]:
     has_client = found.num_waiting or found.push_bound or found.num_ack_pending
     if found.num_pending and not (has_client or pull_notes.count_of_pulls(context, found.name)):
         detail = in_effect(
-            context, "consumer.deliver_subject consumer.deliver_group consumer.max_batch consumer.priority*"
+            context, "consumer.deliver_subject", "consumer.deliver_group", "consumer.max_batch", "consumer.priority*"
         )
         fix = "Start or reconnect its client" + ". Its queue must be the deliver_group" * ("deliver_group" in config)
         yield possible(f"{name} has messages, but no client waits for them", fix, detail)
@@ -264,7 +278,7 @@ def _delivers(context: RequestContext, found: ConsumerState) -> Iterator[Note]:
         context.complaint.error or not found.delivered.get("consumer_seq", 1)
     ):
         detail = in_effect(
-            context, "consumer.deliver_policy consumer.opt_start* consumer.filter_subject* stream.subjects"
+            context, "consumer.deliver_policy", "consumer.opt_start*", "consumer.filter_subject*", "stream.subjects"
         )
         fix = "If messages are expected, check its filter and its deliver policy. A fetch without messages times out"
         yield possible(f"{name} has no message to deliver", fix, detail)

@@ -44,7 +44,7 @@ def imports(context: RequestContext) -> Iterator[Note]:
     if about.stream and not about.subject:
         return
     if not about.account or not context.live.in_effect(about.account):
-        yield from context.found("AC011", is_sure=not (about.subject or about.error))
+        yield from context.finding_notes("AC011", is_sure=not (about.subject or about.error))
     if hops[:1] and hops[0].subject != about.subject:
         yield Note(f"the account maps {about.subject} to {hops[0].subject}")
     for account, subject in [(it.account, it.subject) for it in hops] or [(about.account, about.subject or ">")]:
@@ -83,8 +83,8 @@ def imports_of(context: RequestContext, account: str, subject: str, kind: str = 
                 continue
             # a finding describes one import of an account
             if sum(not any(_is_same(it, other) for it in state.imports) for other in declared.imports) == 1:
-                yield from context.found("AC011", Complaint(account=account))
-            yield from context.found("AC011", Complaint(account=each.account), is_sure=False)
+                yield from context.finding_notes("AC011", about=Complaint(account=account))
+            yield from context.finding_notes("AC011", about=Complaint(account=each.account), is_sure=False)
             fix = (
                 f"Export this {each.type} from {context.name(each.account)}. A private export needs an activation token"
             )
@@ -118,7 +118,7 @@ def subscriber(context: RequestContext) -> Iterator[Note]:
     takers = Complaint(account=about.account, subject=about.subject).streams(context.cluster)
     found += [Note(f"stream {each.name} has this subject") for each in takers if not live.hops]
     found += _importers(context)
-    yield from context.found("JS027") if about.stream else ()
+    yield from context.finding_notes("JS027") if about.stream else ()
     traces = {node: each.value for node, each in live.traces.items() if isinstance(each, Seen)}
     steps = ((node, it) for node, events in traces.items() for it in events)
     reached = {node for node, it in steps if it.type not in {"in", "sm", "se"} and it.kind != ROUTE}
@@ -160,7 +160,7 @@ def _undelivered(context: RequestContext, traces: dict[str, list[Event]], reache
         for event in (it for it in events if it.type == "eg" and it.error and it.kind == 0):
             yield possible(f"The server does not deliver to {event.name}: {event.error}", "Check its permissions")
         if node not in reached and reached:
-            yield from context.found("RT006 RT010 RT011")
+            yield from context.finding_notes("RT006", "RT010", "RT011")
             title = f"A message on {context.complaint.subject} does not reach its subscriber through {node}"
             fix = f"Check the routes of {node}, and their `permissions` in nats.config"
             yield failed(title, fix, f"It does through {first_few(sorted(reached), 3)}.")
@@ -169,7 +169,11 @@ def _undelivered(context: RequestContext, traces: dict[str, list[Event]], reache
 def _receivers(context: RequestContext, hop: Hop) -> Iterator[Note]:
     place = f" in account {context.name(hop.account)}" * (hop.account != context.complaint.account)
     for stream in Complaint(account=hop.account, subject=hop.subject).streams(context.cluster):
-        yield from context.found("JS004 JS036", Complaint(account=stream.account, stream=stream.name)) if place else ()
+        yield from (
+            context.finding_notes("JS004", "JS036", about=Complaint(account=stream.account, stream=stream.name))
+            if place
+            else ()
+        )
         yield Note(f"stream {stream.name}{place} has this subject")
         if not subscriptions_in(hop.subscriptions) and not gaps(hop.subscriptions.items()):
             yield unchecked(f"no server reports a subscription of {stream.name}")

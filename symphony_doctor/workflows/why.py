@@ -45,8 +45,21 @@ from symphony_doctor.workflows.next_command import with_next_command
 _ONE_ATTEMPT = tuple(Threshold(each, "least_attempts", 1, "why") for each in ("SV010", "SV011", "SV013"))
 """`run` waits for several refusals. Here a user has complained, so one is enough."""
 
-_OF_STREAM = "stream.retention stream.storage stream.max_* stream.duplicate_window stream.subject_transform.*"
-_OF_CONSUMER = "consumer.filter* consumer.deliver_* consumer.ack_* consumer.backoff consumer.max_* consumer.inactive*"
+_OF_STREAM = (
+    "stream.retention",
+    "stream.storage",
+    "stream.max_*",
+    "stream.duplicate_window",
+    "stream.subject_transform.*",
+)
+_OF_CONSUMER = (
+    "consumer.filter*",
+    "consumer.deliver_*",
+    "consumer.ack_*",
+    "consumer.backoff",
+    "consumer.max_*",
+    "consumer.inactive*",
+)
 """The settings that decide what a client gets if no link fails."""
 
 
@@ -88,7 +101,8 @@ async def find_cause(
             await inquire(cluster, lambda it: listen_to(it, about, user, listen, partial(click.echo, err=True)))
             about = with_refusal(about, live)
         error = known_error(about.error) or KnownError()
-        asking = replace(asking, walks_paths="LB" in error.checks, account=about.account)
+        concerns_load_balancer = any(code.startswith("LB") for code in error.checks)
+        asking = replace(asking, walks_paths=concerns_load_balancer, account=about.account)
         report, cluster = await diagnose_with_snapshot(
             asking, checks, secrets, problems=problems, stoppable=True, hosts=hosts, confirms=True
         )
@@ -142,9 +156,9 @@ def _result(context: RequestContext, request: Request, given: Complaint, user: C
     meaning = ""
     settings = ""
     if not any(each.finding.title == error.cause for each in causes):
-        patterns = error.shows or ("" if causes else _OF_CONSUMER if context.complaint.consumer else _OF_STREAM)
+        patterns = error.shows or (() if causes else _OF_CONSUMER if context.complaint.consumer else _OF_STREAM)
         meaning = error.meaning
-        settings = in_effect(context, patterns)
+        settings = in_effect(context, *patterns)
     step = _next_step(replace(context, report=report), request, given, user)
     report = replace(report, findings=(*(by_id[root] for root in roots), *related))
     named = replace(context.complaint, account=context.name())

@@ -15,9 +15,10 @@ KEY = "A" + "B" * 55
 @pytest.mark.parametrize("error", known_errors(), ids=lambda each: each.example)
 def test_each_entry_is_reached_and_names_what_exists(error):
     assert {known_error(str(each)) for each in (error.example, *error.codes)} == {error}
-    assert set() < set(error.links.split()) <= LINKS.keys()
+    assert set() < set(error.links) <= LINKS.keys()
     codes = [each.code for each in load_checks(()).checks]
-    assert all(any(is_of_family(code, each.rstrip("!?")) for code in codes) for each in error.checks.split())
+    assert all(any(is_of_family(code, each) for code in codes) for each in error.checks)
+    assert {*error.only_possible, *error.only_errors} <= set(error.checks)
 
 
 @pytest.mark.parametrize(

@@ -17,23 +17,38 @@ _NAMES: Final = r"""'[^' ]* > [^']*'|"[^"]*["]"""
 """The quoted names in a server's message. Tenants choose them, so they can contain any words."""
 
 
+class NeededSettings(Struct, frozen=True, forbid_unknown_fields=True):
+    """The settings by which a server refuses a request: ``needs`` in errors.toml, which describes the fields."""
+
+    changed: bool = False
+    named: bool = False
+    patterns: tuple[str, ...] = ()
+
+
 class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     """An entry of errors.toml, which describes the fields."""
 
     example: str = ""
     text: str = ""
     codes: tuple[int, ...] = ()
-    links: str = ""
-    checks: str = ""
+    links: tuple[str, ...] = ()
+    checks: tuple[str, ...] = ()
+    only_possible: tuple[str, ...] = ()
+    only_errors: tuple[str, ...] = ()
     cause: str = ""
     fix: str = ""
-    needs: str = ""
-    shows: str = ""
+    needs: NeededSettings | None = None
+    shows: tuple[str, ...] = ()
     is_routine: bool = False
     is_transient: bool = False
     is_exact: bool = False
     is_of_full_stream: bool = False
     symptoms: str = ""
+
+    @property
+    def first_link(self) -> str:
+        """Return the link to which ``checks`` and ``needs`` belong; empty for an unknown error."""
+        return self.links[0] if self.links else ""
 
     @property
     def advice(self) -> str:
@@ -48,7 +63,7 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     def concerns(self, link: str) -> bool:
         """Tell whether a link can cause the error. Every link can cause an unknown one."""
         always = {"account", "servers", "logs", "advisories", "copies", "key", "object"}
-        return not self.links or link in {*self.links.split(), *always}
+        return not self.links or link in {*self.links, *always}
 
 
 @cache
