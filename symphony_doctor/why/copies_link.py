@@ -14,7 +14,7 @@ from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, possible, unchecked, unseen
 from symphony_doctor.why.entry_inquiry import origins_of
 from symphony_doctor.why.entry_link import age_of, label_of, now_of
-from symphony_doctor.why.stored import DirectRead, Entry, Operation, OriginEntry, Revision, StreamInfo
+from symphony_doctor.why.stored import BucketEntry, DirectRead, Operation, OriginEntry, Revision, StreamInfo
 
 _COPYING: Final = 5.0
 """Seconds in which a healthy replica or mirror gets a message."""
@@ -23,7 +23,7 @@ _COPYING: Final = 5.0
 def copies_link(context: RequestContext) -> Iterator[Note]:
     """Judge whether each copy has the same last revision."""
     entry = context.live.entry
-    if not isinstance(entry, Entry) or isinstance(entry.last, Missing):
+    if not isinstance(entry, BucketEntry) or isinstance(entry.last, Missing):
         return
     if isinstance(entry.info, Missing):
         yield unseen(entry.info)
@@ -39,7 +39,7 @@ def _result(sequence: int) -> str:
     return f"revision {sequence}" if sequence else "no message"
 
 
-def _replicas(context: RequestContext, entry: Entry, info: StreamInfo) -> Iterator[Note]:
+def _replicas(context: RequestContext, entry: BucketEntry, info: StreamInfo) -> Iterator[Note]:
     last = entry.last.get()
     reads = items_of(entry.direct_reads)
     expected = last.sequence if last else 0
@@ -68,7 +68,7 @@ def _replicas(context: RequestContext, entry: Entry, info: StreamInfo) -> Iterat
         yield from _by_sequence(context, entry, last, unasked)
 
 
-def _difference(context: RequestContext, entry: Entry, differing: list[DirectRead], expected: int) -> Note:
+def _difference(context: RequestContext, entry: BucketEntry, differing: list[DirectRead], expected: int) -> Note:
     first = differing[0]
     servers = sorted({read.server for read in differing if read.sequence == first.sequence and read.server})
     place = f"Direct gets on {join_names(servers)}" if servers else "Some direct gets"
@@ -88,7 +88,7 @@ def _difference(context: RequestContext, entry: Entry, differing: list[DirectRea
     return failed(title, fix, detail)
 
 
-def _by_sequence(context: RequestContext, entry: Entry, last: Revision, servers: list[str]) -> Iterator[Note]:
+def _by_sequence(context: RequestContext, entry: BucketEntry, last: Revision, servers: list[str]) -> Iterator[Note]:
     """Yield what the last sequence of each replica proves. One that has passed a revision can still have lost it."""
     for node in context.cluster.nodes:
         states = reported_streams(node) if node.peer_name in servers else ()
@@ -109,7 +109,7 @@ def _is_settled(context: RequestContext, revision: Revision) -> bool:
     return revision.stored_at + _COPYING < min(filter(None, times), default=context.cluster.observed_at)
 
 
-def _origin(context: RequestContext, entry: Entry, origin: OriginEntry) -> Note:
+def _origin(context: RequestContext, entry: BucketEntry, origin: OriginEntry) -> Note:
     name = f"its origin {origin.stream}"
     if origin.account not in {"", context.complaint.account}:
         name += f" of account {context.name(origin.account)}"
@@ -140,7 +140,7 @@ def _origin(context: RequestContext, entry: Entry, origin: OriginEntry) -> Note:
     return possible(title, "Write or delete it in the origin: the copy follows that", detail)
 
 
-def _behind_origin(context: RequestContext, entry: Entry, name: str, original: Revision, copied: int) -> Note:
+def _behind_origin(context: RequestContext, entry: BucketEntry, name: str, original: Revision, copied: int) -> Note:
     info = entry.info.get()
     age = age_of(original, now_of(context, entry))
     title = f"{entry.stream} lacks revision {original.sequence} of {label_of(context)}, which {name} has"

@@ -12,7 +12,7 @@ from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.subjects import covers
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.entry_names import is_valid_key, name_in, subject_of
-from symphony_doctor.why.stored import DirectRead, Entry, Operation, OriginEntry, Revision, StreamInfo, Upstream
+from symphony_doctor.why.stored import BucketEntry, DirectRead, Operation, OriginEntry, Revision, StreamInfo, Upstream
 from symphony_doctor.why.stream_reader import StreamReader
 
 OpenReader = Callable[[str, str], Awaitable[StreamReader | Missing]]
@@ -32,7 +32,7 @@ _REPLICATION: Final = 1.0
 """Seconds in which a healthy replica follows its leader."""
 
 
-async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenReader) -> Entry | Missing:
+async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenReader) -> BucketEntry | Missing:
     """Read the key or the object of a complaint."""
     reader = await open_reader(complaint.account, complaint.stream)
     if isinstance(reader, Missing):
@@ -54,7 +54,7 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
     if isinstance(info, Missing):
         return await _read_without_info(reader, name, info)
     subject = _stored_subject(reader.stream, name, info.value)
-    entry = Entry(reader.stream, info, await _last(reader, subject, info.value))
+    entry = BucketEntry(reader.stream, info, await _last(reader, subject, info.value))
     entry.revisions = info.value.state.subjects.get(subject, 0)
     if entry.revisions and isinstance(entry.last, Seen) and entry.last.value is None:
         entry.last = await _confirm_unreadable(reader, subject)
@@ -68,10 +68,10 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
     return entry
 
 
-async def _read_without_info(reader: StreamReader, name: str, refusal: Missing) -> Entry:
+async def _read_without_info(reader: StreamReader, name: str, refusal: Missing) -> BucketEntry:
     """Read what a user sees who may get messages, but not the state of the stream."""
     last = await reader.last(subject_of(reader.stream, name))
-    entry = Entry(reader.stream, refusal, last, reader.can_ask_leader)
+    entry = BucketEntry(reader.stream, refusal, last, reader.can_ask_leader)
     entry.other_names = entry.stored_chunks = entry.has_link_target = entry.direct_reads = refusal
     return entry
 
@@ -116,7 +116,7 @@ async def _read_last(reader: StreamReader, subject: str) -> Evidence[Revision | 
     return last
 
 
-async def _read_details(reader: StreamReader, entry: Entry, info: StreamInfo) -> None:
+async def _read_details(reader: StreamReader, entry: BucketEntry, info: StreamInfo) -> None:
     last = entry.last.get()
     if last is None and entry.revisions:
         return
@@ -172,7 +172,7 @@ async def _has_object(store: StreamReader, name: str) -> Evidence[bool]:
     return Seen(last.value is not None and last.value.operation is Operation.WRITTEN, last.where)
 
 
-async def _read_replicas(reader: StreamReader, entry: Entry, subject: str, info: StreamInfo) -> None:
+async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfo) -> None:
     """Send direct gets. A result that differs from the leader's is kept only if it lasts."""
     if not info.config.allow_direct:
         entry.direct_reads = Missing.of(Reason.NOT_READ, "followers", "cannot be asked without allow_direct")
@@ -215,7 +215,7 @@ async def _direct_reads(
 
 
 async def _read_origins(
-    entry: Entry, subject: str, info: StreamInfo, account: str, cluster: Cluster, open_reader: OpenReader
+    entry: BucketEntry, subject: str, info: StreamInfo, account: str, cluster: Cluster, open_reader: OpenReader
 ) -> None:
     upstreams = [info.config.mirror] if info.config.mirror else list(info.config.sources or ())
     for upstream in upstreams[:_MAX_ORIGINS]:

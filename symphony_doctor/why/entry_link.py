@@ -16,7 +16,7 @@ from symphony_doctor.model.words import cut_middle, plural
 from symphony_doctor.reports._words import clock, duration
 from symphony_doctor.why.context import Note, RequestContext, failed, nearest, possible, unchecked, unseen
 from symphony_doctor.why.entry_names import is_valid_key
-from symphony_doctor.why.stored import Entry, InfoConfig, ObjectDescription, Operation, Revision
+from symphony_doctor.why.stored import BucketEntry, InfoConfig, ObjectDescription, Operation, Revision
 
 _NO_MESSAGE: Final = 10037
 """The code of the known error "key not found"."""
@@ -42,7 +42,7 @@ def key_link(context: RequestContext) -> Iterator[Note]:
         return
     yield from _judge(context)
     entry = context.live.entry
-    if _WRONG_LAST_SEQUENCE not in context.error.codes or not isinstance(entry, Entry):
+    if _WRONG_LAST_SEQUENCE not in context.error.codes or not isinstance(entry, BucketEntry):
         return
     if entry.is_from_leader and isinstance(entry.last, Seen):
         yield from _wrong_revision(context, entry, entry.last.value)
@@ -58,7 +58,7 @@ def label_of(context: RequestContext) -> str:
     return f"{'object' if _is_object(context) else 'key'} {cut_middle(context.complaint.entry, _LONGEST_NAME)}"
 
 
-def now_of(context: RequestContext, entry: Entry) -> float:
+def now_of(context: RequestContext, entry: BucketEntry) -> float:
     """Return the time of the reading in Unix seconds, on the server's clock if that is known."""
     return entry.info.value.ts.timestamp() if isinstance(entry.info, Seen) else context.cluster.observed_at
 
@@ -77,7 +77,7 @@ def is_read(context: RequestContext) -> bool:
 
 def _is_object(context: RequestContext) -> bool:
     entry = context.live.entry
-    return bool(context.complaint.object) or (isinstance(entry, Entry) and entry.stream.startswith("OBJ_"))
+    return bool(context.complaint.object) or (isinstance(entry, BucketEntry) and entry.stream.startswith("OBJ_"))
 
 
 def _judge(context: RequestContext) -> Iterator[Note]:
@@ -107,7 +107,7 @@ def _judge(context: RequestContext) -> Iterator[Note]:
         yield _removed(context, entry, entry.last.value)
 
 
-def _wrong_revision(context: RequestContext, entry: Entry, last: Revision | None) -> Iterator[Note]:
+def _wrong_revision(context: RequestContext, entry: BucketEntry, last: Revision | None) -> Iterator[Note]:
     """Compare the revision in a refusal of a write with the last one."""
     label = label_of(context)
     if last is None:
@@ -131,7 +131,7 @@ def _fault_of_reading(context: RequestContext, title: str, fix: str, detail: str
     return failed(title, fix, detail, is_sure=is_sure and is_read(context))
 
 
-def _absent(context: RequestContext, entry: Entry) -> Note:
+def _absent(context: RequestContext, entry: BucketEntry) -> Note:
     label = label_of(context)
     is_sure = entry.is_from_leader and isinstance(entry.info, Seen)
     title = f"{entry.stream} has no message for {label}" if is_sure else f"A get of {label} finds no message"
@@ -142,7 +142,7 @@ def _absent(context: RequestContext, entry: Entry) -> Note:
     return _fault_of_reading(context, title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
 
 
-def _possible_removals(entry: Entry) -> str:
+def _possible_removals(entry: BucketEntry) -> str:
     if isinstance(entry.info, Missing):
         return "It was never written, or was removed without a marker, or this replica or mirror lacks it."
     config = entry.info.value.config
@@ -161,7 +161,7 @@ def _possible_removals(entry: Entry) -> str:
     return f"Either it was never stored here, or it was removed and has no marker: by {', '.join(causes)}."
 
 
-def _removed(context: RequestContext, entry: Entry, marker: Revision) -> Note:
+def _removed(context: RequestContext, entry: BucketEntry, marker: Revision) -> Note:
     now = now_of(context, entry)
     label = label_of(context)
     title = f"{label[0].upper()}{label[1:]} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
@@ -182,7 +182,7 @@ def _removed(context: RequestContext, entry: Entry, marker: Revision) -> Note:
     )
 
 
-def _history(entry: Entry, now: float) -> str:
+def _history(entry: BucketEntry, now: float) -> str:
     shown = entry.earlier[::-1][:_MAX_SHOWN]
     parts = [f"revision {revision.sequence} {revision.operation} {age_of(revision, now)}" for revision in shown]
     others = entry.revisions - 1 - len(shown)
@@ -191,7 +191,7 @@ def _history(entry: Entry, now: float) -> str:
     return f"Earlier: {', '.join(parts)}." if parts else ""
 
 
-def _present(context: RequestContext, entry: Entry, last: Revision) -> Iterator[Note]:
+def _present(context: RequestContext, entry: BucketEntry, last: Revision) -> Iterator[Note]:
     now = now_of(context, entry)
     description = last.description
     facts = [f"revision {last.sequence} written {age_of(last, now)}"]
@@ -236,7 +236,7 @@ def _lifetime(revision: Revision, config: InfoConfig) -> float:
     return min(max_age, max(revision.ttl, least))
 
 
-def _without_lifetime(context: RequestContext, entry: Entry, last: Revision, story: str) -> Iterator[Note]:
+def _without_lifetime(context: RequestContext, entry: BucketEntry, last: Revision, story: str) -> Iterator[Note]:
     allows_ttl = entry.info.get().config.allow_msg_ttl
     name = f"{label_of(context)} in {entry.stream}"
     if allows_ttl and not last.ttl:
@@ -253,7 +253,7 @@ def _target(link: ObjectDescription) -> str:
     return f"{link.link_name} in {link.link_bucket}" if link.link_name else f"the store {link.link_bucket}"
 
 
-def _content(context: RequestContext, entry: Entry, description: ObjectDescription | None) -> Iterator[Note]:
+def _content(context: RequestContext, entry: BucketEntry, description: ObjectDescription | None) -> Iterator[Note]:
     name = f"Object {cut_middle(context.complaint.entry, _LONGEST_NAME)}"
     fix = f"Put the object again. If you have no copy, {doctor_command('backup list')} shows the backups"
     if description is None:

@@ -17,7 +17,7 @@ from symphony_doctor.model.evidence import Evidence, Missing
 from symphony_doctor.model.probe import ProbeStep
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.sources.nats.monitoring import Time
-from symphony_doctor.why.stored import Contents, Entry
+from symphony_doctor.why.stored import BucketEntry, Contents
 
 T = TypeVar("T")
 
@@ -234,7 +234,7 @@ class LiveEvidence(Struct):
     traces: dict[str, Evidence[list[Event]]] = {}
     advisories: Evidence[list[Event]] | None = None
     listened: Listened | None = None
-    entry: Entry | Missing | None = None
+    entry: BucketEntry | Missing | None = None
     contents: Contents | Missing | None = None
     log_lines: dict[str, list[str]] | None = None
 

@@ -135,7 +135,7 @@ class OriginEntry(Struct, frozen=True):
     last: Evidence[Revision | None]
 
 
-class Entry(Struct):
+class BucketEntry(Struct):
     """A key or an object. A ``last`` revision of ``None`` means that the stream has no message for it."""
 
     stream: str
