@@ -71,9 +71,13 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     from symphony_doctor.reports.check_list import explain_check
     from symphony_doctor.workflows.check_selection import choose, load_checks
 
-    if (code.isdigit() or " " in code) and (error := known_error(code)):
+    # users also pass the number or the text of a NATS error
+    may_be_error = code.isdigit() or " " in code
+    error = known_error(code) if may_be_error else None
+    if error is not None:
+        meaning = click.wrap_text(f"{error.cause}. {error.advice}.")
         checks = f"Checks: {' '.join(error.checks)}.\n" if error.checks else ""
-        click.echo(f"{click.wrap_text(f'{error.cause}. {error.advice}.')}\n{checks}To find the cause in this cluster:")
+        click.echo(f"{meaning}\n{checks}To find the cause in this cluster:")
         click.echo(f"  {doctor_line('why', code if code.isdigit() else error.example)}")
         return
     loaded = load_checks(checks_directories)
@@ -113,7 +117,8 @@ def new(code: str, name: str | None, directory: Path | None, built_in: bool) -> 
         option = ""
     else:
         directory = directory or Path("rules")
-        existing = load_checks((directory,) if directory.is_dir() and any(directory.glob("*.py")) else ())
+        has_checks = directory.is_dir() and any(directory.glob("*.py"))
+        existing = load_checks((directory,) if has_checks else ())
         check, tests = write_in_directory(directory, code, name, existing.catalogue)
         option = f" --checks-dir {shlex.quote(str(directory))}"
     click.echo(f"Created {check} and {tests}.")

@@ -23,7 +23,7 @@ LONGEST: Final = 4000
 _MASKED_WORD: Final = lazy_pattern(rf"(?<![\w.$-])[\w.$-]*(?:{re.escape(MASK)}|{FINGERPRINT.pattern})[\w.$*>-]*")
 _NAME: Final = r"""[^\s"'`\\.,:;()\[\]{}*>]+"""
 _QUOTED: Final = r"""(?:[ _]?name)?(?:\\?"?[ :=] ?\\?["'`]|=)"""
-_NAMES: Final = (
+_NAME_PATTERNS: Final = (
     r"\b(?P<account>A[A-Z2-7]{55})\b",
     rf"'{_NAME} > (?P<stream>{_NAME})(?: > (?P<consumer>{_NAME}))?'",
     rf"(?:\$JS\.API\.CONSUMER\.(?:MSG\.NEXT|DURABLE\.CREATE|[A-Z]+)|\$JS\.(?:ACK|FC))\.(?P<stream>{_NAME})(?:\.(?P<consumer>{_NAME}))?",
@@ -42,7 +42,10 @@ _NAMES: Final = (
 
 
 class Complaint(Struct, frozen=True):
-    """The names are empty if unknown. ``account`` is a name at first, and a key once the cluster is known."""
+    """An error text and the names of its request, which are empty if unknown.
+
+    ``account`` is a name at first, and a key once the cluster is known.
+    """
 
     error: str = ""
     account: str = ""
@@ -59,49 +62,87 @@ class Complaint(Struct, frozen=True):
         return self.key or self.object
 
     @property
+    def has_bucket(self) -> bool:
+        """Tell whether a key-value bucket or an object store is named, directly or by its stream."""
+        return bool(self.bucket) or self.stream.startswith(("KV_", "OBJ_"))
+
+    @property
     def is_read(self) -> bool:
         """Tell whether the names are those of a read: a consumer, or a key or an object without a subject."""
         return bool(self.consumer or (self.entry and not self.subject))
 
     def with_names_in(self, text: str) -> Complaint:
-        """Add the names that a text contains. Those that were given stay."""
-        # what is left of a name with a masked part is not a name
+        """Return a copy with the names that a text contains. Names that are already set stay."""
+        # the rest of a name with a masked part is not a name
         text = _MASKED_WORD.sub(",", text[:LONGEST])
-        matches = filter(None, (re.search(each, text) for each in reversed(_NAMES) if text.strip()))
-        found = {kind: name for each in matches for kind, name in each.groupdict().items() if name}
-        given = {kind for kind in found if getattr(self, kind) or (kind == "stream" and self.bucket)}
-        named = replace(self, **{kind: name for kind, name in found.items() if kind not in given})
-        return named.with_entry_in(text)
+        new_names = {kind: name for kind, name in _names_in(text).items() if not getattr(self, kind)}
+        if self.bucket:
+            new_names.pop("stream", None)
+        return replace(self, **new_names).with_entry_in(text)
 
     def with_entry_in(self, text: str) -> Complaint:
         """Add the key or the object that a text names. Without a bucket, these words mean other things."""
-        if self.entry or not (self.bucket or self.stream.startswith(("KV_", "OBJ_"))):
+        if self.entry or not self.has_bucket:
             return self
-        key, name = entry_in(text, own_name(self.bucket or self.stream))
-        return replace(self, key=key, object=name)
+        key, object_name = entry_in(text, own_name(self.bucket or self.stream))
+        return replace(self, key=key, object=object_name)
 
     def streams(self, cluster: Cluster) -> list[Stream]:
-        """Return the streams that fit the name, else those that take the subject."""
-        kinds = ("OBJ_",) if self.object else ("KV_", "OBJ_")
-        names = {self.stream} if self.stream else {f"{kind}{self.bucket}" for kind in kinds if self.bucket}
-        names |= {self.bucket} if self.bucket.startswith(("KV_", "OBJ_")) else set()
-        every = [each for each in cluster.streams if self.account in {"", each.account}]
-        if names or not self.subject:
-            return [each for each in every if each.name in names]
-        return [each for each in every if any(overlap(it, self.subject) for it in own_subjects(each.config))]
+        """Return the streams that fit the stream or bucket name; without a name, those that store the subject."""
+        names = self._possible_stream_names()
+        candidates = [stream for stream in cluster.streams if self.account in {"", stream.account}]
+        if names:
+            return [stream for stream in candidates if stream.name in names]
+        if self.subject:
+            return [stream for stream in candidates if takes_subject(stream, self.subject)]
+        return []
+
+    def _possible_stream_names(self) -> set[str]:
+        """Return the names that the stream can have. A bucket can be of either kind, or be given with its prefix."""
+        names = set()
+        if self.stream:
+            names.add(self.stream)
+        elif self.bucket:
+            names.add(f"OBJ_{self.bucket}")
+            if not self.object:
+                names.add(f"KV_{self.bucket}")
+        if self.bucket.startswith(("KV_", "OBJ_")):
+            names.add(self.bucket)
+        return names
 
     def resolved(self, cluster: Cluster) -> Complaint:
-        """Complete the names where the cluster has only one candidate."""
-        streams = [(each.account, each.name) for each in self.streams(cluster)]
-        if self.consumer and (len(streams) > 1 or not (self.stream or self.bucket or self.subject)):
-            named = {(it.account, it.stream) for it in reported_consumers(*cluster.nodes) if it.name == self.consumer}
-            streams = [each for each in named if self.account in {"", each[0]} and each in (streams or named)]
-        if self.entry and len(streams) > 1:
-            streams = _likeliest_buckets(self.streams(cluster))
-        if len(streams) == 1:
-            return replace(self, account=streams[0][0]).in_stream(streams[0][1])
-        assumed = f"OBJ_{self.bucket}" if self.object else f"KV_{self.bucket}"
-        return self.in_stream(self.stream or (self.bucket and (streams[0][1] if streams else assumed)))
+        """Fill in the account and the stream if only one stream fits. Otherwise guess the stream of a bucket."""
+        candidates = self._candidate_streams(cluster)
+        if len(candidates) == 1:
+            account, stream = candidates[0]
+            return replace(self, account=account).in_stream(stream)
+        if self.stream or not self.bucket:
+            stream = self.stream
+        elif candidates:
+            _, stream = candidates[0]
+        elif self.object:
+            stream = f"OBJ_{self.bucket}"
+        else:
+            stream = f"KV_{self.bucket}"
+        return self.in_stream(stream)
+
+    def _candidate_streams(self, cluster: Cluster) -> list[tuple[str, str]]:
+        """Return account and name of each stream that fits. A consumer, a key or an object narrows the choice."""
+        candidates = [(stream.account, stream.name) for stream in self.streams(cluster)]
+        identifies_stream = self.stream or self.bucket or self.subject
+        if self.consumer and not identifies_stream:
+            candidates = self._streams_with_consumer(cluster)
+        elif self.consumer and len(candidates) > 1:
+            candidates = [stream for stream in self._streams_with_consumer(cluster) if stream in candidates]
+        if self.entry and len(candidates) > 1:
+            return _likeliest_buckets(self.streams(cluster))
+        return candidates
+
+    def _streams_with_consumer(self, cluster: Cluster) -> list[tuple[str, str]]:
+        """Return account and name of each stream that has the named consumer, within the account if one is named."""
+        consumers = reported_consumers(*cluster.nodes)
+        streams = {(consumer.account, consumer.stream) for consumer in consumers if consumer.name == self.consumer}
+        return [(account, stream) for account, stream in streams if self.account in {"", account}]
 
     def in_stream(self, stream: str) -> Complaint:
         """Set the stream, whose kind decides whether the name is that of a key or of an object."""
@@ -110,15 +151,42 @@ class Complaint(Struct, frozen=True):
         return replace(self, stream=stream, key=self.entry, object="")
 
     def traced_subject(self, cluster: Cluster) -> str:
-        """Return the subject of the request. For a stream without one, return a subject that it takes."""
+        """Return the subject of the request. Without one, make up a subject of the stream, except for a consumer."""
+        if self.subject:
+            return self.subject
         stream = cluster.stream(self.account, self.stream)
-        taken = own_subjects(stream.config) if stream and not self.consumer else ()
-        return self.subject or re.sub(r"[*>]", "x", next(iter(taken), ""))
+        if stream is None or self.consumer:
+            return ""
+        patterns = own_subjects(stream.config)
+        return re.sub(r"[*>]", "x", patterns[0]) if patterns else ""
+
+
+def takes_subject(stream: Stream, subject: str) -> bool:
+    """Tell whether a subject overlaps with one that a stream listens on."""
+    return any(overlap(pattern, subject) for pattern in own_subjects(stream.config))
+
+
+def _names_in(text: str) -> dict[str, str]:
+    """Return the names in a text by their kind, such as ``stream``. For each kind, the first pattern counts."""
+    if not text.strip():
+        return {}
+    names: dict[str, str] = {}
+    for pattern in _NAME_PATTERNS:
+        match = re.search(pattern, text)
+        if match is None:
+            continue
+        for kind, name in match.groupdict().items():
+            if name:
+                names.setdefault(kind, name)
+    return names
 
 
 def _likeliest_buckets(streams: list[Stream]) -> list[tuple[str, str]]:
-    """Return accounts and names. An origin is preferred to its mirrors, and then keys to objects."""
-    origins = [stream for stream in streams if stream.config.mirror is None] or streams
-    buckets = [stream for stream in origins if stream.name.startswith("KV_")]
-    is_one_account = len({stream.account for stream in origins}) == 1
-    return [(stream.account, stream.name) for stream in (buckets if buckets and is_one_account else origins)]
+    """Return account and name of the likeliest streams: origins over mirrors, and in one account keys over objects."""
+    if origins := [stream for stream in streams if stream.config.mirror is None]:
+        streams = origins
+    key_value_buckets = [stream for stream in streams if stream.name.startswith("KV_")]
+    is_one_account = len({stream.account for stream in streams}) == 1
+    if key_value_buckets and is_one_account:
+        streams = key_value_buckets
+    return [(stream.account, stream.name) for stream in streams]

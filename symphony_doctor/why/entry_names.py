@@ -22,14 +22,17 @@ def is_valid_key(key: str) -> bool:
 
 
 def has_wildcard(key: str) -> bool:
-    """Tell whether a text is a pattern for several keys."""
-    return not {"*", ">"}.isdisjoint(key.split("."))
+    """Tell whether a key or a subject has a wildcard token."""
+    tokens = key.split(".")
+    return "*" in tokens or ">" in tokens
 
 
 def subject_of(stream: str, name: str) -> str:
     """Return the subject of a key or an object in a bucket."""
     bucket = Bucket(stream)
-    return bucket.prefix() + (base64.urlsafe_b64encode(name.encode()).decode() if bucket.has_objects else name)
+    if bucket.has_objects:
+        return bucket.prefix() + base64.urlsafe_b64encode(name.encode()).decode()
+    return bucket.prefix() + name
 
 
 def name_in(subject: str) -> str:
@@ -37,17 +40,23 @@ def name_in(subject: str) -> str:
     match = re.match(r"\$KV\.([^.]+)\.|\$O\.([^.]+)\.M\.", subject)
     if match is None:
         return ""
-    return Bucket(f"KV_{match[1]}" if match[1] else f"OBJ_{match[2]}").name(subject)
+    key_value_bucket, object_store = match.groups()
+    stream = f"KV_{key_value_bucket}" if key_value_bucket else f"OBJ_{object_store}"
+    return Bucket(stream).name(subject)
 
 
 def entry_in(text: str, bucket: str) -> tuple[str, str]:
     """Return the key and the object that a text about a bucket names. At least one of them is empty."""
-    if subject := re.search(_IN_SUBJECT, text):
-        name = name_in(subject[0])
-        if subject[0].split(".")[1] != bucket or not name.isprintable():
+    if match := re.search(_IN_SUBJECT, text):
+        subject = match[0]
+        kind, subject_bucket, _ = subject.split(".", 2)
+        name = name_in(subject)
+        if subject_bucket != bucket or not name.isprintable():
             return "", ""
-        return (name, "") if subject[0].startswith("$KV.") else ("", name)
-    if key := re.search(_NAMED_KEY, text):
-        return key[1], ""
-    named = re.search(_NAMED_OBJECT, text)
-    return "", (named[1] or named[2]) if named else ""
+        return (name, "") if kind == "$KV" else ("", name)
+    if match := re.search(_NAMED_KEY, text):
+        return match[1], ""
+    if match := re.search(_NAMED_OBJECT, text):
+        quoted_name, bare_name = match.groups()
+        return "", quoted_name or bare_name
+    return "", ""

@@ -18,59 +18,97 @@ from symphony_doctor.sources.logs.parts import tail_of
 _WITHOUT_NUMBERS = str.maketrans("", "", '0123456789\\"')
 
 
-_LEAST_WORDS = 3
+_MIN_WORDS = 3
 """The words that the last part of an error needs, so that it does not match unrelated lines."""
 
 
 @cache
 def searched_phrases(error: str) -> tuple[str, ...]:
-    """Return the longest part of an error, and its last: each program adds its own prefix, time and numbers."""
+    """Return the phrases of an error to search for: its longest part, and its last if that has enough words.
+
+    The whole text would rarely match, because each program adds its own prefix, time and numbers.
+    """
     message = unwrap(error)
-    parts = re.split(r": |\] |\n|\bdescription=", (read_complaint(message) or ("", message))[1])
+    if server_line := read_complaint(message):
+        _, message = server_line
+    parts = re.split(r": |\] |\n|\bdescription=", message)
     phrases = [part.lower().translate(_WITHOUT_NUMBERS).strip(" …'") for part in parts]
-    longest = max(phrases, key=lambda phrase: (phrase.count(" ") > 0, sum(map(str.isalpha, phrase))))
-    if " " not in longest:
+    multi_word_phrases = [phrase for phrase in phrases if " " in phrase]
+    if not multi_word_phrases:
         return (error.lower(),)
-    is_last_telling = len(phrases[-1].split()) >= _LEAST_WORDS
-    return tuple(dict.fromkeys((longest, phrases[-1]))) if is_last_telling else (longest,)
+    longest = max(multi_word_phrases, key=_count_letters)
+    last = phrases[-1]
+    if last != longest and len(last.split()) >= _MIN_WORDS:
+        return longest, last
+    return (longest,)
+
+
+def _count_letters(text: str) -> int:
+    return sum(1 for character in text if character.isalpha())
 
 
 def contains(line: str, error: str) -> bool:
-    """Tell whether a line has the words of an error, or the number if it is only that."""
+    """Tell whether a line contains one of the searched phrases of an error, with or without the line's numbers."""
     lower = line.lower()
     without_numbers = lower.translate(_WITHOUT_NUMBERS)
     return any(phrase in without_numbers or phrase in lower for phrase in searched_phrases(error))
 
 
 def search(
-    error: str, cluster: Cluster, kept: Mapping[Log, LogFiles], bundles: Iterable[Path], mask: Callable[[str], str]
+    error: str, cluster: Cluster, log_files: Mapping[Log, LogFiles], bundles: Iterable[Path], mask: Callable[[str], str]
 ) -> dict[str, list[str]]:
-    """Return the matching lines of each node whose log can be read. Only the last has a text, without client data."""
-    texts: list[tuple[str, str]] = []
+    """Return the lines with an error, for each node whose log can be read.
 
-    def visit(name: str, content: bytes) -> None:
-        if match := re.fullmatch(r"nodes/(.+)/log-tail.*", name):
-            texts.append((match[1], content.decode("utf-8", "replace")))
+    Only the last line keeps its text, masked and without client data. The others are empty, and only counted.
+    """
+    tails = _tails_in_bundles(bundles) + _tails_on_nodes(cluster, log_files, is_from_bundle=bool(bundles))
+    lines_by_node = {}
+    for node, texts in by_key(tails).items():
+        matches = []
+        for text in texts:
+            matches += [line for line in text.split("\n") if contains(line, error) and not _is_trace(line)]
+        lines = [""] * len(matches)
+        if matches:
+            lines[-1] = CLIENT_DATA.sub("…", mask(matches[-1]), 1)[:300]
+        lines_by_node[node] = lines
+    return lines_by_node
+
+
+def _is_trace(line: str) -> bool:
+    """Tell whether a log line is a protocol trace, which can contain a payload."""
+    return re.search(r"\bTRC\b|<<-|->>", line) is not None
+
+
+def _tails_in_bundles(bundles: Iterable[Path]) -> list[tuple[str, str]]:
+    """Return the node name and the text of each log tail in some bundles."""
+    tails: list[tuple[str, str]] = []
+
+    def keep_log_tail(file_name: str, content: bytes) -> None:
+        if match := re.fullmatch(r"nodes/(.+)/log-tail.*", file_name):
+            node = match[1]
+            tails.append((node, content.decode("utf-8", "replace")))
 
     for path in bundles:
         from symphony_doctor.sources.bundle import read_bundle  # noqa: PLC0415 - rarely needed
 
-        read_bundle(path, visit)
+        read_bundle(path, keep_log_tail)
+    return tails
+
+
+def _tails_on_nodes(
+    cluster: Cluster, log_files: Mapping[Log, LogFiles], *, is_from_bundle: bool
+) -> list[tuple[str, str]]:
+    """Return the node name and the end of each log that can be read, through ``log_files`` or on this machine."""
+    tails = []
     for node in cluster.nodes:
-        # a path in a bundle is not one of this machine
-        for log in (each for each in items_of(node.log) if each in kept or not bundles):
+        for log in items_of(node.log):
+            if is_from_bundle and log not in log_files:
+                continue  # its path is not one of this machine
             path = Path(log.path)
-            files = kept.get(log, LOCAL)
-            if (text := tail_of(path, 0.0, files) or tail_of(path, None, files)) is not None:
-                texts.append((node.name, text))
-    found = {}
-    for name, logs in by_key(texts).items():
-        # lines of the level TRC contain payloads
-        lines = [
-            it
-            for each in logs
-            for it in each.split("\n")
-            if contains(it, error) and not re.search(r"\bTRC\b|<<-|->>", it)
-        ]
-        found[name] = [""] * len(lines[:-1]) + [CLIENT_DATA.sub("…", mask(it), 1)[:300] for it in lines[-1:]]
-    return found
+            files = log_files.get(log, LOCAL)
+            text = tail_of(path, since=0.0, files=files)
+            if not text:
+                text = tail_of(path, since=None, files=files)
+            if text is not None:
+                tails.append((node.name, text))
+    return tails

@@ -14,10 +14,10 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.why.complaint import LONGEST, Complaint
 from symphony_doctor.why.pasted_secrets import without_secrets
 
-_MAX_COMPARED: Final = 250_000
+_MAX_COMPARED_CHARACTERS: Final = 250_000
 """Characters of distinct exceptions, and then of messages, that are compared with the known errors."""
 
-_OVERLAP: Final = 500
+_OVERLAP_CHARACTERS: Final = 500
 """Characters that two parts of a very long line share, so that one of them has the whole error."""
 
 _COLOR: Final = lazy_pattern(r"\x1b\[[0-9;]*m")
@@ -25,7 +25,7 @@ _ESCAPED_FRAME: Final = lazy_pattern(r"(?:\\n|#012)(?:\\t|#011| )+(?:at |File |/
 _ESCAPES: Final = {"\\r": "", "\\n": "\n", "\\t": "\t", '\\"': '"', "#012": "\n", "#011": "\t"}
 _END_OF_NAME: Final = r"(?:Error|Exception)(?: \[\w+\])?(?::|$)"
 _EXCEPTION: Final = lazy_pattern(rf"{_END_OF_NAME}(?! undefined\b)|Caused by:|panic:")
-_OF_LIBRARY: Final = lazy_pattern(r"\bnats: |-ERR ")
+_LIBRARY_ERROR: Final = lazy_pattern(r"\bnats: |-ERR ")
 _TIMEOUT: Final = lazy_pattern(r"(?i)time ?out|timed out")
 _PYTHON_FRAME: Final = lazy_pattern(r'File "[^"]{1,500}", line [0-9]+')
 _PYTHON_HEADING: Final = r"Traceback \(most recent call last\)|The above exception was|During handling of the above"
@@ -45,69 +45,92 @@ _BELOW_SOURCE: Final = lazy_pattern(r"(?:^|\s)~*\^[~^]*$|\.go:[0-9]+ \+0x[0-9a-f
 def complaint_of(pasted: str, given: Complaint) -> Complaint:
     """Add the error of a text to the given names. Of a traceback or a log, that is the most specific line."""
     lines = _lines_of(pasted)
-    numbers = list(_numbers_of_messages(lines))
-    messages = [lines[number] for number in numbers]
-    whole = " ".join(" ".join(messages or lines).split())
-    is_plain = len(messages) in {0, len(lines)} and len(whole) <= LONGEST
+    message_indexes = list(_message_indexes(lines))
+    messages = [lines[index] for index in message_indexes]
+    candidates = messages or lines
+    joined = " ".join(" ".join(candidates).split())
+    has_stack = len(candidates) < len(lines)
+    is_plain = not has_stack and len(joined) <= LONGEST
     # a terminal may have wrapped one message
-    if is_plain and (len(messages) <= 1 or known_error(whole)):
-        return replace(given, error=whole)
-    parts = _distinct_parts(messages or lines)
-    exceptions = _last([part for part in parts if _EXCEPTION.search(part)])
-    thrown = _most_specific(_last(_distinct_parts(_thrown(lines, numbers))))
-    error = _explained(thrown or _most_specific(exceptions), _last(parts)) or _most_specific(_last(parts))
-    error = error or (whole if is_plain else (exceptions or parts)[-1])
+    if is_plain and (len(messages) <= 1 or known_error(joined)):
+        return replace(given, error=joined)
+    parts = _distinct_parts(candidates)
+    exceptions = _tail([part for part in parts if _EXCEPTION.search(part)])
+    with_stack = _tail(_distinct_parts(_exceptions_with_stack(lines, message_indexes)))
+    if known_line := _line_with_known_error(with_stack, exceptions, _tail(parts)):
+        error = known_line
+    elif is_plain:
+        error = joined
+    elif exceptions:
+        error = exceptions[-1]
+    else:
+        error = parts[-1]
     return replace(_with_names_of_wrappers(given, error, exceptions), error=error)
 
 
+def _line_with_known_error(with_stack: Sequence[str], exceptions: Sequence[str], lines: Sequence[str]) -> str:
+    """Choose a known error: from the exceptions with a stack, else from all exceptions, else from all lines."""
+    for candidates in (with_stack, exceptions):
+        if exception := _most_specific(candidates):
+            return _underlying_error(exception, lines)
+    return _most_specific(lines)
+
+
 def _lines_of(pasted: str) -> list[str]:
-    """Split a text into lines, also if a log has escaped their ends, or a shell has joined them."""
+    """Mask the secrets in a text and split it into lines, even if a log has escaped or a shell has joined them."""
     text = without_secrets(_COLOR.sub("", pasted))
     if _ESCAPED_FRAME.search(text):
         for escape, character in _ESCAPES.items():
             text = text.replace(escape, character)
-    if "\n" not in text.strip() and (_PYTHON_FRAME.search(text) or _CALL.search(text)):
+    is_one_line = "\n" not in text.strip()
+    if is_one_line and (_PYTHON_FRAME.search(text) or _CALL.search(text)):
+        # start a line at each frame, heading and exception
         text = _CALL.sub("\n\tat frame\n", text)
         text = re.sub(rf" (?={_PYTHON_HEADING})", "\n", text)
         text = re.sub(rf" (?={_PYTHON_FRAME.pattern}|[\w.$]{{0,200}}{_END_OF_NAME})(?<!: )", "\n", text)
     return [line.rstrip() for line in text.splitlines() if line.strip()]
 
 
-def _numbers_of_messages(lines: Sequence[str]) -> Iterator[int]:
-    """Yield the index of each line that is neither a frame nor source code, whose names are those of variables."""
+def _message_indexes(lines: Sequence[str]) -> Iterator[int]:
+    """Yield the index of each line that is neither a stack frame nor quoted source code.
+
+    Source code would mislead: its variables look like the names of streams or buckets.
+    """
     frame_column = None
-    frame_number = 0
-    for number, line in enumerate(lines):
+    frame_index = 0
+    for index, line in enumerate(lines):
         if frame := _PYTHON_FRAME.search(line):
             frame_column = frame.start()
-            frame_number = number
+            frame_index = index
             continue
         if frame_column is not None:
             # the column also works behind the prefix of a log; a chat removes the indentation
             is_indented = not line[frame_column : frame_column + 2].strip()
-            if is_indented or (number == frame_number + 1 and not _EXCEPTION.search(line)):
-                continue
+            follows_frame = index == frame_index + 1
+            if is_indented or (follows_frame and not _EXCEPTION.search(line)):
+                continue  # the source code of a Python frame
             frame_column = None
-        is_source = number + 1 < len(lines) and _is_below_source(lines[number + 1])
+        is_source = index + 1 < len(lines) and _is_below_source(lines[index + 1])
         if not (is_source or _FRAME.search(line) or _is_below_source(line)):
-            yield number
+            yield index
 
 
-def _thrown(lines: Sequence[str], numbers: Sequence[int]) -> list[str]:
+def _exceptions_with_stack(lines: Sequence[str], message_indexes: Sequence[int]) -> list[str]:
     """Return the exceptions that have a stack. A library also logs errors from which it recovers, but without one."""
-    messages = set(numbers)
+    stack_indexes = set(range(len(lines))).difference(message_indexes)
+    is_python = any(_PYTHON_FRAME.search(line) for line in lines)
     # only Python prints the stack before its exception
-    step = -1 if any(_PYTHON_FRAME.search(line) for line in lines) else 1
-    beside_frames = [number for number in numbers if number + step not in messages and 0 <= number + step < len(lines)]
-    return [lines[number] for number in beside_frames if _EXCEPTION.search(lines[number])]
+    offset = -1 if is_python else 1
+    beside_stack = [lines[index] for index in message_indexes if index + offset in stack_indexes]
+    return [line for line in beside_stack if _EXCEPTION.search(line)]
 
 
-def _explained(thrown: str, lines: Sequence[str]) -> str:
-    """Return a thrown error. For a timeout or a failed connection, prefer the reason in the log."""
-    known = known_error(thrown)
-    if known is None or not (known.is_transient and known.concerns("login")):
+def _underlying_error(thrown: str, lines: Sequence[str]) -> str:
+    """Return the ``thrown`` line. For a timeout or a failed connection, prefer a more specific error in ``lines``."""
+    error = known_error(thrown)
+    if error is None or not (error.is_transient and error.concerns("login")):
         return thrown
-    reasons = [line for line in lines if _EXCEPTION.search(line) or _OF_LIBRARY.search(line)]
+    reasons = [line for line in lines if _EXCEPTION.search(line) or _LIBRARY_ERROR.search(line)]
     if _TIMEOUT.search(thrown):
         # an earlier timeout does not explain a later one
         reasons = [line for line in reasons if not _TIMEOUT.search(line)]
@@ -119,10 +142,10 @@ def _is_below_source(line: str) -> bool:
     return ("^" in line or ".go:" in line) and bool(_BELOW_SOURCE.search(line[-LONGEST:]))
 
 
-def _last(lines: Sequence[str]) -> Sequence[str]:
-    """Return the last lines, up to ``_MAX_COMPARED`` characters."""
+def _tail(lines: Sequence[str]) -> Sequence[str]:
+    """Return the last lines, up to ``_MAX_COMPARED_CHARACTERS`` characters."""
     totals = accumulate(map(len, reversed(lines)))
-    count = sum(total <= _MAX_COMPARED for total in totals)
+    count = sum(1 for total in totals if total <= _MAX_COMPARED_CHARACTERS)
     return lines[len(lines) - count :]
 
 
@@ -131,26 +154,34 @@ def _distinct_parts(lines: Sequence[str]) -> list[str]:
     parts = []
     for line in lines:
         text = " ".join(line.split())
-        starts = range(0, max(1, len(text) - _OVERLAP), LONGEST - _OVERLAP)
+        starts = range(0, max(1, len(text) - _OVERLAP_CHARACTERS), LONGEST - _OVERLAP_CHARACTERS)
         parts += [text[start : start + LONGEST] for start in starts]
-    return list(dict.fromkeys(reversed(parts)))[::-1]
+    last_first = dict.fromkeys(reversed(parts))
+    return list(reversed(last_first))
 
 
 def _most_specific(lines: Sequence[str]) -> str:
-    """Return the line with the most specific known error, or the last of such lines. Routine errors come last."""
-    ranked = []
-    for number, line in enumerate(lines):
-        if known := known_error(line):
-            ranked.append((known.is_routine, known_errors().index(known), -number, line))
-    return min(ranked)[-1] if ranked else ""
+    """Return the last line with the most specific known error; empty without one. Routine errors rank lowest."""
+    best_line = ""
+    best_rank = None
+    for line in lines:
+        error = known_error(line)
+        if error is None:
+            continue
+        rank = (error.is_routine, known_errors().index(error))
+        if best_rank is None or rank <= best_rank:
+            best_line = line
+            best_rank = rank
+    return best_line
 
 
 def _with_names_of_wrappers(given: Complaint, error: str, exceptions: Sequence[str]) -> Complaint:
     """Add the names that only the other exceptions of a chain contain, such as the bucket that a program opened."""
-    own = found = given.with_names_in(error)
+    from_error = given.with_names_in(error)
+    from_chain = from_error
     for line in exceptions:
-        found = found.with_names_in(line)
-    added = {kind: name for kind, name in asdict(found).items() if not getattr(own, kind)}
-    if found.stream:
+        from_chain = from_chain.with_names_in(line)
+    added = {kind: name for kind, name in asdict(from_chain).items() if not getattr(from_error, kind)}
+    if from_chain.stream:
         added.pop("bucket", None)
     return replace(given, **added)

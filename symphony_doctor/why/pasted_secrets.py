@@ -32,10 +32,12 @@ def has_secret(text: str) -> bool:
 
 
 def _mask_if_seed(match: re.Match[str]) -> str:
+    """Return ``MASK`` if the match is a seed once its white space is removed, else the match unchanged."""
     return MASK if find_seeds("".join(match[0].split())) else match[0]
 
 
 def _masked(text: str, spans: list[tuple[int, int]]) -> str:
+    """Replace each span of a text by ``MASK``. The spans are in ascending order."""
     parts = []
     position = 0
     for start, end in spans:

@@ -1,4 +1,4 @@
-"""Tells whether a server runs an old patch release of nats-server."""
+"""Finds out whether a server runs an old patch release of nats-server."""
 
 from __future__ import annotations
 
@@ -15,10 +15,14 @@ _RELEASE: Final = re.compile(r"v?([0-9]{1,6})\.([0-9]{1,6})\.([0-9]{1,6})")
 
 
 def old_patch_release(cluster: Cluster) -> str:
-    """Return a sentence on the oldest server that lacks patches; empty if there is none."""
-    texts = (node.version.value for node in cluster.nodes if isinstance(node.version, Seen))
-    matches = filter(None, map(_RELEASE.match, texts))
-    for major, minor, patch in sorted(tuple(map(int, match.groups())) for match in matches):
+    """Return a sentence on the oldest server that lacks patches; empty if no server does."""
+    releases = []
+    for node in cluster.nodes:
+        if not isinstance(node.version, Seen):
+            continue
+        if match := _RELEASE.match(node.version.value):
+            releases.append([int(number) for number in match.groups()])
+    for major, minor, patch in sorted(releases):
         newest = NEWEST_PATCHES.get((major, minor), 0)
         if patch < newest:
             series = f"{major}.{minor}"

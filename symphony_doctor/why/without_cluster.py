@@ -32,8 +32,9 @@ QUESTIONS: Final = {
 
 
 def _links_of(complaint: Complaint, error: KnownError) -> list[str]:
-    required_names = {"copies": complaint.entry, "key": complaint.key, "object": complaint.object}
-    return [name for name in QUESTIONS if error.concerns(name) and required_names.get(name) != ""]
+    """Return the links that can cause an error. Those about a key or an object apply only if one is named."""
+    applies = {"copies": bool(complaint.entry), "key": bool(complaint.key), "object": bool(complaint.object)}
+    return [link for link in QUESTIONS if error.concerns(link) and applies.get(link, True)]
 
 
 def to_screen(complaint: Complaint, error: KnownError, width: int, *, color: bool) -> str:
@@ -49,7 +50,7 @@ def to_screen(complaint: Complaint, error: KnownError, width: int, *, color: boo
 
 
 def to_document(complaint: Complaint, error: KnownError) -> str:
-    """Return the same as JSON, without the keys that describe a cluster."""
+    """Return the meaning of an error and its links as JSON, without the keys that describe a cluster."""
     document = {
         "schema": SCHEMA,
         "request": asdict(complaint),

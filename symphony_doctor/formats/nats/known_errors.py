@@ -13,8 +13,14 @@ from msgspec import Struct
 
 from symphony_doctor.model.command import with_doctor_commands
 
-_NAMES: Final = r"""'[^' ]* > [^']*'|"[^"]*["]"""
+_QUOTED_NAMES: Final = r"""'[^' ]* > [^']*'|"[^"]*["]"""
 """The quoted names in a server's message. Tenants choose them, so they can contain any words."""
+
+_SUBJECTS_AND_BUCKETS: Final = r"""["'][^\s"']+\.[^\s"']+["']|(?<= )[a-z_-]+(\.[a-z_-]+)+(?=:? )|(?<=bucket )\S+:"""
+"""The names in a client's error: a quoted subject, a bare subject, or a bucket."""
+
+_API_ERROR_CODE: Final = r"(?i)(?:^|code\W{0,4}|error |(?<=\s)[(\[])(10\d{3})\b(?!\] [\d\[])"
+_LINKS_OF_ANY_ERROR: Final = frozenset({"account", "servers", "logs", "advisories", "copies", "key", "object"})
 
 
 class NeededSettings(Struct, frozen=True, forbid_unknown_fields=True):
@@ -62,8 +68,9 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
 
     def concerns(self, link: str) -> bool:
         """Tell whether a link can cause the error. Every link can cause an unknown one."""
-        always = {"account", "servers", "logs", "advisories", "copies", "key", "object"}
-        return not self.links or link in {*self.links, *always}
+        if not self.links:
+            return True
+        return link in self.links or link in _LINKS_OF_ANY_ERROR
 
 
 @cache
@@ -75,21 +82,26 @@ def known_errors() -> tuple[KnownError, ...]:
 
 def known_error(text: str) -> KnownError | None:
     """Return the first entry whose words or code the text contains. A port or a process ID is not a code."""
-    codes = {
-        int(each) for each in re.findall(r"(?i)(?:^|code\W{0,4}|error |(?<=\s)[(\[])(10\d{3})\b(?!\] [\d\[])", text)
-    }
+    codes = {int(code) for code in re.findall(_API_ERROR_CODE, text)}
     # a name can contain any word
-    text = re.sub(r"""["'][^\s"']+\.[^\s"']+["']|(?<= )[a-z_-]+(\.[a-z_-]+)+(?=:? )|(?<=bucket )\S+:""", "", text)
+    text = re.sub(_SUBJECTS_AND_BUCKETS, "", text)
+    if not text:
+        return None
     # libraries also write NoRespondersError and NO_RESPONDERS
-    words = f"{text}\n{re.sub('_|(?<=[a-z])(?=[A-Z])', ' ', text)}"
-    every = known_errors() if text else ()
-    return next((it for it in every if codes & {*it.codes} or re.search(f"(?im){it.text}", words)), None)
+    split_into_words = re.sub("_|(?<=[a-z])(?=[A-Z])", " ", text)
+    both_spellings = f"{text}\n{split_into_words}"
+    for error in known_errors():
+        if codes.intersection(error.codes) or re.search(f"(?im){error.text}", both_spellings):
+            return error
+    return None
 
 
 def exact_error(message: str) -> KnownError | None:
     """Return the entry whose cause is certain for a server's own message: a line of its log, or a refusal."""
     if "Client Error " in message:
         return None  # the server repeats any text that a client sends
-    without_names = re.sub(_NAMES, '""', message)
-    exact = (error for error in known_errors() if error.is_exact)
-    return next((error for error in exact if re.search(f"(?i){error.text}", without_names)), None)
+    without_names = re.sub(_QUOTED_NAMES, '""', message)
+    for error in known_errors():
+        if error.is_exact and re.search(f"(?i){error.text}", without_names):
+            return error
+    return None
