@@ -13,7 +13,7 @@ import click
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.cli.exit_status import exit_status
+from symphony_doctor.cli.exit_status import UNPROVEN, exit_status
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import NO_COLOR, Option, OptionSet
 from symphony_doctor.cli.report_format import format_options, warn_of_plain_text
@@ -39,8 +39,8 @@ from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.diagnose import new_secrets
 
 _FORMATS = ("terminal", "json", "html", "markdown", "paste")
-_LARGEST_INPUT = 64 * 1024**2
-_NAMES = {
+_MAX_INPUT_BYTES = 64 * 1024**2
+_NAME_HELP = {
     "account": "Name or public key of the account.",
     "bucket": "Key-value bucket or object store.",
     "stream": "Stream.",
@@ -51,35 +51,42 @@ _NAMES = {
 }
 
 
-_RULE = "It cannot contain spaces, dots, * or >. Servers do not respond to a client that uses such a name"
-_RULES = {
+_DEFAULT_NAME_RULE = "It cannot contain spaces, dots, * or >. Servers do not respond to a client that uses such a name"
+_NAME_RULES = {
     "account": "Expected a name or a public key",
     "subject": "It cannot contain spaces or empty parts",
     "key": "Expected one key, without wildcards",
     "object": "Expected printable text",
 }
 _USE_A_FILE = "To ask as a user, give the path of the credentials file with --as"
-_PATTERNS = {"account": r".+", "subject": r"[^\s.]+(\.[^\s.]+)*", "key": r"(?!(.*\.)?[*>](\.|$)).+", "object": r".+"}
+_NAME_PATTERNS = {
+    "account": r".+",
+    "subject": r"[^\s.]+(\.[^\s.]+)*",
+    "key": r"(?!(.*\.)?[*>](\.|$)).+",
+    "object": r".+",
+}
 
 
 def _complaint(**options: str | None) -> Complaint:
+    """Return a complaint with the names of the options. Raise ``UsageError`` for invalid or conflicting ones."""
     names = {key.removeprefix("of_"): name for key, name in options.items() if name is not None}
     for kind, name in names.items():
         if has_secret(name):
             raise UsageError(f"--{kind}: {MASK} is a seed or a JWT, not a name. {_USE_A_FILE}")
-        pattern = _PATTERNS.get(kind, r"[^\s.*>]+")
+        pattern = _NAME_PATTERNS.get(kind, r"[^\s.*>]+")
         if len(name) > LONGEST // 4 or not name.isprintable() or not re.fullmatch(pattern, name):
-            raise UsageError(f"--{kind}: {name!r} is not a valid {kind} name. {_RULES.get(kind, _RULE)}")
-    for one, other in (("bucket", "stream"), ("key", "object")):
-        if one in names and other in names:
-            raise UsageError(f"Use either --{one} or --{other}, not both")
+            rule = _NAME_RULES.get(kind, _DEFAULT_NAME_RULE)
+            raise UsageError(f"--{kind}: {name!r} is not a valid {kind} name. {rule}")
+    for option, alternative in (("bucket", "stream"), ("key", "object")):
+        if option in names and alternative in names:
+            raise UsageError(f"Use either --{option} or --{alternative}, not both")
     return Complaint(**names)
 
 
 def _require_bucket(complaint: Complaint) -> None:
     """Raise if a key or an object is named without its bucket."""
     named = complaint.with_names_in(f"{complaint.error} {complaint.subject}")
-    if named.entry and not (named.bucket or named.stream.startswith(("KV_", "OBJ_"))):
+    if named.entry and not named.has_bucket:
         raise UsageError(f"--{'key' if named.key else 'object'} needs its bucket. Add --bucket NAME")
 
 
@@ -99,7 +106,8 @@ class _Presentation(Struct, frozen=True):
             document = to_json()
         elif self.format_ == "terminal" and self.output is None:
             document = to_screen(shutil.get_terminal_size().columns, color=is_colored(color=not self.no_color))
-            document = to_ascii(document) if is_ascii() else document
+            if is_ascii():
+                document = to_ascii(document)
         else:
             document = embedded(to_screen(WIDTH, color=False), self.format_)
         write_clean(document, secrets, self.output, form=FORMS.get(self.format_, Form.PLAIN), masked=masked)
@@ -108,17 +116,19 @@ class _Presentation(Struct, frozen=True):
 def _error_text(words: tuple[str, ...], *, has_names: bool) -> str:
     """Return the arguments, or standard input for ``-``. A pipe is also read if nothing else is given."""
     is_piped = sys.stdin is not None and not sys.stdin.isatty()
-    if words != ("-",) and (words or has_names or not is_piped):
+    asks_for_stdin = words == ("-",)
+    has_only_pipe = is_piped and not words and not has_names
+    if not (asks_for_stdin or has_only_pipe):
         return " ".join(words)
     if sys.stdin is not None and not is_piped:
         click.echo("Paste the error, and end it with Ctrl-D.", err=True)
     try:
-        content = sys.stdin.buffer.read(_LARGEST_INPUT + 1) if sys.stdin is not None else b""
+        content = sys.stdin.buffer.read(_MAX_INPUT_BYTES + 1) if sys.stdin is not None else b""
     except OSError:
         content = b""
-    if len(content) > _LARGEST_INPUT:
+    if len(content) > _MAX_INPUT_BYTES:
         raise UsageError("Standard input has more than 64 MiB. Give only the part with the error")
-    if words and not content.strip():
+    if asks_for_stdin and not content.strip():
         raise UsageError("Standard input is empty. If a program prints its error, add 2>&1 before the pipe")
     return as_utf8(content).decode("utf-8", "replace")
 
@@ -136,12 +146,18 @@ def _explain(complaint: Complaint, presentation: _Presentation, secrets: Secrets
 class _Command(GroupedCommand):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Take an error of the NATS protocol, or a log that begins with dashes, for a text and not for options."""
-        return super().parse_args(ctx, [f" {word}" if re.match(r"-ERR|-+>? \S", word) else word for word in args])
+        # click does not read an argument with a leading space as an option
+        escaped = [f" {word}" if re.match(r"-ERR|-+>? \S", word) else word for word in args]
+        return super().parse_args(ctx, escaped)
 
 
 @click.command("why", cls=_Command)
 @click.argument("words", metavar="[ERROR]", nargs=-1)
-@OptionSet("names", _complaint, *(Option(f"--{it}", f"of_{it}", metavar="NAME", help=_NAMES[it]) for it in _NAMES))
+@OptionSet(
+    "names",
+    _complaint,
+    *(Option(f"--{kind}", f"of_{kind}", metavar="NAME", help=_NAME_HELP[kind]) for kind in _NAME_HELP),
+)
 @Option("--as", "as_user", metavar="CREDS", type=UserPath(), help="Credentials file of the user who has the problem.")
 @Option("--listen", type=DURATION, metavar="D", help="First watch for D while the user tries again.")
 @evidence_options(samples=1)
@@ -183,7 +199,8 @@ def command(
     if as_user is not None and has_secret(str(as_user)):
         raise UsageError(f"--as: {MASK} is a seed or a JWT, not a path. {_USE_A_FILE}")
     secrets = new_secrets()
-    complaint = complaint_of(_error_text(words, has_names=names != Complaint() or as_user is not None), names)
+    has_names = names != Complaint() or as_user is not None
+    complaint = complaint_of(_error_text(words, has_names=has_names), names)
     if complaint == Complaint() and as_user is None:
         raise UsageError("Give an error text, or a name with --account, --bucket, --stream, --subject or --consumer")
     _require_bucket(complaint)
@@ -201,11 +218,13 @@ def command(
         raise UsageError("--listen and --as need the running cluster, and cannot be used with --bundle or --offline")
     loaded = load_checks(None, request.judging)
     result = run_interruptible(find_cause(request, loaded.checks, secrets, complaint, user, listen, not_loaded(loaded)))
-    result, masked = secrets.clean_value(
-        replace(result, complaint=replace(result.complaint, error=secrets.redact(result.complaint.error)))
-    )
+    redacted_complaint = replace(result.complaint, error=secrets.redact(result.complaint.error))
+    result, masked = secrets.clean_value(replace(result, complaint=redacted_complaint))
     screen = partial(to_screen, result, verbose=presentation.verbose)
     presentation.write(screen, partial(to_document, result), secrets, masked)
     threshold = Severity[fail_on.upper()]
     has_failed = result.answer.failed is not None and threshold <= Severity.ERROR
-    return exit_status(result.report, threshold, has_failed_repair=has_failed) or 3 * result.answer.is_unproven
+    status = exit_status(result.report, threshold, has_failed_repair=has_failed)
+    if status == 0 and result.answer.is_unproven:
+        return UNPROVEN
+    return status

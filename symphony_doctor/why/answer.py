@@ -12,7 +12,6 @@ from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import State
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding, Status
 from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
@@ -25,94 +24,83 @@ from symphony_doctor.why.link_checks import checks_of_link, findings_on_path, sk
 from symphony_doctor.why.log_search import contains, searched_phrases
 from symphony_doctor.why.settings import in_effect
 
-_OF_SERVERS: Final = (
-    "QU001",
-    "JS006",
-    "ID001",
-    "ID002",
-    "ID004",
-    "CF002",
-    "SV009",
-    "SV007",
-    "SV014",
-    "SV008",
-    "SV006",
-    "QU002",
-    "QU004",
-    "RT006",
-    "RT010",
-    "RT011",
-    "RT012",
-    "JS019",
-    "RT009",
-    "JS014",
-    "JS018",
-    "DL",
-)
+_SERVER_CHECKS: Final = (
+    "QU001", "JS006", "ID001", "ID002", "ID004", "CF002", "SV009", "SV007", "SV014", "SV008", "SV006",
+    "QU002", "QU004", "RT006", "RT010", "RT011", "RT012", "JS019", "RT009", "JS014", "JS018", "DL",
+)  # fmt: skip
+"""The checks whose findings can affect any request, in the order in which they are shown."""
 
 
-def _servers(context: RequestContext) -> Iterator[Note]:
-    """Yield the faults that can delay or fail any request."""
-    yield from context.finding_notes(*_OF_SERVERS, is_sure=False)
+def _servers_link(context: RequestContext) -> Iterator[Note]:
+    """Yield the faults of nodes and routes that can delay or fail any request, and a count of their checks."""
+    yield from context.finding_notes(*_SERVER_CHECKS, is_sure=False)
     if context.error.is_transient:
         yield from past_events(context)
     yield from gaps((node.name, node.server) for node in context.cluster.nodes)
-    results = Counter(result.status for result in checks_of_link(context, "servers"))
-    # a failed check is a cause, or about another request
-    words = ", ".join(f"{results[status]} {status}" for status in (Status.PASSED, Status.SKIPPED) if results[status])
-    yield Note(f"checks of nodes and routes: {words}") if results[Status.PASSED] else unseen("check could run")
+    counts = Counter(result.status for result in checks_of_link(context, "servers"))
+    if not counts[Status.PASSED]:
+        yield unseen("check could run")
+        return
+    # failed checks are not counted: each is a cause, or about another request
+    summary = ", ".join(f"{counts[status]} {status}" for status in (Status.PASSED, Status.SKIPPED) if counts[status])
+    yield Note(f"checks of nodes and routes: {summary}")
 
 
-def _logs(context: RequestContext) -> Iterator[Note]:
-    """Yield the lines that contain the error, and the findings that quote one of them."""
+def _logs_link(context: RequestContext) -> Iterator[Note]:
+    """Yield for each node whether its log contains the error, and if so the findings that quote the error."""
     if context.live.log_lines is None:
         return
     for node in context.cluster.nodes:
-        if (lines := context.live.log_lines.get(node.name)) is None:
-            yield from gaps([(node.name, node.log)]) or [unseen("text of its log", node.name)]
-        elif lines:
-            quoting = (
-                it
-                for it in context.report.findings
-                if any(contains(each.actual, context.complaint.error) for each in it.finding.evidence)
-            )
-            yield from (Note(it.finding.title, "", LinkState.FAILED, it) for it in quoting)
+        lines = context.live.log_lines.get(node.name)
+        if lines:
+            yield from _findings_quoting_error(context)
             yield _logged(context, node.name, lines)
-        else:
+        elif lines is not None:
             phrases = join_names([f'"{phrase}"' for phrase in searched_phrases(context.complaint.error)])
             yield Note(f"the end of the log lacks {phrases}", node.name)
+        elif log_gaps := gaps([(node.name, node.log)]):
+            yield from log_gaps
+        else:
+            yield unseen("text of its log", node.name)
+
+
+def _findings_quoting_error(context: RequestContext) -> Iterator[Note]:
+    for reported in context.report.findings:
+        if any(contains(evidence.actual, context.complaint.error) for evidence in reported.finding.evidence):
+            yield Note(reported.finding.title, state=LinkState.FAILED, cause=reported)
 
 
 def _logged(context: RequestContext, node: str, lines: list[str]) -> Note:
-    found = f"The log of {node} has this text in {plural(len(lines), 'line')}"
-    if context.error.is_exact and known_error(lines[-1]) == context.error:
-        return failed(context.error.cause, context.error.advice, f"{found}. The last: {lines[-1]}", node, is_sure=False)
-    return possible(
-        found, f"See what happened at that time with {doctor_command('timeline')}", f"The last: {lines[-1]}"
-    )
+    """Return the log lines with the error as a possible cause. If the last has only one known cause, name that."""
+    error = context.error
+    summary = f"The log of {node} has this text in {plural(len(lines), 'line')}"
+    if error.is_exact and known_error(lines[-1]) == error:
+        return failed(error.cause, error.advice, f"{summary}. The last: {lines[-1]}", node, is_sure=False)
+    fix = f"See what happened at that time with {doctor_command('timeline')}"
+    return possible(summary, fix, f"The last: {lines[-1]}")
 
 
 LINKS: Final[dict[str, Callable[[RequestContext], Iterator[Note]]]] = {
-    "account": access_links.account,
-    "login": access_links.login,
-    "permission": access_links.permission,
-    "import": subject_links.imports,
-    "subscriber": subject_links.subscriber,
-    "stream": stream_links.stream,
-    "mirror": stream_links.mirror,
+    "account": access_links.account_link,
+    "login": access_links.login_link,
+    "permission": access_links.permission_link,
+    "import": subject_links.import_link,
+    "subscriber": subject_links.subscriber_link,
+    "stream": stream_links.stream_link,
+    "mirror": stream_links.mirror_link,
     "copies": copies_link,
     "key": key_link,
     "object": object_link,
-    "consumer": stream_links.consumer,
-    "client": access_links.client,
-    "servers": _servers,
-    "logs": _logs,
-    "advisories": listened_link.advisories,
+    "consumer": stream_links.consumer_link,
+    "client": access_links.client_link,
+    "servers": _servers_link,
+    "logs": _logs_link,
+    "advisories": listened_link.advisories_link,
 }
 
 
 class Link(Struct, frozen=True):
-    """A link with its notes, the most telling first."""
+    """A link with its notes, the most important first."""
 
     name: str
     notes: tuple[Note, ...]
@@ -142,34 +130,59 @@ class Answer(Struct, frozen=True):
     @property
     def failed(self) -> str | None:
         """Return the name of the first link that fails."""
-        return next((each.name for each in self.links if each.state is LinkState.FAILED), None)
+        for link in self.links:
+            if link.state is LinkState.FAILED:
+                return link.name
+        return None
 
     @property
     def is_unproven(self) -> bool:
         """Tell whether evidence that was requested is missing."""
-        return any(it.missing and it.missing.state is not State.NOT_ASKED for each in self.links for it in each.notes)
+        for link in self.links:
+            if any(note.missing and note.missing.state is not State.NOT_ASKED for note in link.notes):
+                return True
+        return False
 
 
 def answer_to(context: RequestContext) -> Answer:
-    """Judge the links that can cause the error; all of them if it is unknown."""
-    notes_of = {name: list(judge(context)) for name, judge in LINKS.items() if context.error.concerns(name)}
-    if name := context.error.first_link:
+    """Judge the links that can cause the error, or all if it is unknown, and choose the causes from their notes."""
+    notes_by_link = _judge_links(context)
+    links = []
+    all_notes = []
+    for name in LINKS:
+        notes = notes_by_link.get(name)
+        if not notes:
+            continue
+        if name in _links_of_origin(context):
+            notes.append(unchecked("it shows no fault now, but the error comes from this link"))
+        notes.extend(skipped_checks(context, name))
+        notes.sort(key=_rank)
+        links.append(Link(name, tuple(notes)))
+        all_notes += notes
+    return Answer(tuple(links), _causes(all_notes))
+
+
+def _judge_links(context: RequestContext) -> dict[str, list[Note]]:
+    """Return the notes of each link, with the causes from errors.toml and the findings that can affect the request."""
+    error = context.error
+    notes_by_link = {name: list(judge(context)) for name, judge in LINKS.items() if error.concerns(name)}
+    if error.first_link:
+        link_notes = notes_by_link[error.first_link]
+        listed_causes = list(_listed_causes(context))
         # a link is more specific than the checks, unless the error names a rule of the server
-        is_rule = context.error.needs and not context.error.is_transient
-        notes_of[name] = [*_of_error(context), *notes_of[name]] if is_rule else [*notes_of[name], *_of_error(context)]
-    if "stream" in notes_of:
-        notes_of["stream"] = [*full_stream(context), *notes_of["stream"]]
+        names_server_rule = error.needs and not error.is_transient
+        if names_server_rule:
+            notes_by_link[error.first_link] = listed_causes + link_notes
+        else:
+            notes_by_link[error.first_link] = link_notes + listed_causes
+    if "stream" in notes_by_link:
+        notes_by_link["stream"] = [*full_stream(context), *notes_by_link["stream"]]
     for name, note in findings_on_path(context):
-        notes = notes_of.setdefault(name, [])
-        if all(other.cause is not note.cause for other in notes):
+        notes = notes_by_link.setdefault(name, [])
+        is_duplicate = any(other.cause is note.cause for other in notes)
+        if not is_duplicate:
             notes.append(note)
-    for name in _links_of_origin(context):
-        if notes_of.get(name):
-            notes_of[name].append(unchecked("it shows no fault now, but the error comes from this link"))
-    for name, notes in notes_of.items():
-        notes.extend(skipped_checks(context, name) if notes else ())
-    links = tuple(Link(name, tuple(sorted(notes_of[name], key=_rank))) for name in LINKS if notes_of.get(name))
-    return Answer(links, _causes([note for link in links for note in link.notes]))
+    return notes_by_link
 
 
 def _links_of_origin(context: RequestContext) -> list[str]:
@@ -183,24 +196,31 @@ def _links_of_origin(context: RequestContext) -> list[str]:
 
 
 def _rank(note: Note) -> int:
-    """Order the notes of a link: failures, possible causes, failed requests, evidence, and what was not requested."""
+    """Return a sort key: failures, possible causes, failed requests, evidence, and last the unexamined parts."""
     if note.cause is not None:
         return 0 if note.state is LinkState.FAILED else 1
-    if note.is_unchecked or (note.missing is not None and note.missing.state is State.NOT_ASKED):
+    is_unrequested = note.missing is not None and note.missing.state is State.NOT_ASKED
+    if note.is_unchecked or is_unrequested:
         return 4
     return 2 if note.state is LinkState.NOT_SEEN else 3
 
 
 def _causes(notes: list[Note]) -> tuple[ReportedFinding, ...]:
-    """Return the first failure, then other causes. After a failure, only the findings of checks still count."""
-    first = [note.cause for note in notes if note.cause and note.state is LinkState.FAILED][:1]
-    others = [note.cause for note in notes if note.cause and (note.cause.code or not first)]
-    # an error that a check has found is more likely than a state that can be intended
-    others.sort(key=lambda cause: cause.severity < Severity.ERROR)
-    return tuple(alike[0] for alike in by_key((cause.finding.title, cause) for cause in (*first, *others)).values())
+    """Return the first failure, then other causes, each title once. After a failure, only findings of checks count."""
+    failures = [note.cause for note in notes if note.cause and note.state is LinkState.FAILED]
+    causes = [note.cause for note in notes if note.cause]
+    # errors come first: a warning can be about a state that is intended
+    causes.sort(key=lambda cause: cause.severity < Severity.ERROR)
+    if failures:
+        check_findings = [cause for cause in causes if cause.code]
+        causes = [failures[0], *check_findings]
+    first_by_title: dict[str, ReportedFinding] = {}
+    for cause in causes:
+        first_by_title.setdefault(cause.finding.title, cause)
+    return tuple(first_by_title.values())
 
 
-def _of_error(context: RequestContext) -> Iterator[Note]:
+def _listed_causes(context: RequestContext) -> Iterator[Note]:
     """Yield the causes that errors.toml lists for the error: findings of checks, then settings that are in effect."""
     error = context.error
     for code in error.checks:

@@ -21,7 +21,7 @@ _MAX_DESCRIPTIONS: Final = 1000
 _MAX_BYTES: Final = 4 * 1024**2
 """The payloads that arrive with the samples, if they have the usual size."""
 
-_AT_ONCE: Final = 16
+_CONCURRENT_REQUESTS: Final = 16
 
 
 def reached_limit(state: StreamState, error: KnownError) -> str | None:
@@ -31,8 +31,10 @@ def reached_limit(state: StreamState, error: KnownError) -> str | None:
     """
     if not retention.refuses_when_full(state.config):
         return None
+    if limit := retention.reached_limit(state):
+        return limit
     is_half_full = 2 * state.stored_bytes >= retention.limit(state.config, "max_bytes")
-    return retention.reached_limit(state) or ("max_bytes" if is_half_full and error.is_of_full_stream else None)
+    return "max_bytes" if is_half_full and error.is_of_full_stream else None
 
 
 def limit_of_subjects(state: StreamState) -> int:
@@ -42,60 +44,76 @@ def limit_of_subjects(state: StreamState) -> int:
 
 
 async def read_contents(reader: StreamReader, subject: str, *, is_full: bool) -> Contents | Missing:
-    """Read the contents of a stream. Unless it ``is_full``, only its subjects count, or only ``subject``."""
+    """Read the number of messages of each subject, and if the stream ``is_full`` some sample messages too.
+
+    If it is not full and the request has a ``subject``, only that subject is counted.
+    """
     info = await reader.info(subject)
     if isinstance(info, Missing):
         return info
-    count = info.value.state.num_subjects
+    subject_count = info.value.state.num_subjects
     of_subject = info.value.state.subjects.get(subject, 0) if subject else None
     if subject and not is_full:
-        return Contents(count, Seen(info.value.state.subjects, info.where), of_subject=of_subject)
+        return Contents(subject_count, Seen(info.value.state.subjects, info.where), of_subject=of_subject)
     subjects = await reader.subjects(info.value)
     if not is_full:
-        return Contents(count, subjects)
+        return Contents(subject_count, subjects)
     if Bucket(reader.stream).has_objects and isinstance(subjects, Seen):
-        described = [name for name in subjects.value if not is_chunk_subject(name.encode())]
-        descriptions = await _last_messages(reader, _spread(described, _MAX_DESCRIPTIONS))
-        contents = Contents(count, subjects, descriptions, len(descriptions) == len(described), of_subject)
+        description_subjects = [name for name in subjects.value if not is_chunk_subject(name.encode())]
+        descriptions = await _last_messages(reader, _spread(description_subjects, _MAX_DESCRIPTIONS))
+        contents = Contents(
+            subject_count,
+            subjects,
+            samples=descriptions,
+            has_all_descriptions=len(descriptions) == len(description_subjects),
+            of_subject=of_subject,
+        )
         return replace(contents, orphan_age=await _orphan_age(reader, info.value, contents))
-    return Contents(count, subjects, await _samples(reader, info.value, subjects), of_subject=of_subject)
+    samples = await _samples(reader, info.value, subjects)
+    return Contents(subject_count, subjects, samples, of_subject=of_subject)
 
 
 async def _orphan_age(reader: StreamReader, info: StreamInfo, contents: Contents) -> float | None:
+    """Return the seconds since the last chunk of the largest upload that belongs to no object, if that is known."""
     largest = [subject for subject, _ in contents.orphaned_chunks().most_common(1)]
     last = await _last_messages(reader, largest)
     return info.ts.timestamp() - last[0].stored_at if last else None
 
 
 async def _samples(reader: StreamReader, info: StreamInfo, subjects: Evidence[dict[str, int]]) -> tuple[Revision, ...]:
-    """Return messages from all over the stream, where the counts of the subjects do not tell enough."""
+    """Return messages from all over the stream.
+
+    If the subjects are listed, only a key-value bucket needs samples: the last messages of some keys. Otherwise the
+    samples are taken at equal distances in the sequence.
+    """
     state = info.state
-    most = min(_MAX_SAMPLES, _MAX_BYTES * state.messages // max(1, state.bytes))
+    max_count = min(_MAX_SAMPLES, _MAX_BYTES * state.messages // max(1, state.bytes))
     if isinstance(subjects, Seen):
-        is_bucket = reader.stream.startswith("KV_")
-        return await _last_messages(reader, _spread(sorted(subjects.value), most)) if is_bucket else ()
+        if not reader.stream.startswith("KV_"):
+            return ()
+        return await _last_messages(reader, _spread(sorted(subjects.value), max_count))
     span = state.last_seq - state.first_seq + 1
     samples: dict[int, Revision] = {}
-    for number in range(most):
-        found = await reader.first_from(state.first_seq + number * span // most, ">")
-        if isinstance(found, Missing) or found.value is None:
+    for number in range(max_count):
+        message = await reader.first_from(state.first_seq + number * span // max_count, ">")
+        if isinstance(message, Missing) or message.value is None:
             break
-        samples[found.value.sequence] = found.value
+        samples[message.value.sequence] = message.value
     return tuple(samples.values())
 
 
-def _spread(subjects: Sequence[str], most: int) -> list[str]:
+def _spread(subjects: Sequence[str], max_count: int) -> list[str]:
     """Return at most so many subjects, at equal distances."""
-    count = min(most, len(subjects))
+    count = min(max_count, len(subjects))
     return [subjects[number * len(subjects) // count] for number in range(count)]
 
 
 async def _last_messages(reader: StreamReader, subjects: Sequence[str]) -> tuple[Revision, ...]:
     """Return the last message of each subject, up to the first request that fails."""
     messages = []
-    for start in range(0, len(subjects), _AT_ONCE):
-        batch = await asyncio.gather(*map(reader.last, subjects[start : start + _AT_ONCE]))
-        messages += [found.value for found in batch if isinstance(found, Seen) and found.value is not None]
-        if any(isinstance(found, Missing) for found in batch):
+    for start in range(0, len(subjects), _CONCURRENT_REQUESTS):
+        batch = await asyncio.gather(*map(reader.last, subjects[start : start + _CONCURRENT_REQUESTS]))
+        messages += [message.value for message in batch if isinstance(message, Seen) and message.value is not None]
+        if any(isinstance(message, Missing) for message in batch):
             break
     return tuple(messages)

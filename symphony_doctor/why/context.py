@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from enum import StrEnum
+from typing import Final
 
 from msgspec import Struct
 
@@ -21,6 +22,10 @@ from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.responses import LiveEvidence, clients_in
 from symphony_doctor.why.users import user_in
+
+_SLOW_CONSUMERS: Final = "SV005"
+_CLIENTS_REFUSED: Final = "SV010"
+_CLIENT_PERMISSIONS: Final = "SV013"
 
 
 class LinkState(StrEnum):
@@ -40,48 +45,78 @@ class Note(Struct, frozen=True):
     cause: ReportedFinding | None = None
     missing: Missing | None = None
     is_unchecked: bool = False
-    """it only keeps the link from being ruled out: the other notes say more"""
+    """the note only keeps the link from being ruled out, so it is shown after the other notes"""
 
 
 def failed(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: bool = True) -> Note:
-    """Return a fault of this request. It has no check code, because a healthy cluster can have it."""
-    finding = Finding(title, detail, Subject("request", title), (node,) if node else (), (), (Remedy(fix, ()),))
-    severity, state = (Severity.ERROR, LinkState.FAILED) if is_sure else (Severity.WARNING, LinkState.PASSED)
-    return Note(title, node, state, ReportedFinding("", "", "", severity, finding, None, "docs/troubleshooting.md"))
+    """Return a note on a fault of this request. It fails its link if ``is_sure``, and is a possible cause otherwise.
+
+    Its finding has no check code, because a healthy cluster can have such a fault.
+    """
+    finding = Finding(
+        title=title,
+        detail=detail,
+        subject=Subject("request", title),
+        nodes=(node,) if node else (),
+        evidence=(),
+        remedies=(Remedy(fix, ()),),
+    )
+    cause = ReportedFinding(
+        id="",
+        code="",
+        name="",
+        severity=Severity.ERROR if is_sure else Severity.WARNING,
+        finding=finding,
+        cause=None,
+        docs="docs/troubleshooting.md",
+    )
+    state = LinkState.FAILED if is_sure else LinkState.PASSED
+    return Note(title, node, state, cause)
 
 
 def possible(title: str, fix: str, detail: str = "") -> Note:
-    """Return a state that can explain a complaint, and can also be intended."""
+    """Return a note on a possible cause: a state that can explain a complaint, and can also be intended."""
     return failed(title, fix, detail, is_sure=False)
 
 
 def unseen(why: Missing | str, node: str = "") -> Note:
-    """Return missing evidence. A text is the name of an input that was not given."""
+    """Return a note on missing evidence. A text is shown after "no", as in "no subject was named"."""
     missing = Missing.of(Reason.NOT_GIVEN, detail=why) if isinstance(why, str) else why
     return Note(missing.why, node, LinkState.NOT_SEEN, missing=missing)
 
 
 def unchecked(text: str, node: str = "") -> Note:
-    """Return a part of a link that was not examined, so that the link is not ruled out."""
+    """Return a note on a part of a link that was not examined, so that the link is not ruled out."""
     return Note(text, node, LinkState.NOT_SEEN, is_unchecked=True)
 
 
 def unchecked_gaps(evidence: Iterable[tuple[str, Evidence[object]]]) -> list[Note]:
-    """Return ``gaps`` for evidence that only adds to the other evidence of a link."""
+    """Return an ``unchecked`` note for each node that lacks some supplementary evidence."""
     return [unchecked(note.text, note.node) for note in gaps(evidence)]
 
 
-def gaps(evidence: Iterable[tuple[str, Evidence[object]]]) -> list[Note]:
-    """Return a note for each node whose evidence is missing or incomplete."""
-    found = ((node, each if isinstance(each, Missing) else each.lacking) for node, each in evidence)
-    return [unseen(each, node) for node, each in found if each is not None and not each.is_absence]
+def gaps(evidence_by_node: Iterable[tuple[str, Evidence[object]]]) -> list[Note]:
+    """Return a note for each node whose evidence is missing or incomplete. A proven absence is not a gap."""
+    notes = []
+    for node, evidence in evidence_by_node:
+        missing = evidence if isinstance(evidence, Missing) else evidence.lacking
+        if missing is not None and not missing.is_absence:
+            notes.append(unseen(missing, node))
+    return notes
 
 
-def nearest(name: str, names: Iterable[str], least: float = 0.0) -> str:
-    """Return a sentence with the most similar names; empty if none has the ``least`` similarity, from 0 to 1."""
-    known = {each.lower(): each for each in names if each}
-    found = get_close_matches(name.lower(), known, 3, 0.5) or get_close_matches(name.lower(), known, 3, least)
-    return f"The nearest: {', '.join(known[each] for each in found)}." if found else ""
+def nearest(name: str, candidates: Iterable[str], min_similarity: float = 0.0) -> str:
+    """Return a sentence with up to three candidates that resemble a name; empty if none does.
+
+    A similarity is from 0 to 1. ``min_similarity`` applies only if no candidate reaches 0.5.
+    """
+    by_lower_case = {candidate.lower(): candidate for candidate in candidates if candidate}
+    matches = get_close_matches(name.lower(), by_lower_case, n=3, cutoff=0.5)
+    if not matches:
+        matches = get_close_matches(name.lower(), by_lower_case, n=3, cutoff=min_similarity)
+    if not matches:
+        return ""
+    return f"The nearest: {', '.join(by_lower_case[match] for match in matches)}."
 
 
 class RequestContext(Struct, frozen=True):
@@ -98,21 +133,35 @@ class RequestContext(Struct, frozen=True):
         """Return the stream of the request."""
         return self.cluster.stream(self.complaint.account, self.complaint.stream)
 
-    def name(self, account: str = "") -> str:
-        """Return the name of an account; by default of the complaint's."""
+    def account_name(self, account: str = "") -> str:
+        """Return the name of an account, by default the complaint's. Without a name, return its shortened key."""
         key = account or self.complaint.account
         return account_name(self.cluster, key) or cut_middle(key, 40)
 
     def client_names(self, *, of_user: bool = True) -> set[str]:
-        """Return the names and keys of the subscribers and the account's clients; with ``--as``, those ``of_user``."""
+        """Return the connection names and user keys of the account's clients and of the request's subscribers.
+
+        With ``of_user``, the account's clients are limited to those of the ``--as`` user, if one was given.
+        """
         live = self.live
-        accounts = {self.complaint.account, *(each.account for each in self.live.hops)}
-        serving = {(it.name, it.jwt) for hop in live.hops for _, it in clients_in(hop.clients)}
-        own = {(it.name, it.jwt) for each in (live.clients, live.closed) for _, it in clients_in(each)}
+        open_and_closed = clients_in(live.clients) + clients_in(live.closed)
+        names_and_jwts = {(peer.name, peer.jwt) for _, peer in open_and_closed}
         if live.user is not None and of_user:
-            own = {("", live.user.text), *(each for each in own if each[1] == live.user.text)}
-        users = [(name, token_of(user)) for name, text in serving | own if (user := user_in(text))]
-        return {it for name, user in users if user.account in accounts for it in (name, user.subject) if it}
+            names_and_jwts = {(name, jwt) for name, jwt in names_and_jwts if jwt == live.user.text}
+            names_and_jwts.add(("", live.user.text))
+        for hop in live.hops:
+            names_and_jwts.update((peer.name, peer.jwt) for _, peer in clients_in(hop.clients))
+
+        accounts = {self.complaint.account, *(hop.account for hop in live.hops)}
+        names: set[str] = set()
+        for name, jwt in names_and_jwts:
+            user = user_in(jwt)
+            if user is None:
+                continue
+            token = token_of(user)
+            if token.account in accounts:
+                names.update((name, token.subject))
+        return names - {""}
 
     def finding_notes(
         self, *codes: str, about: Complaint | None = None, is_sure: bool = True, only_errors: bool = False
@@ -131,23 +180,41 @@ class RequestContext(Struct, frozen=True):
                 if is_selected and self.is_about(reported, complaint):
                     yield Note(reported.finding.title, state=state, cause=reported)
 
-    def is_about(self, found: ReportedFinding, about: Complaint) -> bool:
-        """Tell whether a finding is not about another account, stream, consumer or client than a complaint."""
-        subject = found.finding.subject
-        # these findings name clients, but not their account
-        if about.account and found.code == "SV013":
-            return any(subject.name.endswith(f" {each}") for each in self.client_names())
-        if about.account and found.code == "SV010":
-            lost = (it.user for node in self.cluster.nodes for it in items_of(node.lost_clients))
-            names = (it.name for it in lost if it and it.account == about.account and self.live.user is None)
-            return any(each in subject.name for each in names)
-        if about.account and found.code == "SV005" and subject.kind == "node":
-            servers = (node.server.value for node in self.cluster.nodes if isinstance(node.server, Seen))
-            dropped = {it.account for each in servers for it in each.client_loads or () if it.dropped_at}
-            return not dropped or not dropped.isdisjoint((about.account, *(it.account for it in self.live.hops)))
-        if about.account and account_of(subject) not in {None, about.account}:
-            return False
+    def is_about(self, reported: ReportedFinding, complaint: Complaint) -> bool:
+        """Tell whether a finding can concern a complaint: it names no other account, stream, consumer or client."""
+        subject = reported.finding.subject
+        if complaint.account:
+            # these findings name clients, but not their account
+            if reported.code == _CLIENT_PERMISSIONS:
+                return any(subject.name.endswith(f" {name}") for name in self.client_names())
+            if reported.code == _CLIENTS_REFUSED:
+                return self.live.user is None and self._names_refused_user(subject, complaint.account)
+            if reported.code == _SLOW_CONSUMERS and subject.kind == "node":
+                return self._may_have_slow_consumer(complaint.account)
+            if account_of(subject) not in {None, complaint.account}:
+                return False
+        if subject.kind not in {"stream", "consumer"}:
+            return True
         stream, _, consumer = subject.name.partition(" > ")
-        is_other = about.stream != stream and bool(about.stream or about.subject)
-        is_other |= bool(consumer) and about.consumer not in {"", consumer}
-        return subject.kind not in {"stream", "consumer"} or not is_other
+        is_other_stream = complaint.stream != stream and bool(complaint.stream or complaint.subject)
+        is_other_consumer = bool(consumer) and complaint.consumer not in {"", consumer}
+        return not (is_other_stream or is_other_consumer)
+
+    def _names_refused_user(self, subject: Subject, account: str) -> bool:
+        """Tell whether the subject of a finding names a user of an account that a server refused or disconnected."""
+        for node in self.cluster.nodes:
+            users = [client.user for client in items_of(node.lost_clients) if client.user]
+            if any(user.account == account and user.name in subject.name for user in users):
+                return True
+        return False
+
+    def _may_have_slow_consumer(self, account: str) -> bool:
+        """Tell whether a dropped slow client is in an account that the request passes. True if none is identified."""
+        affected_accounts: set[str] = set()
+        for node in self.cluster.nodes:
+            if isinstance(node.server, Seen):
+                loads = node.server.value.client_loads or ()
+                affected_accounts.update(load.account for load in loads if load.dropped_at)
+        if not affected_accounts:
+            return True
+        return account in affected_accounts or any(hop.account in affected_accounts for hop in self.live.hops)

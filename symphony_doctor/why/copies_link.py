@@ -16,7 +16,7 @@ from symphony_doctor.why.entry_inquiry import origins_of
 from symphony_doctor.why.entry_link import age_of, label_of, now_of
 from symphony_doctor.why.stored import BucketEntry, DirectRead, Operation, OriginEntry, Revision, StreamInfo
 
-_COPYING: Final = 5.0
+_COPY_SECONDS: Final = 5.0
 """Seconds in which a healthy replica or mirror gets a message."""
 
 
@@ -29,17 +29,18 @@ def copies_link(context: RequestContext) -> Iterator[Note]:
         yield unseen(entry.info)
         return
     for origin in entry.origins:
-        yield _origin(context, entry, origin)
-    yield from _replicas(context, entry, entry.info.value)
+        yield _compare_origin(context, entry, origin)
+    yield from _compare_replicas(context, entry, entry.info.value)
     if entry.last.value is not None:
-        yield from _mirrors(context, entry.last.value)
+        yield from _compare_mirrors(context, entry.last.value)
 
 
-def _result(sequence: int) -> str:
+def _describe_revision(sequence: int) -> str:
     return f"revision {sequence}" if sequence else "no message"
 
 
-def _replicas(context: RequestContext, entry: BucketEntry, info: StreamInfo) -> Iterator[Note]:
+def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamInfo) -> Iterator[Note]:
+    """Yield whether the direct gets return the leader's revision, and which followers they did not reach."""
     last = entry.last.get()
     reads = items_of(entry.direct_reads)
     expected = last.sequence if last else 0
@@ -48,51 +49,72 @@ def _replicas(context: RequestContext, entry: BucketEntry, info: StreamInfo) -> 
         return
     followers = sorted(replica.name for replica in info.cluster.replicas or ())
     agreeing = {read.server for read in reads if read.stream in {"", entry.stream}}
-    unasked = [server for server in followers if server not in agreeing]
+    unreached = [server for server in followers if server not in agreeing]
     if not entry.is_from_leader:
         yield unseen(entry.direct_reads if isinstance(entry.direct_reads, Missing) else "response of the leader")
         return
-    answering = sorted({info.cluster.leader or "its server", *followers} - {*unasked})
-    agreement = f"{join_names(answering)} {'returns' if len(answering) == 1 else 'return'} {_result(expected)}"
-    yield Note(f"{agreement}; not seen: {', '.join(unasked)}" if unasked else agreement)
-    if not unasked:
+    answering = sorted({info.cluster.leader or "its server", *followers} - {*unreached})
+    verb = "returns" if len(answering) == 1 else "return"
+    agreement = f"{join_names(answering)} {verb} {_describe_revision(expected)}"
+    if not unreached:
+        yield Note(agreement)
         return
-    lacking = entry.direct_reads if isinstance(entry.direct_reads, Missing) else entry.direct_reads.lacking
-    if lacking is not None:
-        yield unseen(lacking)
-    elif any(read.server for read in reads):
-        yield unchecked(f"no direct get is known to have reached {join_names(unasked)}")
-    else:
-        yield unchecked(f"{plural(len(reads), 'direct get')} agree, but they do not name their replica")
+    yield Note(f"{agreement}; not seen: {', '.join(unreached)}")
+    yield _why_unreached(entry, unreached)
     if last is not None:
-        yield from _by_sequence(context, entry, last, unasked)
+        yield from _compare_last_sequences(context, entry, last, unreached)
+
+
+def _why_unreached(entry: BucketEntry, followers: list[str]) -> Note:
+    """Return the reason why no direct get is known to have reached some followers."""
+    reads = entry.direct_reads
+    if isinstance(reads, Missing):
+        return unseen(reads)
+    if reads.lacking is not None:
+        return unseen(reads.lacking)
+    if any(read.server for read in reads.value):
+        return unchecked(f"no direct get is known to have reached {join_names(followers)}")
+    return unchecked(f"{plural(len(reads.value), 'direct get')} agree, but they do not name their replica")
 
 
 def _difference(context: RequestContext, entry: BucketEntry, differing: list[DirectRead], expected: int) -> Note:
+    """Return the fault that direct gets differ from the leader, through a replica or a mirror with mirror_direct."""
     first = differing[0]
     servers = sorted({read.server for read in differing if read.sequence == first.sequence and read.server})
-    place = f"Direct gets on {join_names(servers)}" if servers else "Some direct gets"
-    title = f"{place} find {_result(first.sequence)} for {label_of(context)}; the leader returns {_result(expected)}"
+    gets = f"Direct gets on {join_names(servers)}" if servers else "Some direct gets"
+    title = (
+        f"{gets} find {_describe_revision(first.sequence)} for {label_of(context)}; "
+        f"the leader returns {_describe_revision(expected)}"
+    )
     detail = "Clients read from a random copy, so their results vary."
-    mirrors = [
-        stream.name
-        for stream in context.cluster.streams
-        if (stream.account, stream.config.mirror) == (context.complaint.account, entry.stream)
-        and stream.name != entry.stream
-        and retention.setting(stream.config, "mirror_direct")
-    ]
     fix = f"Compare the replicas with {doctor_command('verify')}, which offers the repair"
-    if first.stream in mirrors or (mirrors and not first.stream):
+    mirrors = _direct_mirrors(context, entry.stream)
+    may_be_from_mirror = first.stream in mirrors or (mirrors and not first.stream)
+    if may_be_from_mirror:
         detail += f" With mirror_direct, {first.stream or first_few(mirrors, 3)} responds too."
         fix = "Examine the mirror with --stream, or turn off its mirror_direct. Then ask again"
     return failed(title, fix, detail)
 
 
-def _by_sequence(context: RequestContext, entry: BucketEntry, last: Revision, servers: list[str]) -> Iterator[Note]:
-    """Yield what the last sequence of each replica proves. One that has passed a revision can still have lost it."""
+def _direct_mirrors(context: RequestContext, origin: str) -> list[str]:
+    """Return the names of the account's mirrors that respond to direct gets for an origin."""
+    names = []
+    for stream in context.cluster.streams:
+        if stream.account != context.complaint.account or stream.name == origin:
+            continue
+        if stream.config.mirror == origin and retention.setting(stream.config, "mirror_direct"):
+            names.append(stream.name)
+    return names
+
+
+def _compare_last_sequences(
+    context: RequestContext, entry: BucketEntry, last: Revision, servers: list[str]
+) -> Iterator[Note]:
+    """Yield whether the replicas on some servers have reached a revision. One that has can still have lost it."""
     for node in context.cluster.nodes:
-        states = reported_streams(node) if node.peer_name in servers else ()
-        for state in states:
+        if node.peer_name not in servers:
+            continue
+        for state in reported_streams(node):
             if (state.account, state.config.name) != (context.complaint.account, entry.stream):
                 continue
             if state.last_sequence >= last.sequence:
@@ -106,13 +128,15 @@ def _by_sequence(context: RequestContext, entry: BucketEntry, last: Revision, se
 def _is_settled(context: RequestContext, revision: Revision) -> bool:
     """Tell whether a revision was stored well before the diagnosis read the sequences of the streams."""
     times = [node.jetstream.read_at for node in context.cluster.nodes if isinstance(node.jetstream, Seen)]
-    return revision.stored_at + _COPYING < min(filter(None, times), default=context.cluster.observed_at)
+    first_read_at = min(filter(None, times), default=context.cluster.observed_at)
+    return revision.stored_at + _COPY_SECONDS < first_read_at
 
 
-def _origin(context: RequestContext, entry: BucketEntry, origin: OriginEntry) -> Note:
+def _compare_origin(context: RequestContext, entry: BucketEntry, origin: OriginEntry) -> Note:
+    """Compare the last revision of a key in a mirroring or sourcing bucket with that in one of its origins."""
     name = f"its origin {origin.stream}"
     if origin.account not in {"", context.complaint.account}:
-        name += f" of account {context.name(origin.account)}"
+        name += f" of account {context.account_name(origin.account)}"
     if isinstance(origin.last, Missing):
         reason = origin.last
         return Note(f"{name} was not read: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
@@ -120,31 +144,36 @@ def _origin(context: RequestContext, entry: BucketEntry, origin: OriginEntry) ->
     copy = entry.last.get()
     now = now_of(context, entry)
     is_mirror = entry.info.get().config.mirror is not None
-    copied = copy.sequence if copy else 0
+    copied_sequence = copy.sequence if copy else 0
     if copy is not None and not is_mirror:
-        if copy.source is None or copy.source[0] != origin.stream:
+        # a sourced message gets a new sequence, and has its original one in a header
+        if copy.source is None or copy.source.stream != origin.stream:
             return Note(f"the last revision is not from {name}")
-        copied = copy.source[1]
-    if copied == (original.sequence if original else 0):
-        return Note(f"{name} has {_result(copied)} too")
-    if original is not None and original.sequence > copied:
-        if original.stored_at + _COPYING > now:
+        copied_sequence = copy.source.sequence
+    original_sequence = original.sequence if original else 0
+    if copied_sequence == original_sequence:
+        return Note(f"{name} has {_describe_revision(copied_sequence)} too")
+    if original is not None and original.sequence > copied_sequence:
+        if original.stored_at + _COPY_SECONDS > now:
             return unchecked(f"{name} has just changed it, so the copy was not compared")
         if copy is None and original.operation is not Operation.WRITTEN:
             return Note(f"{original.operation} in {name} {age_of(original, now)}")
-        return _behind_origin(context, entry, name, original, copied)
+        return _behind_origin(context, entry, name, original, copied_sequence)
     if copy is None or copy.operation is not Operation.WRITTEN or not entry.is_from_leader:
-        return Note(f"{name} has {_result(original.sequence if original else 0)}")
+        return Note(f"{name} has {_describe_revision(original_sequence)}")
     title = f"{entry.stream} has a value of {label_of(context)} that {name} does not have"
     detail = "A copy does not follow a purge of the stream, an expiry without a marker, or a restore of its origin."
     return possible(title, "Write or delete it in the origin: the copy follows that", detail)
 
 
-def _behind_origin(context: RequestContext, entry: BucketEntry, name: str, original: Revision, copied: int) -> Note:
+def _behind_origin(
+    context: RequestContext, entry: BucketEntry, name: str, original: Revision, copied_sequence: int
+) -> Note:
+    """Return the fault that a copy lacks the last revision of its origin. ``name`` describes the origin."""
     info = entry.info.get()
     age = age_of(original, now_of(context, entry))
     title = f"{entry.stream} lacks revision {original.sequence} of {label_of(context)}, which {name} has"
-    detail = f"It was {original.operation} there {age}. The copy has {_result(copied)}."
+    detail = f"It was {original.operation} there {age}. The copy has {_describe_revision(copied_sequence)}."
     if info.config.mirror is not None and info.state.last_seq >= original.sequence:
         detail += " The mirror has passed this sequence: a limit, a purge or its start position has left it out."
         fix = "Write it again in the origin, and compare the limits of both streams"
@@ -153,14 +182,17 @@ def _behind_origin(context: RequestContext, entry: BucketEntry, name: str, origi
     return failed(title, fix, detail, is_sure=entry.is_from_leader)
 
 
-def _mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
-    """Yield what the sequences of the bucket's mirrors prove. Only a user of its account can ask one for the key."""
+def _compare_mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
+    """Yield whether the bucket's mirrors have reached the sequence of a revision.
+
+    They are not asked for the key itself, because that needs a user of each mirror's account.
+    """
     mirrors = [stream for stream in context.cluster.streams if _is_mirror_of(context, stream)]
     behind = []
     unknown = []
     for mirror in mirrors:
         state = retention.led_state(mirror)
-        name = f"{mirror.name} of account {context.name(mirror.account)}"
+        name = f"{mirror.name} of account {context.account_name(mirror.account)}"
         is_filtered = any(path.startswith(("mirror.filter", "mirror.subject")) for path, _ in mirror.config.settings)
         if state is not None and state.last_sequence >= last.sequence:
             continue
@@ -179,9 +211,10 @@ def _mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
 
 
 def _is_mirror_of(context: RequestContext, stream: Stream) -> bool:
+    """Tell whether a stream mirrors the stream of the request, and not another one of the same name."""
     if context.stream is None or stream.config.mirror != context.stream.name or stream is context.stream:
         return False
     if context.stream.config.mirror is not None and stream.account != context.stream.account:
-        return False  # the views of other users have the same name
+        return False  # the mirrors of one origin in several accounts share its name
     api = retention.setting(stream.config, "mirror.external.api")
     return origins_of(context.stream.name, api, stream.account, context.cluster) == [context.stream]

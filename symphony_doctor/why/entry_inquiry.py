@@ -28,12 +28,12 @@ _READS_PER_REPLICA: Final = 8
 """With three replicas, one of them gets none of these reads in 1 of 5,600 cases."""
 
 _MAX_ORIGINS: Final = 4
-_REPLICATION: Final = 1.0
+_REPLICATION_SECONDS: Final = 1.0
 """Seconds in which a healthy replica follows its leader."""
 
 
 async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenReader) -> BucketEntry | Missing:
-    """Read the key or the object of a complaint."""
+    """Read the last revision of a complaint's key or object, then its details, its replicas and its origins."""
     reader = await open_reader(complaint.account, complaint.stream)
     if isinstance(reader, Missing):
         return reader
@@ -42,8 +42,9 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
     if complaint.object or is_valid_key(name):
         info = await reader.info(_in_any_bucket(subject_of(reader.stream, name)))
     is_listed = cluster.stream(complaint.account, complaint.stream) is not None
-    if isinstance(info, Missing) and complaint.bucket and complaint.key and not is_listed:
-        # a user who may not list the streams can have named an object store
+    is_kind_guessed = complaint.bucket and complaint.key and not is_listed
+    if isinstance(info, Missing) and is_kind_guessed:
+        # a user that may not list the streams can have named an object store
         store = reader.of_stream(f"OBJ_{complaint.bucket}")
         store_info = await store.info(_in_any_bucket(subject_of(store.stream, name)))
         if isinstance(store_info, Seen):
@@ -54,9 +55,10 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
     if isinstance(info, Missing):
         return await _read_without_info(reader, name, info)
     subject = _stored_subject(reader.stream, name, info.value)
-    entry = BucketEntry(reader.stream, info, await _last(reader, subject, info.value))
-    entry.revisions = info.value.state.subjects.get(subject, 0)
-    if entry.revisions and isinstance(entry.last, Seen) and entry.last.value is None:
+    last = await _last_if_listed(reader, subject, info.value)
+    entry = BucketEntry(reader.stream, info, last, revisions=info.value.state.subjects.get(subject, 0))
+    is_unreadable = entry.revisions and isinstance(last, Seen) and last.value is None
+    if is_unreadable:
         entry.last = await _confirm_unreadable(reader, subject)
     entry.is_from_leader = reader.can_ask_leader or not entry.revisions
     if isinstance(entry.last, Seen):
@@ -69,36 +71,55 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
 
 
 async def _read_without_info(reader: StreamReader, name: str, refusal: Missing) -> BucketEntry:
-    """Read what a user sees who may get messages, but not the state of the stream."""
+    """Read only the last revision, for a user that may get messages but not the state of the stream."""
     last = await reader.last(subject_of(reader.stream, name))
-    entry = BucketEntry(reader.stream, refusal, last, reader.can_ask_leader)
-    entry.other_names = entry.stored_chunks = entry.has_link_target = entry.direct_reads = refusal
-    return entry
+    return BucketEntry(
+        stream=reader.stream,
+        info=refusal,
+        last=last,
+        is_from_leader=reader.can_ask_leader,
+        other_names=refusal,
+        stored_chunks=refusal,
+        has_link_target=refusal,
+        direct_reads=refusal,
+    )
 
 
 def _in_any_bucket(subject: str) -> str:
-    """Return a pattern that also matches in a mirror, which keeps the subjects of its origin."""
+    """Replace the bucket in a subject with ``*``. A mirror keeps the subjects of its origin, and then matches too."""
     kind, _, rest = subject.split(".", 2)
     return f"{kind}.*.{rest}"
 
 
 def _stored_subject(stream: str, name: str, info: StreamInfo) -> str:
-    own = subject_of(stream, name)
+    """Return the subject under which a stream stores a key or an object. In a mirror, it can be the origin's.
+
+    ``info`` lists only the subjects of this key or object.
+    """
+    usual_subject = subject_of(stream, name)
     mirror = info.config.mirror
-    if mirror is None or own in info.state.subjects:
-        return own
+    if mirror is None or usual_subject in info.state.subjects:
+        return usual_subject
+    if info.state.subjects:
+        return next(iter(info.state.subjects))
     keeps_subjects = not mirror.subject_transforms and mirror.name.startswith(("KV_", "OBJ_"))
-    return next(iter(info.state.subjects), subject_of(mirror.name, name) if keeps_subjects else own)
+    return subject_of(mirror.name, name) if keeps_subjects else usual_subject
 
 
-async def _last(reader: StreamReader, subject: str, info: StreamInfo) -> Evidence[Revision | None]:
-    """Return the last message. Without one it is not requested: a server counts that as an error of the account."""
-    return await reader.last(subject) if subject in info.state.subjects else Seen(None, "STREAM.INFO")
+async def _last_if_listed(reader: StreamReader, subject: str, info: StreamInfo) -> Evidence[Revision | None]:
+    """Return the last message of a subject; ``None`` if ``info`` does not list the subject."""
+    if subject not in info.state.subjects:
+        # a server would count the request for a missing message as an error of the account
+        return Seen(None, "STREAM.INFO")
+    return await reader.last(subject)
 
 
 async def _confirm_unreadable(reader: StreamReader, subject: str) -> Evidence[Revision | None]:
-    """Return ``None`` if the stream still lists a subject whose message it does not return."""
-    await asyncio.sleep(_REPLICATION)
+    """Wait, and retry the get of a listed subject that returned no message.
+
+    The result counts only if the stream still lists the subject. Otherwise the message was removed meanwhile.
+    """
+    await asyncio.sleep(_REPLICATION_SECONDS)
     last = await reader.last(subject)
     info = await reader.info(subject)
     if isinstance(info, Missing):
@@ -107,19 +128,21 @@ async def _confirm_unreadable(reader: StreamReader, subject: str) -> Evidence[Re
 
 
 async def _read_last(reader: StreamReader, subject: str) -> Evidence[Revision | None]:
+    """Read the state of the stream, then the last message of a subject. It is unknown if the two disagree."""
     info = await reader.info(subject)
     if isinstance(info, Missing):
         return info
-    last = await _last(reader, subject, info.value)
+    last = await _last_if_listed(reader, subject, info.value)
     if isinstance(last, Seen) and last.value is None and subject in info.value.state.subjects:
         return Missing.of(Reason.CHANGING, subject)
     return last
 
 
 async def _read_details(reader: StreamReader, entry: BucketEntry, info: StreamInfo) -> None:
+    """Add to an entry its earlier revisions, and its link target or chunks. If it is absent, add the other names."""
     last = entry.last.get()
     if last is None and entry.revisions:
-        return
+        return  # it is listed, but unreadable
     if last is None:
         subjects = await reader.subjects(info)
         if isinstance(subjects, Missing):
@@ -137,43 +160,47 @@ async def _read_details(reader: StreamReader, entry: BucketEntry, info: StreamIn
 
 
 async def _earlier_revisions(reader: StreamReader, last: Revision) -> list[Revision]:
+    """Read the revisions of a key before its last one, the oldest first, up to a limit of number and size."""
     revisions: list[Revision] = []
     while len(revisions) < _MAX_REVISIONS and sum(revision.size for revision in revisions) < _MAX_BYTES:
-        following = await reader.first_from(revisions[-1].sequence + 1 if revisions else 1, last.subject)
+        start_sequence = revisions[-1].sequence + 1 if revisions else 1
+        following = await reader.first_from(start_sequence, last.subject)
         if isinstance(following, Missing) or following.value is None or following.value.sequence >= last.sequence:
             break
         revisions.append(following.value)
     return revisions
 
 
-async def _count_chunks(reader: StreamReader, described: Revision, chunk_subject: str) -> Evidence[int]:
+async def _count_chunks(reader: StreamReader, description: Revision, chunk_subject: str) -> Evidence[int]:
+    """Count the stored chunks of an object. The count is unknown if its description has changed meanwhile."""
     info = await reader.info(chunk_subject)
     if isinstance(info, Missing):
         return info
     # a client that replaces or deletes the object removes the chunks after it has written a new description
-    again = await reader.last(described.subject)
-    if isinstance(again, Missing):
-        return again
-    if again.value != described:
+    reread = await reader.last(description.subject)
+    if isinstance(reread, Missing):
+        return reread
+    if reread.value != description:
         return Missing.of(Reason.CHANGING, "the object")
     return Seen(info.value.state.subjects.get(chunk_subject, 0), info.where)
 
 
 async def _has_object(store: StreamReader, name: str) -> Evidence[bool]:
     """Tell whether an object exists; without a name, whether its store does."""
-    info = await store.info(_in_any_bucket(subject_of(store.stream, name)) if name else "")
+    pattern = _in_any_bucket(subject_of(store.stream, name)) if name else ""
+    info = await store.info(pattern)
     if isinstance(info, Missing):
         return Seen(value=False, where=info.where) if info.is_absence else info
     if not name:
         return Seen(value=True, where=info.where)
-    last = await _last(store, _stored_subject(store.stream, name, info.value), info.value)
+    last = await _last_if_listed(store, _stored_subject(store.stream, name, info.value), info.value)
     if isinstance(last, Missing):
         return last
     return Seen(last.value is not None and last.value.operation is Operation.WRITTEN, last.where)
 
 
 async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfo) -> None:
-    """Send direct gets. A result that differs from the leader's is kept only if it lasts."""
+    """Set ``entry.direct_reads`` to the results of direct gets. If one differs from the leader, wait and repeat."""
     if not info.config.allow_direct:
         entry.direct_reads = Missing.of(Reason.NOT_READ, "followers", "cannot be asked without allow_direct")
         return
@@ -184,12 +211,16 @@ async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str,
     expected = last.sequence if last else 0
     reads = await _direct_reads(reader, subject, info, last)
     if isinstance(reads, Seen) and any(read.sequence != expected for read in reads.value):
-        await asyncio.sleep(_REPLICATION)
+        await asyncio.sleep(_REPLICATION_SECONDS)
         reads = await _direct_reads(reader, subject, info, last)
-        again = await (reader.last(subject) if entry.revisions else _read_last(reader, subject))
-        if isinstance(again, Missing):
-            reads = again
-        elif isinstance(reads, Seen) and again.value != last:
+        if entry.revisions:
+            reread = await reader.last(subject)
+        else:
+            reread = await _read_last(reader, subject)
+        if isinstance(reread, Missing):
+            reads = reread
+        elif isinstance(reads, Seen) and reread.value != last:
+            # a client has changed the key, so only a revision before the expected one proves a fault
             outdated = [read for read in reads.value if 0 < read.sequence < expected]
             busy = Missing.of(Reason.NOT_READ, "replicas", "were not compared, because clients change it meanwhile")
             reads = Seen(outdated, reads.where) if outdated else busy
@@ -199,15 +230,16 @@ async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str,
 async def _direct_reads(
     reader: StreamReader, subject: str, info: StreamInfo, last: Revision | None
 ) -> Evidence[list[DirectRead]]:
-    """Read until each replica has responded, within a limit."""
+    """Send direct gets until each online replica has responded, up to a limit of requests and bytes."""
     followers = {replica.name for replica in info.cluster.replicas or () if not replica.offline}
     waiting = {info.cluster.leader, *followers}
-    most = min(_READS_PER_REPLICA * len(waiting), _MAX_BYTES // max(1, last.size if last else 0))
+    payload_bytes = last.size if last else 0
+    max_reads = min(_READS_PER_REPLICA * len(waiting), _MAX_BYTES // max(1, payload_bytes))
     reads: list[DirectRead] = []
-    while waiting and len(reads) < max(1, most):
+    while waiting and len(reads) < max(1, max_reads):
         read = await reader.read_directly(subject)
         if isinstance(read, Missing):
-            return Seen(reads, "direct gets", read) if reads else read
+            return Seen(reads, "direct gets", lacking=read) if reads else read
         reads.append(read.value)
         if read.value.stream in {"", reader.stream}:
             waiting.discard(read.value.server)
@@ -217,9 +249,11 @@ async def _direct_reads(
 async def _read_origins(
     entry: BucketEntry, subject: str, info: StreamInfo, account: str, cluster: Cluster, open_reader: OpenReader
 ) -> None:
+    """Add to an entry its last revision in each stream that its bucket mirrors or sources, or why that is unknown."""
     upstreams = [info.config.mirror] if info.config.mirror else list(info.config.sources or ())
     for upstream in upstreams[:_MAX_ORIGINS]:
-        candidates = origins_of(upstream.name, (upstream.external or {}).get("api", ""), account, cluster)
+        api = upstream.external.get("api", "") if upstream.external else ""
+        candidates = origins_of(upstream.name, api, account, cluster)
         origin_subject = _subject_in_origin(upstream, subject)
         owner = candidates[0].account if len(candidates) == 1 else ""
         last: Evidence[Revision | None]
@@ -261,6 +295,7 @@ def _subject_in_origin(upstream: Upstream, subject: str) -> str:
         if transform.dest in {"", source} and covers(source, subject):
             return subject
         is_prefix_change = source.endswith(">") and transform.dest.endswith(">") and "*" not in source
-        if is_prefix_change and subject.startswith(transform.dest[:-1]):
-            return source[:-1] + subject.removeprefix(transform.dest[:-1])
+        new_prefix = transform.dest.removesuffix(">")
+        if is_prefix_change and subject.startswith(new_prefix):
+            return source.removesuffix(">") + subject.removeprefix(new_prefix)
     return ""

@@ -23,10 +23,10 @@ _NO_MESSAGE: Final = 10037
 
 _WRONG_LAST_SEQUENCE: Final = 10071
 
-_EXPIRY_DELAY: Final = 10.0
+_EXPIRY_DELAY_SECONDS: Final = 10.0
 """Seconds by which a healthy server can be late with the removal of a message."""
 
-_MAX_SHOWN: Final = 3
+_MAX_SHOWN_REVISIONS: Final = 3
 _LONGEST_NAME: Final = 100
 _REMOVALS: Final = {
     Operation.DELETED: "was deleted by a client",
@@ -37,10 +37,10 @@ _REMOVALS: Final = {
 
 
 def key_link(context: RequestContext) -> Iterator[Note]:
-    """Tell the story of the key."""
+    """Judge the key of the complaint. For the error "wrong last sequence", compare the revisions too."""
     if not context.complaint.key or _is_object(context):
         return
-    yield from _judge(context)
+    yield from _judge_entry(context)
     entry = context.live.entry
     if _WRONG_LAST_SEQUENCE not in context.error.codes or not isinstance(entry, BucketEntry):
         return
@@ -49,8 +49,9 @@ def key_link(context: RequestContext) -> Iterator[Note]:
 
 
 def object_link(context: RequestContext) -> Iterator[Note]:
-    """Tell the story of the object."""
-    return _judge(context) if _is_object(context) else iter(())
+    """Judge the object of the complaint, if it names one."""
+    if _is_object(context):
+        yield from _judge_entry(context)
 
 
 def label_of(context: RequestContext) -> str:
@@ -64,7 +65,7 @@ def now_of(context: RequestContext, entry: BucketEntry) -> float:
 
 
 def age_of(revision: Revision, now: float) -> str:
-    """Return ``3 min ago``."""
+    """Return the age of a revision as a text such as ``3 min ago``."""
     return f"{duration(max(0.0, now - revision.stored_at))} ago"
 
 
@@ -76,16 +77,20 @@ def is_read(context: RequestContext) -> bool:
 
 
 def _is_object(context: RequestContext) -> bool:
+    """Tell whether the complaint names an object, or its bucket has turned out to be an object store."""
     entry = context.live.entry
     return bool(context.complaint.object) or (isinstance(entry, BucketEntry) and entry.stream.startswith("OBJ_"))
 
 
-def _judge(context: RequestContext) -> Iterator[Note]:
+def _judge_entry(context: RequestContext) -> Iterator[Note]:
+    """Yield whether the key or the object is invalid, not seen, unreadable, absent, present or removed."""
     complaint = context.complaint
     entry = context.live.entry
-    if context.stream and context.stream.name.startswith("KV_") and not is_valid_key(complaint.entry):
+    is_key_value_bucket = context.stream is not None and context.stream.name.startswith("KV_")
+    is_bucket_identified = complaint.account and complaint.stream.startswith(("KV_", "OBJ_"))
+    if is_key_value_bucket and not is_valid_key(complaint.entry):
         yield failed(f"{complaint.entry} is not a valid key", "Use a key without spaces and without empty parts")
-    elif entry is None and not (complaint.account and complaint.stream.startswith(("KV_", "OBJ_"))):
+    elif entry is None and not is_bucket_identified:
         yield unseen("bucket of one account was found; use --bucket and --account")
     elif entry is None:
         yield unseen(context.live.lacking)
@@ -125,24 +130,28 @@ def _wrong_revision(context: RequestContext, entry: BucketEntry, last: Revision 
 
 
 def _fault_of_reading(context: RequestContext, title: str, fix: str, detail: str, *, is_sure: bool = True) -> Note:
-    """Return the reason why a read finds nothing. It cannot explain another known error."""
+    """Return a fault that makes a read find nothing. If the complaint has another known error, it is a plain note."""
     if context.error.cause and not is_read(context):
         return Note(f"{title}. {detail}")
     return failed(title, fix, detail, is_sure=is_sure and is_read(context))
 
 
 def _absent(context: RequestContext, entry: BucketEntry) -> Note:
+    """Return the fault that the bucket has no message for the key, with possible reasons and similar names."""
     label = label_of(context)
     is_sure = entry.is_from_leader and isinstance(entry.info, Seen)
     title = f"{entry.stream} has no message for {label}" if is_sure else f"A get of {label} finds no message"
-    sentences = [_possible_removals(entry), nearest(context.complaint.entry, items_of(entry.other_names), 0.5)]
+    sentences = [_possible_removals(entry)]
+    if similar_names := nearest(context.complaint.entry, items_of(entry.other_names), min_similarity=0.5):
+        sentences.append(similar_names)
     if isinstance(entry.other_names, Missing):
         sentences.append(f"Similar names were not searched: {entry.other_names.why}.")
     fix = f"Check the name, or write it again. If it is lost, {doctor_command('backup list')} shows the backups"
-    return _fault_of_reading(context, title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
+    return _fault_of_reading(context, title, fix, " ".join(sentences), is_sure=is_sure)
 
 
 def _possible_removals(entry: BucketEntry) -> str:
+    """Explain how a key can be absent without a delete marker, given the settings and sequences of its bucket."""
     if isinstance(entry.info, Missing):
         return "It was never written, or was removed without a marker, or this replica or mirror lacks it."
     config = entry.info.value.config
@@ -162,6 +171,7 @@ def _possible_removals(entry: BucketEntry) -> str:
 
 
 def _removed(context: RequestContext, entry: BucketEntry, marker: Revision) -> Note:
+    """Return the fault that the last revision is a marker of a deletion, a purge or an expiry."""
     now = now_of(context, entry)
     label = label_of(context)
     title = f"{label[0].upper()}{label[1:]} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
@@ -177,13 +187,13 @@ def _removed(context: RequestContext, entry: BucketEntry, marker: Revision) -> N
         fix = f"If this is not intended, write it again. {doctor_command('backup list')} shows the backups"
     if isinstance(entry.info, Seen) and entry.info.value.config.max_age and marker.operation is Operation.EXPIRED:
         detail += f" The bucket has a max_age of {duration(entry.info.value.config.max_age / NANOSECONDS)}."
-    return _fault_of_reading(
-        context, title, fix, f"{detail} {_history(entry, now)}".strip(), is_sure=entry.is_from_leader
-    )
+    detail = f"{detail} {_history(entry, now)}".strip()
+    return _fault_of_reading(context, title, fix, detail, is_sure=entry.is_from_leader)
 
 
 def _history(entry: BucketEntry, now: float) -> str:
-    shown = entry.earlier[::-1][:_MAX_SHOWN]
+    """Return a sentence on the revisions before the last one, the newest first; empty without any."""
+    shown = list(reversed(entry.earlier[-_MAX_SHOWN_REVISIONS:]))
     parts = [f"revision {revision.sequence} {revision.operation} {age_of(revision, now)}" for revision in shown]
     others = entry.revisions - 1 - len(shown)
     if others > 0:
@@ -192,68 +202,80 @@ def _history(entry: BucketEntry, now: float) -> str:
 
 
 def _present(context: RequestContext, entry: BucketEntry, last: Revision) -> Iterator[Note]:
+    """Describe a key or an object that has a value, and yield the faults of its expiry and of an object's content."""
     now = now_of(context, entry)
-    description = last.description
-    facts = [f"revision {last.sequence} written {age_of(last, now)}"]
-    if description is not None and description.link_bucket:
-        facts.append(f"a link to {_target(description)}")
-    else:
-        facts.append(size_words(description.size if description else last.size))
-    if description is not None and isinstance(entry.stored_chunks, Seen):
-        facts.append(f"{entry.stored_chunks.value} of {plural(description.chunks, 'chunk')}")
     lifetime = _lifetime(last, entry.info.value.config) if isinstance(entry.info, Seen) else math.inf
-    if now < last.stored_at + lifetime < math.inf:
-        facts.append(f"expires in {duration(last.stored_at + lifetime - now)}")
-    if entry.revisions > 1:
-        facts.append(f"{entry.revisions - 1} earlier")
-    yield Note(", ".join(facts))
-    story = f"Revision {last.sequence} was written at {clock(last.stored_at)} UTC. {_history(entry, now)}".strip()
-    yield Note(story)
+    expires_at = last.stored_at + lifetime
+    yield Note(_describe_value(entry, last, expires_at, now))
+    history = f"Revision {last.sequence} was written at {clock(last.stored_at)} UTC. {_history(entry, now)}".strip()
+    yield Note(history)
     if isinstance(entry.info, Missing):
         yield unseen(entry.info)
-    elif now > last.stored_at + lifetime + _EXPIRY_DELAY:
+    elif now > expires_at + _EXPIRY_DELAY_SECONDS:
         overdue = duration(now - last.stored_at - lifetime)
+        title = f"The {label_of(context)} should have expired {overdue} ago"
         fix = f"Delete it with a client. If more are overdue, restart the leader with {doctor_command('restart')}"
-        detail = f"Its lifetime is {duration(lifetime)}. {story}"
-        yield failed(
-            f"The {label_of(context)} should have expired {overdue} ago", fix, detail, is_sure=not context.error.cause
-        )
+        detail = f"Its lifetime is {duration(lifetime)}. {history}"
+        yield failed(title, fix, detail, is_sure=not context.error.cause)
     elif lifetime == math.inf and _NO_MESSAGE not in context.error.codes:
-        yield from _without_lifetime(context, entry, last, story)
+        yield from _without_lifetime(context, entry, last, history)
     if _is_object(context):
-        yield from _content(context, entry, description)
+        yield from _judge_object_content(context, entry, last.description)
+
+
+def _describe_value(entry: BucketEntry, last: Revision, expires_at: float, now: float) -> str:
+    """Return one line with the revision, the age, the size and the expiry of a key or an object."""
+    description = last.description
+    facts = [f"revision {last.sequence} written {age_of(last, now)}"]
+    if description is None:
+        facts.append(size_words(last.size))
+    elif description.link_bucket:
+        facts.append(f"a link to {_describe_link_target(description)}")
+    else:
+        facts.append(size_words(description.size))
+    if description is not None and isinstance(entry.stored_chunks, Seen):
+        facts.append(f"{entry.stored_chunks.value} of {plural(description.chunks, 'chunk')}")
+    if now < expires_at < math.inf:
+        facts.append(f"expires in {duration(expires_at - now)}")
+    if entry.revisions > 1:
+        facts.append(f"{entry.revisions - 1} earlier")
+    return ", ".join(facts)
 
 
 def _lifetime(revision: Revision, config: InfoConfig) -> float:
     """Return the seconds after which the server removes a value; infinite if it does not."""
-    max_age = config.max_age / NANOSECONDS or math.inf
+    max_age = config.max_age / NANOSECONDS if config.max_age else math.inf
     if revision.ttl == math.inf:
         return math.inf
     if not (revision.ttl and config.allow_msg_ttl):
         return max_age
     # with a history, servers extend a TTL to that of the markers
-    least = config.subject_delete_marker_ttl / NANOSECONDS if config.max_msgs_per_subject != 1 else 0.0
-    return min(max_age, max(revision.ttl, least))
+    min_ttl = config.subject_delete_marker_ttl / NANOSECONDS if config.max_msgs_per_subject != 1 else 0.0
+    return min(max_age, max(revision.ttl, min_ttl))
 
 
-def _without_lifetime(context: RequestContext, entry: BucketEntry, last: Revision, story: str) -> Iterator[Note]:
+def _without_lifetime(context: RequestContext, entry: BucketEntry, last: Revision, history: str) -> Iterator[Note]:
+    """Yield a possible cause if a value that never expires seems meant to: its TTL is missing or has no effect."""
     allows_ttl = entry.info.get().config.allow_msg_ttl
     name = f"{label_of(context)} in {entry.stream}"
     if allows_ttl and not last.ttl:
         fix = "If it should expire, send Nats-TTL with every write: an update does not keep the TTL of the create"
-        detail = f"The bucket allows a TTL for each key, and has no max_age. {story}"
+        detail = f"The bucket allows a TTL for each key, and has no max_age. {history}"
         yield possible(f"The last value of {name} has no TTL, so it does not expire", fix, detail)
     elif not allows_ttl and 0 < last.ttl < math.inf:
         fix = "Create the copy with allow_msg_ttl, or let the origin write limit markers (subject_delete_marker_ttl)"
-        detail = f"The value has a TTL of {duration(last.ttl)}, but the stream lacks allow_msg_ttl. {story}"
+        detail = f"The value has a TTL of {duration(last.ttl)}, but the stream lacks allow_msg_ttl. {history}"
         yield possible(f"The TTL of {name} has no effect", fix, detail)
 
 
-def _target(link: ObjectDescription) -> str:
+def _describe_link_target(link: ObjectDescription) -> str:
     return f"{link.link_name} in {link.link_bucket}" if link.link_name else f"the store {link.link_bucket}"
 
 
-def _content(context: RequestContext, entry: BucketEntry, description: ObjectDescription | None) -> Iterator[Note]:
+def _judge_object_content(
+    context: RequestContext, entry: BucketEntry, description: ObjectDescription | None
+) -> Iterator[Note]:
+    """Judge whether an object has as many chunks as its description lists, or whether a link has its target."""
     name = f"Object {cut_middle(context.complaint.entry, _LONGEST_NAME)}"
     fix = f"Put the object again. If you have no copy, {doctor_command('backup list')} shows the backups"
     if description is None:
@@ -262,7 +284,7 @@ def _content(context: RequestContext, entry: BucketEntry, description: ObjectDes
         yield unseen(entry.has_link_target)
     elif description.link_bucket:
         if not entry.has_link_target.get():
-            title = f"{name} is a link to {_target(description)}, which does not exist"
+            title = f"{name} is a link to {_describe_link_target(description)}, which does not exist"
             yield failed(title, "Put the target again, or delete the link")
     elif isinstance(entry.stored_chunks, Missing):
         yield unseen(entry.stored_chunks)

@@ -9,7 +9,11 @@ from symphony_doctor.why.context import Note, RequestContext, gaps, unseen
 
 
 def _listing(context: RequestContext) -> StreamListing | None:
-    return next((listing for listing in context.cluster.listings if listing.account == context.complaint.account), None)
+    """Return the meta leader's list of the account's streams, if it was requested."""
+    for listing in context.cluster.listings:
+        if listing.account == context.complaint.account:
+            return listing
+    return None
 
 
 def unanswered_streams(context: RequestContext) -> tuple[str, ...]:
@@ -25,8 +29,10 @@ def unanswered_streams(context: RequestContext) -> tuple[str, ...]:
 def listed_streams(context: RequestContext) -> set[str]:
     """Return the names of the account's streams, including those whose nodes are unknown."""
     names = {stream.name for stream in context.cluster.streams if context.complaint.account in {"", stream.account}}
-    if (listing := _listing(context)) is not None:
-        names.update(listing.unanswered, (state.config.name for state in items_of(listing.streams)))
+    listing = _listing(context)
+    if listing is not None:
+        names.update(listing.unanswered)
+        names.update(state.config.name for state in items_of(listing.streams))
     return names
 
 
@@ -38,8 +44,10 @@ def gaps_in_streams(context: RequestContext) -> list[Note]:
         return []
     if not nodes:
         return [unseen("node")]
-    if lacking := gaps((node.name, node.jetstream) for node in nodes):
-        return [unseen(listing.streams)] if listing is not None and isinstance(listing.streams, Missing) else lacking
+    if node_gaps := gaps((node.name, node.jetstream) for node in nodes):
+        if listing is not None and isinstance(listing.streams, Missing):
+            return [unseen(listing.streams)]
+        return node_gaps
     disabled = Missing.of(Reason.NOT_READ, "its server", "lists no streams without JetStream")
     notes = [unseen(disabled, node.name) for node in nodes if not node.jetstream.get().enabled]
     # a stream with one replica can be on a peer that is gone

@@ -1,4 +1,4 @@
-"""Says which streams use or reserve the storage of an account."""
+"""Names the streams that use or reserve the storage of an account."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final
 
 from symphony_doctor.model import retention
 from symphony_doctor.model.command import shell_line
-from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
@@ -19,18 +19,19 @@ def filling_of_account(context: RequestContext, *, is_file: bool, replicas: int)
     """Return the largest streams in one kind of storage, and the remedy. ``replicas`` names the tier, or is 0."""
     states = []
     are_all_seen = not gaps_in_streams(context) and not unanswered_streams(context)
-    for stream in context.cluster.streams:
-        is_counted = stream.config.is_file is is_file and replicas in {0, stream.config.num_replicas}
-        if stream.account == context.complaint.account and is_counted:
-            state = retention.led_state(stream)
-            are_all_seen &= state is not None
-            if state is not None and state.stored_bytes:
-                states.append(state)
+    for stream in streams_in_tier(context, is_file=is_file, replicas=replicas):
+        state = retention.led_state(stream)
+        if state is None:
+            are_all_seen = False
+        elif state.stored_bytes:
+            states.append(state)
     if not states:
         return Filling("", "Remove data that is not needed")
-    states.sort(key=_size, reverse=True)
-    named = ", ".join(f"{state.config.name} ({size_words(_size(state))})" for state in states[:_MAX_NAMED])
-    detail = f"The largest streams{'' if are_all_seen else ' that were seen'}: {named}."
+    states.sort(key=_replicated_bytes, reverse=True)
+    listing = ", ".join(
+        f"{state.config.name} ({size_words(_replicated_bytes(state))})" for state in states[:_MAX_NAMED]
+    )
+    detail = f"The largest streams{'' if are_all_seen else ' that were seen'}: {listing}."
     largest = states[0]
     if largest.config.name != context.complaint.stream:
         option = shell_line("--stream", largest.config.name)
@@ -39,5 +40,15 @@ def filling_of_account(context: RequestContext, *, is_file: bool, replicas: int)
     return Filling(f"{detail} In {largest.config.name}: {filling.detail}", filling.fix)
 
 
-def _size(state: StreamState) -> int:
+def streams_in_tier(context: RequestContext, *, is_file: bool, replicas: int) -> list[Stream]:
+    """Return the account's streams on disk, or in memory, with this number of replicas; with any number for 0."""
+    streams = []
+    for stream in context.cluster.streams:
+        is_in_tier = stream.config.is_file is is_file and replicas in {0, stream.config.num_replicas}
+        if stream.account == context.complaint.account and is_in_tier:
+            streams.append(stream)
+    return streams
+
+
+def _replicated_bytes(state: StreamState) -> int:
     return state.stored_bytes * state.config.num_replicas

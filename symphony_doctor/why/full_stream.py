@@ -1,4 +1,4 @@
-"""Says what fills a stream that refuses messages, and chooses the remedy for that."""
+"""Describes the data that fills a stream that refuses messages, and chooses the remedy for that."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ from symphony_doctor.why.responses import ConsumerState
 from symphony_doctor.why.settings import consumers_of
 from symphony_doctor.why.stored import Contents, Operation
 
-_NOTABLE: Final = 0.2
-"""The share of a stream from which on something counts as filling it."""
+_NOTABLE_SHARE: Final = 0.2
+"""The share of a stream above which something counts as filling it."""
 
-_RECORD: Final = 30
+_RECORD_OVERHEAD_BYTES: Final = 30
 """The bytes that a file store adds to the subject and the payload of a message."""
 
 _ABANDONED: Final = 300.0
 """Seconds without a chunk after which an upload is not expected to end. A purge would destroy one that does."""
 
-_MARKER_HEADER: Final = 35
+_MARKER_HEADER_BYTES: Final = 35
 _MAX_NAMED: Final = 3
 _LONGEST_NAME: Final = 60
 
@@ -53,18 +53,19 @@ def full_stream(context: RequestContext) -> Iterator[Note]:
     state = retention.led_state(context.stream)
     is_refused = context.error.is_of_full_stream
     is_read = bool(context.complaint.consumer) or context.complaint.subject.startswith("$JS.")
-    # a full stream does not explain another rule of the server
-    if state is None or ((is_read or context.error.needs) and not is_refused):
+    # a full stream explains neither a failed read nor a refusal by another rule of the server
+    is_unrelated = (is_read or context.error.needs) and not is_refused
+    if state is None or is_unrelated:
         return
     contents = context.live.contents or context.live.lacking
     if limit := reached_limit(state, context.error):
-        yield from context.finding_notes("CO005") if _has_given_up(context) else ()
+        if _has_given_up(context):
+            yield from context.finding_notes("CO005")
         filling = filling_of(context, state, limit)
         is_sure = is_refused or not context.complaint.is_read
         fix = f"{filling.fix}. Otherwise raise {limit}"
-        yield ahead_of(
-            context.finding_notes("JS009"), failed(_title(state, limit), fix, filling.detail, is_sure=is_sure)
-        )
+        note = failed(_title(state, limit), fix, filling.detail, is_sure=is_sure)
+        yield ahead_of(context.finding_notes("JS009"), note)
     elif limit_of_subjects(state) and isinstance(contents, Missing):
         yield unseen(contents)
     elif limit_of_subjects(state) and isinstance(contents, Contents):
@@ -72,7 +73,10 @@ def full_stream(context: RequestContext) -> Iterator[Note]:
 
 
 def ahead_of(findings: Iterable[Note], note: Note) -> Note:
-    """Make a note as severe as the findings about its limit, so that its remedy comes before their higher limit."""
+    """Raise the severity of a note to that of some findings about the same limit, at most to an error.
+
+    Its remedy, which frees room, is then shown before theirs, which raises the limit.
+    """
     if note.cause is None:
         return note
     severity = max([note.cause.severity, *(finding.cause.severity for finding in findings if finding.cause)])
@@ -80,11 +84,14 @@ def ahead_of(findings: Iterable[Note], note: Note) -> Note:
 
 
 def _title(state: StreamState, limit: str) -> str:
-    most = retention.number(state.config, limit)
+    """Return a title that compares the use of a stream with its ``max_msgs`` or ``max_bytes``."""
+    maximum = retention.number(state.config, limit)
     if limit == "max_msgs":
-        return f"Stream {state.config.name} is full: {state.messages:,} of {most:,} messages (max_msgs)"
+        return f"Stream {state.config.name} is full: {state.messages:,} of {maximum:,} messages (max_msgs)"
     condition = "is full" if retention.reached_limit(state) else "has little room"
-    return f"Stream {state.config.name} {condition}: {size_words(state.stored_bytes)} of {size_words(most)} (max_bytes)"
+    return (
+        f"Stream {state.config.name} {condition}: {size_words(state.stored_bytes)} of {size_words(maximum)} (max_bytes)"
+    )
 
 
 def _has_given_up(context: RequestContext) -> bool:
@@ -93,16 +100,17 @@ def _has_given_up(context: RequestContext) -> bool:
 
 
 def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) -> Iterator[Note]:
+    """Yield a fault that names the subjects which have reached max_msgs_per_subject, and so refuse messages."""
     if isinstance(contents.subjects, Missing):
         yield unseen(contents.subjects)
         return
-    most = limit_of_subjects(state)
-    full = sorted(subject for subject, count in contents.subjects.value.items() if count >= most)
+    maximum = limit_of_subjects(state)
+    full = sorted(subject for subject, count in contents.subjects.value.items() if count >= maximum)
     if not full:
         return
     names = first_few((cut_middle(subject, _LONGEST_NAME) for subject in full), _MAX_NAMED)
     title = f"Stream {state.config.name} refuses messages on {names}"
-    detail = f"It keeps {plural(most, 'message')} for each subject, and has discard_new_per_subject."
+    detail = f"It keeps {plural(maximum, 'message')} for each subject, and has discard_new_per_subject."
     if retention.removes_acknowledged(state.config):
         fix = "Let the consumer of this subject acknowledge its messages"
     else:
@@ -115,26 +123,28 @@ def filling_of(context: RequestContext, state: StreamState, limit: str) -> Filli
     """Return what fills the stream of the complaint. ``limit`` is ``max_bytes`` or ``max_msgs``."""
     name = state.config.name
     contents = context.live.contents or context.live.lacking
-    found = None
+    filling = None
     if retention.removes_acknowledged(state.config):
-        found = _of_queue(context, state, contents)
+        filling = _queue_filling(context, state, contents)
     elif name.startswith("OBJ_") and isinstance(contents, Contents):
-        found = _of_object_store(state, contents)
+        filling = _object_store_filling(state, contents)
     elif name.startswith("KV_") and isinstance(contents, Contents):
-        found = _of_bucket(state, contents, limit)
-    found = found or _of_plain_stream(context, state, contents)
+        filling = _bucket_filling(state, contents, limit)
+    if filling is None:
+        filling = _general_filling(context, state, contents)
     if isinstance(contents, Contents):
-        return found
-    reason = (
-        context.live.contents.why
-        if isinstance(context.live.contents, Missing)
-        else "that needs --as and running servers"
-    )
-    return Filling(f"{found.detail} Its subjects were not seen: {reason}.", found.fix)
+        return filling
+    reason = "that needs --as and running servers"
+    if isinstance(context.live.contents, Missing):
+        reason = context.live.contents.why
+    return Filling(f"{filling.detail} Its subjects were not seen: {reason}.", filling.fix)
 
 
-def _counts(contents: Contents | Missing) -> dict[str, int]:
-    return contents.subjects.value if isinstance(contents, Contents) and isinstance(contents.subjects, Seen) else {}
+def _subject_counts(contents: Contents | Missing) -> dict[str, int]:
+    """Return the number of messages of each subject; empty if the subjects were not listed."""
+    if isinstance(contents, Contents) and isinstance(contents.subjects, Seen):
+        return contents.subjects.value
+    return {}
 
 
 def _most_frequent(counts: Mapping[str, int]) -> str:
@@ -142,18 +152,21 @@ def _most_frequent(counts: Mapping[str, int]) -> str:
     total = sum(counts.values())
     groups = Counter(counts)
     depth = min(8, max((subject.count(".") for subject in counts), default=0))
-    while depth > 0 and max(groups.values()) < _NOTABLE * total:
+    while depth > 0 and max(groups.values()) < _NOTABLE_SHARE * total:
         groups = Counter()
         for subject, count in counts.items():
             tokens = subject.split(".")
-            groups[".".join([*tokens[:depth], ">"]) if len(tokens) > depth else subject] += count
+            if len(tokens) > depth:
+                tokens = [*tokens[:depth], ">"]
+            groups[".".join(tokens)] += count
         depth -= 1
-    named = groups.most_common(_MAX_NAMED)
-    return ", ".join(f"{cut_middle(subject, _LONGEST_NAME)} ({count:,})" for subject, count in named)
+    largest_groups = groups.most_common(_MAX_NAMED)
+    return ", ".join(f"{cut_middle(subject, _LONGEST_NAME)} ({count:,})" for subject, count in largest_groups)
 
 
 def _subjects_sentence(contents: Contents | Missing) -> str:
-    if counts := _counts(contents):
+    """Describe the most frequent subjects, from their counts or else from samples; empty if nothing was read."""
+    if counts := _subject_counts(contents):
         return f"Most messages: {_most_frequent(counts)}."
     if isinstance(contents, Missing):
         return ""
@@ -163,16 +176,17 @@ def _subjects_sentence(contents: Contents | Missing) -> str:
 
 
 def _oldest_sentence(context: RequestContext, state: StreamState) -> str:
+    """Return a sentence on the max_age of a stream, with the age of its oldest message if that is known."""
     max_age = retention.max_age(state.config)
     expiry = f"max_age is {duration(max_age)}" if retention.number(state.config, "max_age") else "there is no max_age"
     if not state.first_at:
         return f"{expiry.capitalize()}."
-    return (
-        f"The oldest message is {duration(max(0.0, context.cluster.observed_at - state.first_at))} old, and {expiry}."
-    )
+    age = duration(max(0.0, context.cluster.observed_at - state.first_at))
+    return f"The oldest message is {age} old, and {expiry}."
 
 
-def _of_plain_stream(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling:
+def _general_filling(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling:
+    """Describe a full stream by its subjects and its oldest message, with the usual remedy for its kind."""
     detail = f"{_subjects_sentence(contents)} {_oldest_sentence(context, state)}".strip()
     if state.config.name.startswith("KV_"):
         compact = shell_line("nats", "kv", "compact", own_name(state.config.name))
@@ -189,12 +203,11 @@ def _of_plain_stream(context: RequestContext, state: StreamState, contents: Cont
     return Filling(detail, fix)
 
 
-def _filters(consumer: ConsumerState) -> list[str]:
-    single = consumer.config.get("filter_subject")
-    return [single] if single else consumer.config.get("filter_subjects") or [">"]
+def _queue_filling(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling | None:
+    """Explain a full work queue or interest stream: it has no consumer, unselected subjects, or a slow consumer.
 
-
-def _of_queue(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling | None:
+    Return ``None`` if none of these explains it.
+    """
     evidence = consumers_of(context)
     consumers = items_of(evidence)
     are_all_known = isinstance(evidence, Seen) and evidence.lacking is None and len(consumers) >= state.consumers
@@ -202,14 +215,14 @@ def _of_queue(context: RequestContext, state: StreamState, contents: Contents | 
     if are_all_known and not consumers:
         detail = f"It has no consumer, so no message is removed. {_subjects_sentence(contents)}".strip()
         return Filling(detail, "Create a consumer and start its client: it then gets these messages")
-    unread = _unread_subjects(consumers, _counts(contents)) if are_all_known else {}
-    counted = [consumer for consumer in consumers if not consumer.is_of_follower]
-    slowest = max(counted, key=lambda consumer: consumer.num_pending + consumer.num_ack_pending, default=None)
+    unread = _unread_subjects(consumers, _subject_counts(contents)) if are_all_known else {}
+    with_leader = [consumer for consumer in consumers if not consumer.is_of_follower]
+    slowest = max(with_leader, key=lambda consumer: consumer.num_pending + consumer.num_ack_pending, default=None)
     backlog = slowest.num_pending + slowest.num_ack_pending if slowest else 0
     if sum(unread.values()) > backlog:
         detail = f"No consumer selects {sum(unread.values()):,} of its messages: {_most_frequent(unread)}. {oldest}"
         return Filling(detail, "Add a consumer for these subjects, and correct the publisher if they are a mistake")
-    if slowest is None or backlog < _NOTABLE * state.messages:
+    if slowest is None or backlog < _NOTABLE_SHARE * state.messages:
         return None
     detail = (
         f"Consumer {slowest.name} has not acknowledged {backlog:,} of its messages: {slowest.num_pending:,} wait, "
@@ -223,7 +236,7 @@ def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, 
     """Return the subjects that no consumer selects, with their numbers of messages."""
     filters: set[str] = set()
     for consumer in consumers:
-        filters.update(_filters(consumer))
+        filters.update(consumer.filters)
     patterns = [pattern for pattern in filters if has_wildcard(pattern)]
 
     def is_selected(subject: str) -> bool:
@@ -232,17 +245,18 @@ def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, 
     return {subject: count for subject, count in counts.items() if not is_selected(subject)}
 
 
-def _of_bucket(state: StreamState, contents: Contents, limit: str) -> Filling | None:
+def _bucket_filling(state: StreamState, contents: Contents, limit: str) -> Filling | None:
+    """Explain a full key-value bucket by its delete markers or its earlier revisions; ``None`` if both are few."""
     bucket = own_name(state.config.name)
     samples = contents.samples
     markers = [sample for sample in samples if sample.operation is not Operation.WRITTEN]
-    old = state.messages - contents.subject_count
-    share = len(markers) / max(1, len(samples))
-    if limit == "max_bytes" and markers and not old:
-        # a marker is much smaller than a value
-        size = _RECORD + _MARKER_HEADER + len(markers[0].subject)
-        share *= size * contents.subject_count / max(1, state.stored_bytes)
-    if share >= _NOTABLE:
+    earlier_count = state.messages - contents.subject_count
+    marker_share = len(markers) / max(1, len(samples))
+    if limit == "max_bytes" and markers and not earlier_count:
+        # convert the share of keys into a share of bytes: a marker is much smaller than a value
+        marker_bytes = _RECORD_OVERHEAD_BYTES + _MARKER_HEADER_BYTES + len(markers[0].subject)
+        marker_share *= marker_bytes * contents.subject_count / max(1, state.stored_bytes)
+    if marker_share >= _NOTABLE_SHARE:
         kind = "keys" if isinstance(contents.subjects, Seen) else "messages"
         detail = f"{len(markers)} of {len(samples)} sampled {kind} are delete markers, which stay in the bucket."
         fix = (
@@ -250,39 +264,58 @@ def _of_bucket(state: StreamState, contents: Contents, limit: str) -> Filling | 
             "The earlier values of deleted keys go with them, and a mirror that is behind misses the deletions"
         )
         return Filling(detail, fix)
-    if old >= _NOTABLE * state.messages:
+    if earlier_count >= _NOTABLE_SHARE * state.messages:
         history = retention.number(state.config, "max_msgs_per_subject") or "unlimited"
-        detail = f"{old:,} of its {state.messages:,} messages are earlier revisions; the history is {history}."
+        detail = (
+            f"{earlier_count:,} of its {state.messages:,} messages are earlier revisions; the history is {history}."
+        )
         fix = "If clients do not read earlier revisions, lower the history. That deletes them for good"
         return Filling(f"{detail} {_subjects_sentence(contents)}", fix)
     return None
 
 
-def _of_object_store(state: StreamState, contents: Contents) -> Filling | None:
-    counts = _counts(contents)
-    chunks = {subject: count for subject, count in counts.items() if is_chunk_subject(subject.encode())}
-    objects = [(sample.subject, sample.description) for sample in contents.samples if sample.description]
-    deleted = sum(sample.operation is not Operation.WRITTEN for sample in contents.samples)
+def _object_store_filling(state: StreamState, contents: Contents) -> Filling | None:
+    """Explain a full object store by orphaned chunks, by deleted objects, or else by its largest objects."""
     orphans = contents.orphaned_chunks()
-    unexplained = state.stored_bytes - sum(description.size for _, description in objects)
-    if orphans and (orphans.total() >= _NOTABLE * state.messages or unexplained >= _NOTABLE * state.stored_bytes):
-        return _of_orphans(state, orphans, contents.orphan_age)
-    if counts and (surplus := 2 * len(chunks) - len(counts)) >= max(1, _NOTABLE * len(chunks)):
-        detail = f"At least {surplus:,} of its {len(chunks):,} uploads belong to no object: they failed, or still run."
+    object_bytes = sum(sample.description.size for sample in contents.samples if sample.description)
+    has_many_orphans = orphans.total() >= _NOTABLE_SHARE * state.messages
+    has_unexplained_bytes = state.stored_bytes - object_bytes >= _NOTABLE_SHARE * state.stored_bytes
+    if orphans and (has_many_orphans or has_unexplained_bytes):
+        return _orphan_filling(state, orphans, contents.orphan_age)
+
+    # each upload has one subject for its chunks, and each object has one for its description
+    subjects = _subject_counts(contents)
+    uploads = [subject for subject in subjects if is_chunk_subject(subject.encode())]
+    description_count = len(subjects) - len(uploads)
+    surplus = len(uploads) - description_count
+    if surplus >= max(1, _NOTABLE_SHARE * len(uploads)):
+        detail = f"At least {surplus:,} of its {len(uploads):,} uploads belong to no object: they failed, or still run."
         return Filling(detail, "Find out why uploads fail. Then copy the objects to a new store")
-    if deleted >= _NOTABLE * state.messages and deleted:
-        detail = f"{deleted:,} of its {state.messages:,} messages describe deleted objects."
+
+    deleted = [sample for sample in contents.samples if sample.operation is not Operation.WRITTEN]
+    if deleted and len(deleted) >= _NOTABLE_SHARE * state.messages:
+        detail = f"{len(deleted):,} of its {state.messages:,} messages describe deleted objects."
         return Filling(detail, "Copy the objects to a new store: a deleted object keeps its description")
-    if not objects or not counts:
+    return _largest_objects(contents) if subjects else None
+
+
+def _largest_objects(contents: Contents) -> Filling | None:
+    """Name the largest objects among those whose descriptions were read; ``None`` without any."""
+    sizes = [(sample.subject, sample.description.size) for sample in contents.samples if sample.description]
+    if not sizes:
         return None
-    objects.sort(key=lambda described: -described[1].size)
-    largest = [f"{cut_middle(name_in(subject), _LONGEST_NAME)} ({size_words(info.size)})" for subject, info in objects]
+    largest = sorted(sizes, key=lambda subject_and_size: subject_and_size[1], reverse=True)[:_MAX_NAMED]
+    labels = [f"{cut_middle(name_in(subject), _LONGEST_NAME)} ({size_words(size)})" for subject, size in largest]
     among = "" if contents.has_all_descriptions else f" of {len(contents.samples):,} that were read"
     fix = f"Delete the objects that are not needed. {doctor_command('backup save')} keeps a copy"
-    return Filling(f"The largest objects{among}: {', '.join(largest[:_MAX_NAMED])}.", fix)
+    return Filling(f"The largest objects{among}: {', '.join(labels)}.", fix)
 
 
-def _of_orphans(state: StreamState, orphans: Counter[str], age: float | None) -> Filling:
+def _orphan_filling(state: StreamState, orphans: Counter[str], age: float | None) -> Filling:
+    """Describe the chunks that belong to no object. Offer a purge only if the largest upload is abandoned.
+
+    ``age`` is the seconds since the last chunk of that upload.
+    """
     detail = f"{orphans.total():,} of its {state.messages:,} messages are chunks that belong to no object."
     if state.config.mirror or state.config.sources:
         return Filling(detail, "Examine the origin: a copy gets the chunks of an object before its description")
@@ -290,5 +323,6 @@ def _of_orphans(state: StreamState, orphans: Counter[str], age: float | None) ->
         fix = f"An upload may still run. Ask again in {duration(_ABANDONED)} for the command that deletes its chunks"
         return Filling(detail, fix)
     detail += f" The largest of {plural(len(orphans), 'upload')} stopped {duration(age)} ago."
-    purge = shell_line("nats", "stream", "purge", state.config.name, "--subject", orphans.most_common(1)[0][0])
+    largest_upload, _ = orphans.most_common(1)[0]
+    purge = shell_line("nats", "stream", "purge", state.config.name, "--subject", largest_upload)
     return Filling(detail, f"If its client has given up, delete its chunks for good with `{purge}`")

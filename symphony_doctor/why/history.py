@@ -17,28 +17,31 @@ from symphony_doctor.reports._words import duration
 from symphony_doctor.reports.episode_words import headline_of
 from symphony_doctor.why.context import Note, RequestContext, failed, possible, unchecked
 
-_RECENT: Final = 900.0
+_RECENT_SECONDS: Final = 900.0
 """Seconds for which a restart or an election can explain an error."""
 
-_FIRST_ELECTION: Final = 15.0
+_FIRST_ELECTION_SECONDS: Final = 15.0
 """Seconds after the creation of a stream in which it gets its first leader."""
 
-_HASTY: Final = 2 * timing.ELECTION_TIMEOUT_MAX
+_HASTY_RESTART_SECONDS: Final = 2 * timing.ELECTION_TIMEOUT_MAX
 """Seconds for the restarts of all nodes that may leave no time for an election between them."""
 
 
 def past_events(context: RequestContext) -> Iterator[Note]:
-    """Yield the events that can explain an error which has passed."""
+    """Yield the events that can explain a past error: the last incident, and recent restarts and elections.
+
+    The incident comes first only if it is recent.
+    """
     now = context.cluster.observed_at
     incidents = [episode for episode in _episodes(context) if episode.is_incident and not episode.is_open]
-    if incidents and now - incidents[-1].until < _RECENT:
+    if incidents and now - incidents[-1].until < _RECENT_SECONDS:
         yield _incident(incidents[-1], now)
     if changes := _recent_changes(context):
         fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
         yield possible(
             join_names(changes), fix, "Requests fail until clients have reconnected and leaders are elected."
         )
-    if incidents and now - incidents[-1].until >= _RECENT:
+    if incidents and now - incidents[-1].until >= _RECENT_SECONDS:
         yield _incident(incidents[-1], now)
     for node in context.cluster.nodes:
         if _started_at(node) is None:
@@ -52,6 +55,7 @@ def _episodes(context: RequestContext) -> tuple[Episode, ...]:
 
 
 def _incident(episode: Episode, now: float) -> Note:
+    """Return a past incident as a possible cause."""
     fix = f"Compare that time with the time of the error. {doctor_command('timeline')} shows what happened"
     return possible(f"{duration(now - episode.at)} ago, {headline_of(episode)}", fix)
 
@@ -68,9 +72,9 @@ def _recent_changes(context: RequestContext) -> list[str]:
         if started_at is not None and started_at > first_creation:
             changes[f"{node.name} was restarted"] = started_at
     state = context.stream.state if context.stream else None
-    if state and state.led_since > state.created_at + _FIRST_ELECTION:
+    if state and state.led_since > state.created_at + _FIRST_ELECTION_SECONDS:
         changes[f"{state.leader} became the leader of {state.config.name}"] = state.led_since
-    return [f"{words} {duration(now - time)} ago" for words, time in changes.items() if now - time < _RECENT]
+    return [f"{change} {duration(now - time)} ago" for change, time in changes.items() if now - time < _RECENT_SECONDS]
 
 
 def _started_at(node: Node) -> float | None:
@@ -86,19 +90,33 @@ def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> 
     if stream.config.is_file or is_refilled:
         return
     peers = {state.leader, *(replica.name for replica in state.replicas)}
-    holders = [node for node in context.cluster.nodes if node.peer_name in peers or node.name in stream.listed_by]
-    starts = {node.name: started_at for node in holders if (started_at := _started_at(node)) is not None}
+    starts = {}
+    for node in context.cluster.nodes:
+        has_replica = node.peer_name in peers or node.name in stream.listed_by
+        started_at = _started_at(node)
+        if has_replica and started_at is not None:
+            starts[node.name] = started_at
     if any(started_at < state.created_at for started_at in starts.values()):
-        return
+        return  # a replica has run ever since the stream was created
     if len(starts) < len(peers):
         yield unchecked(f"{stream.name} is in memory, and the restarts of its nodes are unknown")
         return
-    first_start = min(starts.values())
-    last_start = max(starts.values())
-    oldest_trace = state.first_at if state.messages else state.last_at
-    if state.last_sequence and 0 < oldest_trace < last_start:
+    oldest_message_at = state.first_at if state.messages else state.last_at
+    if state.last_sequence and 0 < oldest_message_at < max(starts.values()):
         return  # a message, or at least its sequence, has survived
-    is_together = last_start - first_start < timing.HEARTBEAT or _were_all_down(context, set(starts))
+    yield from _loss_by_restarts(context, stream, state, starts)
+
+
+def _loss_by_restarts(
+    context: RequestContext, stream: Stream, state: StreamState, starts: dict[str, float]
+) -> Iterator[Note]:
+    """Yield a certain or possible loss for a stream in memory that has no message from before its nodes restarted.
+
+    ``starts`` has the time of the last start of each of these nodes.
+    """
+    last_start = max(starts.values())
+    restart_seconds = last_start - min(starts.values())
+    is_together = restart_seconds < timing.HEARTBEAT or _were_all_down(context, set(starts))
     is_certain = is_together or _has_consumer_ahead(context, stream, state)
     names = join_names(sorted(starts))
     age = duration(context.cluster.observed_at - last_start)
@@ -109,9 +127,9 @@ def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> 
         detail = f"That was {age} ago. All messages from before are lost."
     elif state.first_sequence <= 1:
         detail = f"That was {age} ago. Its sequence begins after that time, so any earlier messages are lost."
-    elif last_start - first_start < _HASTY:
+    elif restart_seconds < _HASTY_RESTART_SECONDS:
         detail = (
-            f"They restarted within {duration(last_start - first_start)}, {age} ago. "
+            f"They restarted within {duration(restart_seconds)}, {age} ago. "
             "Unless each replica caught up before the next restart, the messages of that time are lost."
         )
     else:
@@ -122,26 +140,28 @@ def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> 
     )
     # the loss does not explain a refused write, or the complaints of later days
     is_about_reading = not context.complaint.error or bool(context.complaint.consumer) or context.error.is_routine
-    is_current = not state.last_sequence or context.cluster.observed_at - last_start < _RECENT
-    if is_current or _is_missed(context, state, last_start):
+    is_current = not state.last_sequence or context.cluster.observed_at - last_start < _RECENT_SECONDS
+    if is_current or _is_within_max_age(context, state, last_start):
         yield failed(title, fix, detail, is_sure=is_certain and is_about_reading and is_current)
 
 
-def _is_missed(context: RequestContext, state: StreamState, lost_at: float) -> bool:
+def _is_within_max_age(context: RequestContext, state: StreamState, lost_at: float) -> bool:
     """Tell whether the lost messages could still be in the stream without the loss."""
     return context.cluster.observed_at - lost_at < retention.max_age(state.config)
 
 
 def _were_all_down(context: RequestContext, names: set[str]) -> bool:
     """Tell whether the logs show that the last restarts of some nodes overlap."""
-    last: dict[str, Absence] = {}
+    last_outages: dict[str, Absence] = {}
     for episode in _episodes(context):
         for absence in episode.absences:
             if absence.node in names and absence.cause.kind in DOWN:
-                last[absence.node] = absence
-    if last.keys() != names:
+                last_outages[absence.node] = absence
+    if last_outages.keys() != names:
         return False
-    return max(absence.at for absence in last.values()) < min(absence.until for absence in last.values())
+    last_stop = max(absence.at for absence in last_outages.values())
+    first_return = min(absence.until for absence in last_outages.values())
+    return last_stop < first_return
 
 
 def _has_consumer_ahead(context: RequestContext, stream: Stream, state: StreamState) -> bool:

@@ -1,4 +1,4 @@
-"""Asks each server what is in effect for one request. No request here changes or delivers anything."""
+"""Asks each server for the state that concerns one request. Nothing is changed, and no message is delivered."""
 
 from __future__ import annotations
 
@@ -35,6 +35,7 @@ from symphony_doctor.sources.nats.own_users import LIFETIME, READ_SUBJECTS, USER
 from symphony_doctor.sources.request import Request
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.responses import (
+    CLIENT,
     ROUTE,
     AccountState,
     AccountUsage,
@@ -58,6 +59,7 @@ NO_USER: Final = Missing.of(Reason.NOT_GIVEN, detail="credentials of the user; u
 _ACCOUNT_INFO: Final = "$JS.API.INFO"
 _NOT_ENABLED_FOR_ACCOUNT: Final = 10039
 _LOADING: Final = 1.0
+"""Seconds in which a server loads an account."""
 _MAX_HOPS = 8
 _MAX_CLIENTS = 200
 
@@ -72,7 +74,7 @@ class Inquiry:
         self._stack = stack
         self._access = repair_access_of(request, RepairOptions(), cluster)
         self._nodes = [node for node in cluster.nodes if not node.is_down]
-        self._system: dict[str, Client] = {}
+        self._system_clients: dict[str, Client] = {}
         self._timed_out: dict[str, Missing] = {}
 
     @property
@@ -86,234 +88,390 @@ class Inquiry:
         return self._cluster
 
     async def follow(self, complaint: Complaint, given: Credentials | None) -> None:
-        """Read the state of the account and the way of the subject. Then act as the ``given`` user, or an own one."""
+        """Collect the live evidence about a complaint: first through the system account, then as a user of its account.
+
+        That user is the ``given`` one of ``--as``, or else the doctor's own.
+        """
         live = self._live
         account = complaint.account
         await self.log_in_to_system()
-        closed = self.ask_each_server("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
-        live.closed, _ = await asyncio.gather(closed, self._account(account))
+        read_closed = self.ask_each_server("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
+        live.closed, _ = await asyncio.gather(read_closed, self._read_account(account))
         if account:
             live.clients = await self.ask_each_server("CONNZ", acc=account, sort="subs", limit=_MAX_CLIENTS, auth=True)
         can_trace = given or self._access.has_key(account, self._cluster)
         subject = complaint.traced_subject(self._cluster) if can_trace else complaint.subject
-        is_traceable = bool(subject) and await self._follow_subject(account, subject)
-        listing = f"$JS.API.CONSUMER.LIST.{complaint.stream}"
-        clients = await self._as_user(
-            account, given, [_ACCOUNT_INFO, *[listing] * bool(complaint.stream), *[subject] * is_traceable]
-        )
-        if clients and self._may_have_meta_leader():
-            live.usage = await _usage(next(iter(clients.values())))
+        is_traceable = False
+        if subject:
+            is_traceable = await self._follow_subject(account, subject)
+
+        list_consumers = f"$JS.API.CONSUMER.LIST.{complaint.stream}"
+        publish = [_ACCOUNT_INFO]
+        if complaint.stream:
+            publish.append(list_consumers)
         if is_traceable:
-            live.traces = await _each({node: _trace(client, subject) for node, client in clients.items()})
-        await StoredInquiry(complaint, self._cluster, self._reading_client).read(
-            live, next(iter(clients.values()), None)
-        )
-        if self._cluster.stream(account, complaint.stream) is not None:
-            await self._read_consumers(complaint, listing, clients)
+            publish.append(subject)
+        clients = await self._log_in_as_user(account, given, publish)
+        first_client = _first_client(clients)
+        if first_client and self._may_have_meta_leader():
+            live.usage = await _read_usage(first_client)
+        if is_traceable:
+            live.traces = await _gather_by_node({node: _trace(client, subject) for node, client in clients.items()})
+        await StoredInquiry(complaint, self._cluster, self._reading_client).read(live, first_client)
+
+        if self._cluster.stream(account, complaint.stream) is None:
+            return
+        if self._system_clients:
+            await self._read_consumers_as_system(complaint)
+        elif first_client:
+            await self._read_consumers_as_user(first_client, list_consumers)
 
     def _may_have_meta_leader(self) -> bool:
         """Tell whether a request to the JetStream API is worth its wait: without a leader, it times out."""
-        if views := [view for node in self._nodes if (view := meta_view(node))]:
+        views = [view for view in map(meta_view, self._nodes) if view]
+        if views:
             return any(view.leader for view in views)
         return all(isinstance(listing.streams, Seen) for listing in self._cluster.listings)
 
-    async def _read_consumers(self, complaint: Complaint, listing: str, clients: dict[str, Client]) -> None:
+    async def _read_consumers_as_system(self, complaint: Complaint) -> None:
+        """Read the consumers of the stream. If the complaint names a push consumer, read its clients too."""
         live = self._live
         account = complaint.account
-        if self._system:
-            if not any(each.account == account for each in reported_consumers(*self._nodes)) and not complaint.consumer:
-                return
-            live.consumers = await self._consumers(account, complaint.stream)
-            for each in items_of(live.consumers):
-                if each.name == complaint.consumer and (target := each.config.get("deliver_subject")):
-                    live.readers = await self.ask_each_server(
-                        "CONNZ", acc=account, filter_subject=target, limit=_MAX_CLIENTS
-                    )
-        elif clients and isinstance(found := await _call(next(iter(clients.values())), listing), Seen):
-            every = found.value.consumers
-            if isinstance(every, tuple) and not found.value.error:
-                leaderless = [ConsumerState(name, is_of_follower=True) for name in found.value.missing or ()]
-                listed = [*every, *leaderless]
-                rest = Missing.of(Reason.NOT_READ, "the list of consumers", "has further pages")
-                live.consumers = Seen(listed, "CONSUMER.LIST", rest if len(listed) < found.value.total else None)
+        has_consumers = any(consumer.account == account for consumer in reported_consumers(*self._nodes))
+        if not has_consumers and not complaint.consumer:
+            return
+        live.consumers = await self._consumers_from_jsz(account, complaint.stream)
+        for consumer in items_of(live.consumers):
+            deliver_subject = consumer.config.get("deliver_subject")
+            if consumer.name == complaint.consumer and deliver_subject:
+                live.readers = await self.ask_each_server(
+                    "CONNZ", acc=account, filter_subject=deliver_subject, limit=_MAX_CLIENTS
+                )
 
-    async def log_in_to_system(self, seconds: float = 0.0) -> None:
-        """Log in to the system account on each node, if that is possible. ``seconds`` extend the login."""
-        if system := await self.user_of(system_account(self._cluster) or "", READ_SUBJECTS, (), seconds):
-            _, self._system = await self.log_in(system, (it for it in self._nodes if isinstance(it.server, Seen)))
+    async def _read_consumers_as_user(self, client: Client, subject: str) -> None:
+        """Read the first page of consumers with a CONSUMER.LIST request. If that fails, they stay unknown."""
+        response = await _call(client, subject)
+        if isinstance(response, Missing):
+            return
+        page = response.value
+        if page.error or not isinstance(page.consumers, tuple):
+            return
+        leaderless = [ConsumerState(name, is_of_follower=True) for name in page.missing or ()]
+        consumers = [*page.consumers, *leaderless]
+        lacking = None
+        if len(consumers) < page.total:
+            lacking = Missing.of(Reason.NOT_READ, "the list of consumers", "has further pages")
+        self._live.consumers = Seen(consumers, "CONSUMER.LIST", lacking)
+
+    async def log_in_to_system(self, extra_seconds: float = 0.0) -> None:
+        """Log in to the system account on each node, if that is possible. ``extra_seconds`` extend the login."""
+        account = system_account(self._cluster) or ""
+        user = await self.user_of(account, READ_SUBJECTS, extra_seconds=extra_seconds)
+        if user:
+            nodes = [node for node in self._nodes if isinstance(node.server, Seen)]
+            _, self._system_clients = await self.log_in(user, nodes)
 
     async def user_of(
-        self, account: str, publish: Iterable[str], subscribe: Iterable[str] = (), seconds: float = 0.0
+        self, account: str, publish: Iterable[str], subscribe: Iterable[str] = (), extra_seconds: float = 0.0
     ) -> Credentials | None:
-        """Return the credentials that were given for an account, else a user that is made from a seed."""
-        refused = {each.source for each in self._cluster.access if each.failure}
-        if (given := self._access.given.get(account)) and given.label not in refused:
+        """Return the credentials that were given for an account, unless they have failed.
+
+        Otherwise make a short-lived user with these permissions; ``None`` if no seed can sign it.
+        """
+        failed_sources = {access.source for access in self._cluster.access if access.failure}
+        given = self._access.given.get(account)
+        if given and given.label not in failed_sources:
             return given
         with suppress(RepairRefused):
             seed = await self._access.signer(account, self._cluster)
             inbox = new_inbox()
-            rights = (*publish, f"{inbox}.>"), (f"{inbox}.>", *subscribe)
-            made = make_user(account, seed, *rights, time.time(), LIFETIME + seconds)
-            return Credentials(made=made, label="symphony.config", inbox_prefix=inbox)
+            user = make_user(
+                account,
+                seed,
+                publish=(*publish, f"{inbox}.>"),
+                subscribe=(f"{inbox}.>", *subscribe),
+                now=time.time(),
+                lifetime=LIFETIME + extra_seconds,
+            )
+            return Credentials(made=user, label="symphony.config", inbox_prefix=inbox)
         return None
 
     async def log_in(self, user: Credentials, nodes: Iterable[Node]) -> tuple[dict[str, ProbeStep], dict[str, Client]]:
         """Return the result of a login to each node, and the clients that are logged in."""
         logins = Logins(self._cluster, user, self._access.tls, self._access.pods, self._request.seconds, self._stack)
-        found = await asyncio.gather(*map(logins.to_node, nodes))
-        return {it.name: it.login for it, _ in found}, {it.name: client for it, client in found if client}
+        attempts = await asyncio.gather(*map(logins.to_node, nodes))
+        results = {attempt.name: attempt.login for attempt, _ in attempts}
+        clients = {attempt.name: client for attempt, client in attempts if client}
+        return results, clients
 
-    async def _reading_client(self, account: str) -> Client | Missing:
-        """Log in to one node with the doctor's own access to an account."""
-        user = await self.user_of(account, (USER_INFO, *READ_REQUESTS))
+    async def log_in_to_first(self, user: Credentials, nodes: Iterable[Node]) -> Client | Missing:
+        """Try the nodes in turn. Return a client of the first that accepts the user, or else the last failure."""
         failure = NO_USER
-        if user is None:
-            return failure
-        for node in self._nodes:
+        for node in nodes:
             logins, clients = await self.log_in(user, (node,))
             if node.name in clients:
                 return clients[node.name]
             failure = logins[node.name].failure or failure
         return failure
 
-    async def _as_user(self, account: str, given: Credentials | None, subjects: list[str]) -> dict[str, Client]:
+    async def _reading_client(self, account: str) -> Client | Missing:
+        """Log in to one node with the doctor's own access to an account, in order to read its streams."""
+        user = await self.user_of(account, (USER_INFO, *READ_REQUESTS))
+        if user is None:
+            return NO_USER
+        return await self.log_in_to_first(user, self._nodes)
+
+    async def _log_in_as_user(self, account: str, given: Credentials | None, publish: list[str]) -> dict[str, Client]:
+        """Log in as the ``given`` user, else as an own one that may ``publish``. Return the clients by node.
+
+        The permissions of a given user are recorded in ``live``, if possible as a server reports them.
+        """
         live = self._live
-        owner = self._cluster.account(account)
-        if given is not None and (user := user_in(sign_in(given)["user_jwt_cb"]().decode())):
-            live.user, live.permissions = user, permissions_in(rights_of(user, live.claims.get(account, {})))
-            given = replace(given, permissions=live.permissions or Permissions())
-        if (acting := given or await self.user_of(account, (USER_INFO, *READ_REQUESTS, *subjects))) is None:
+        credentials: Credentials | None
+        if given is not None:
+            credentials = self._record_user(account, given)
+        else:
+            credentials = await self.user_of(account, (USER_INFO, *READ_REQUESTS, *publish))
+        if credentials is None:
             return {}
+        clients = await self._try_logins(account, credentials)
+        client = _first_client(clients)
+        if given is not None and client:
+            live.permissions = client.permissions
+        elif account not in live.claims:
+            live.permissions = None  # the unread JWT of the account can override those in the user's JWT
+        return clients
+
+    def _record_user(self, account: str, credentials: Credentials) -> Credentials:
+        """Record the JWT and the permissions of a user in ``live``. Return its credentials with these permissions."""
+        live = self._live
+        read_jwt = sign_in(credentials)["user_jwt_cb"]
+        user = user_in(read_jwt().decode())
+        if user is None:
+            return credentials
+        live.permissions = permissions_in(rights_of(user, live.claims.get(account, {})))
+        live.user = user
+        return replace(credentials, permissions=live.permissions or Permissions())
+
+    async def _try_logins(self, account: str, user: Credentials) -> dict[str, Client]:
+        """Log in to all nodes, or to one if connections may be scarce. Record the results, and return the clients."""
+        live = self._live
         # near the limit, simultaneous logins would make the servers disconnect clients
-        used = sum(each.client_connections for each in live.in_effect(account).values())
-        limit = owner.token.max_connections if owner else 0
-        has_room = limit < 0 or (bool(self._system) and used + len(self._nodes) < limit)
-        live.logins, clients = await self.log_in(acting, self._nodes if has_room else self._nodes[:1])
-        if clients and (refusing := [it for it in self._nodes if live.logins.get(it.name, NOT_TRIED).is_fault]):
+        nodes = self._nodes if self._has_room_for_logins(account) else self._nodes[:1]
+        live.logins, clients = await self.log_in(user, nodes)
+        refusing_nodes = [node for node in self._nodes if live.logins.get(node.name, NOT_TRIED).is_fault]
+        if clients and refusing_nodes:
             # a server can refuse a valid user while it first loads the account
             await asyncio.sleep(_LOADING)
-            logins, more = await self.log_in(acting, refusing)
-            live.logins = live.logins | logins
-            clients = clients | more
-        if given is not None and clients:
-            live.permissions = next(iter(clients.values())).permissions
-        elif account not in live.claims:
-            live.permissions = None  # the account can dictate others
+            retried_logins, further_clients = await self.log_in(user, refusing_nodes)
+            live.logins.update(retried_logins)
+            clients.update(further_clients)
         return clients
+
+    def _has_room_for_logins(self, key: str) -> bool:
+        """Tell whether an account is known to stay below its connection limit with one more login on each node."""
+        account = self._cluster.account(key)
+        if account is None:
+            return False
+        limit = account.token.max_connections
+        if limit < 0:
+            return True
+        if not self._system_clients:
+            return False  # only the system account can count the connections
+        return self._live.connection_count(key) + len(self._nodes) < limit
 
     async def ask_each_server(self, endpoint: str, **options: object) -> ByNode:
         """Return the response of each server to a request of the system account, such as SUBSZ."""
+        return await _gather_by_node({node.name: self._ask_server(node, endpoint, options) for node in self._nodes})
 
-        async def ask(node: Node) -> Evidence[Response]:
-            context = self._system.get(node.name) or next(iter(self._system.values()), None)
-            if isinstance(node.server, Missing):
-                return node.server
-            if context is None or node.name in self._timed_out:
-                return self._timed_out.get(node.name, self._live.lacking)
-            if (key := str(options.get("acc", ""))) and node.name not in self._live.in_effect(key):
-                # it has no clients there, and CONNZ would make the server fetch and load it
-                return self._live.accounts[key][node.name]
-            found = await _call(context, f"$SYS.REQ.SERVER.{node.server.value.server_id}.{endpoint}", **options)
-            if isinstance(found, Missing) and found.reason is Reason.TIMED_OUT:
-                self._timed_out[node.name] = found
-            if isinstance(found, Seen) and found.value.error and endpoint != "ACCOUNTZ":
-                return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, str(found.value.error.get("description")))
-            return found
+    async def _ask_server(self, node: Node, endpoint: str, options: Mapping[str, object]) -> Evidence[Response]:
+        """Send a request of the system account to one server. A server that has timed out is not asked again."""
+        if isinstance(node.server, Missing):
+            return node.server
+        if node.name in self._timed_out:
+            return self._timed_out[node.name]
+        client = self._system_clients.get(node.name) or _first_client(self._system_clients)
+        if client is None:
+            return self._live.lacking
+        account = str(options.get("acc", ""))
+        if account and node.name not in self._live.in_effect(account):
+            # CONNZ would make the server load the account. It has no clients there, so reuse the ACCOUNTZ response
+            return self._live.accounts[account][node.name]
+        response = await _call(client, f"$SYS.REQ.SERVER.{node.server.value.server_id}.{endpoint}", **options)
+        if isinstance(response, Missing) and response.reason is Reason.TIMED_OUT:
+            self._timed_out[node.name] = response
+        # ACCOUNTZ returns an error for an account that is merely not loaded
+        if isinstance(response, Seen) and response.value.error and endpoint != "ACCOUNTZ":
+            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, str(response.value.error.get("description")))
+        return response
 
-        return await _each({node.name: ask(node) for node in self._nodes})
-
-    async def _account(self, key: str) -> list[AccountState]:
-        """Read an account once. Return it as the servers have it in effect, else as its JWT declares it."""
+    async def _read_account(self, key: str) -> None:
+        """Record the state of an account on each server, and the claims of its newest trusted JWT. Do so only once."""
         live = self._live
-        if key and key not in live.accounts:
-            live.accounts[key] = await self.ask_each_server("ACCOUNTZ", account=key)
-            texts = [each.jwt.encode() for each in live.in_effect(key).values()]
+        if not key or key in live.accounts:
+            return
+        live.accounts[key] = await self.ask_each_server("ACCOUNTZ", account=key)
+        jwts = await self._account_jwts(key)
+        newest = max(trusted_jwts(jwts, key, operator_keys(self._cluster)), key=issued_at, default=None)
+        if newest:
+            live.claims[key] = claims_of(newest).get("nats") or {}
+
+    async def _account_jwts(self, key: str) -> list[bytes]:
+        """Return the JWTs of an account that the servers have loaded, else those in files, else one from a lookup."""
+        jwts = [state.jwt.encode() for state in self._live.in_effect(key).values()]
+        if not jwts:
+            nodes = self._cluster.nodes if is_account_key(key) else ()
             with suppress(NodeFailed):
-                texts = texts or await self._access.account_files(
-                    key, self._cluster.nodes if is_account_key(key) else ()
-                )
-            if not any(texts) and self._system and self._cluster.account(key):
-                with suppress(StepError):
-                    lookup = f"$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP"
-                    texts = [(await next(iter(self._system.values())).request(lookup)).data]
-            if found := max(trusted_jwts(texts, key, operator_keys(self._cluster)), key=issued_at, default=None):
-                live.claims[key] = claims_of(found).get("nats") or {}
-        return [*live.in_effect(key).values()] or [*filter(None, [live.declared(key)])]
+                jwts = await self._access.account_files(key, nodes)
+        if any(jwts):
+            return jwts
+        client = _first_client(self._system_clients)
+        if client and self._cluster.account(key):
+            with suppress(StepError):
+                reply = await client.request(f"$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP")
+                return [reply.data]
+        return jwts
 
     async def _follow_subject(self, account: str, subject: str) -> bool:
-        """Follow mappings and imports. Tell whether the whole way is known and leads to no API of the servers."""
-        live = self._live
-        states = await self._account(account)
-        mapped = ((source, it.subject) for each in states for source, some in each.mappings.items() for it in some)
-        first = dict.fromkeys(_renamed(subject, *each) for each in mapped if covers(each[0], subject)) or [subject]
-        context = [(account, each) for each in first]
-        is_known = True
-        for key, name in islice(context, _MAX_HOPS):
-            states = await self._account(key)
-            is_known &= bool(states)
-            subscriptions = await self.ask_each_server("SUBSZ", subscriptions=True, account=key, test=_literal(name))
-            options = {"acc": key, "filter_subject": name} if key else {}
-            clients = await self.ask_each_server("CONNZ", auth=True, limit=_MAX_CLIENTS, **options)
-            live.hops.append(Hop(key, name, subscriptions, clients))
-            context.extend(each for each in dict.fromkeys(_imported(states, name)) if each not in context)
-        if not subscriptions_in(live.hops[-1].subscriptions):
-            live.elsewhere = await self.ask_each_server("SUBSZ", subscriptions=True, test=_literal(subject))
-            live.nearby = await self.ask_each_server("SUBSZ", subscriptions=True, account=context[-1][0], limit=10_000)
-            for key in sorted({each.account for _, each in subscriptions_in(live.elsewhere)})[:_MAX_HOPS]:
-                await self._account(key)
-        names = (subject, *(name for _, name in context))
-        is_plain = all(each == _literal(each) and not re.match(r"\$(?!KV\.|O\.)|_R_\.", each) for each in names)
-        return is_known and is_plain and len(context) <= _MAX_HOPS
+        """Follow a subject through mappings and service imports, and record each hop with its subscribers.
 
-    async def _consumers(self, account: str, stream: str) -> Evidence[list[ConsumerState]]:
+        Return whether a trace is safe: all hops are known, and none has a wildcard or leads to an API of the servers.
+        """
+        live = self._live
+        await self._read_account(account)
+        path = [(account, mapped) for mapped in _mapped_subjects(live.account_states(account), subject)]
+        are_accounts_known = True
+        # the path grows while the loop runs
+        for hop_account, hop_subject in islice(path, _MAX_HOPS):
+            await self._read_account(hop_account)
+            states = live.account_states(hop_account)
+            if not states:
+                are_accounts_known = False
+            live.hops.append(await self._read_hop(hop_account, hop_subject))
+            for target in _import_targets(states, hop_subject):
+                if target not in path:
+                    path.append(target)
+        if not subscriptions_in(live.hops[-1].subscriptions):
+            last_account, _ = path[-1]
+            await self._read_other_subscriptions(last_account, subject)
+        are_subjects_plain = _is_plain(subject) and all(_is_plain(hop_subject) for _, hop_subject in path)
+        return are_accounts_known and are_subjects_plain and len(path) <= _MAX_HOPS
+
+    async def _read_hop(self, account: str, subject: str) -> Hop:
+        """Read the subscriptions to a subject and their clients. Without an account, the clients are not filtered."""
+        subscriptions = await self.ask_each_server(
+            "SUBSZ", subscriptions=True, account=account, test=_without_wildcards(subject)
+        )
+        filters = {"acc": account, "filter_subject": subject} if account else {}
+        clients = await self.ask_each_server("CONNZ", auth=True, limit=_MAX_CLIENTS, **filters)
+        return Hop(account, subject, subscriptions, clients)
+
+    async def _read_other_subscriptions(self, account: str, subject: str) -> None:
+        """Read the subscriptions that a client may have meant: this subject in any account, and any in this account."""
+        live = self._live
+        live.elsewhere = await self.ask_each_server("SUBSZ", subscriptions=True, test=_without_wildcards(subject))
+        live.nearby = await self.ask_each_server("SUBSZ", subscriptions=True, account=account, limit=10_000)
+        subscribing_accounts = {subscription.account for _, subscription in subscriptions_in(live.elsewhere)}
+        for key in sorted(subscribing_accounts)[:_MAX_HOPS]:
+            await self._read_account(key)
+
+    async def _consumers_from_jsz(self, account: str, stream: str) -> Evidence[list[ConsumerState]]:
+        """Ask each server for the consumers of a stream. Prefer each leader's report, which alone has true counts."""
         responses = await self.ask_each_server(
             "JSZ", account=account, accounts=True, streams=True, consumer=True, config=True
         )
-        found: dict[str, ConsumerState] = {}
+        consumers: dict[str, ConsumerState] = {}
         for node, response in answered(responses):
-            streams = (it for each in response.account_details for it in each.stream_detail if it.name == stream)
-            for consumer in (it for each in streams for it in each.consumer_detail):
-                # only the leader has true counts
-                is_led = consumer.cluster.get("leader") == node_of(self._cluster, node).peer_name
-                if is_led or consumer.name not in found:
-                    found[consumer.name] = replace(consumer, is_of_follower=not is_led and bool(consumer.cluster))
-        return Seen([*found.values()], "JSZ", next((it for it in responses.values() if isinstance(it, Missing)), None))
+            for consumer in _consumers_in(response, stream):
+                is_leader = consumer.cluster.get("leader") == node_of(self._cluster, node).peer_name
+                if is_leader or consumer.name not in consumers:
+                    is_follower = bool(consumer.cluster) and not is_leader
+                    consumers[consumer.name] = replace(consumer, is_of_follower=is_follower)
+        failures = [response for response in responses.values() if isinstance(response, Missing)]
+        return Seen(list(consumers.values()), "JSZ", lacking=failures[0] if failures else None)
 
 
-def _imported(states: Iterable[AccountState], subject: str) -> Iterator[tuple[str, str]]:
-    for each in (it for state in states for it in state.imports):
-        if each.type == "service" and not each.invalid and overlap(each.local, subject):
-            remote = each.subject if each.local_subject else each.to or each.subject
-            yield each.account, _renamed(subject, each.local, remote)
+def _first_client(clients: Mapping[str, Client]) -> Client | None:
+    return next(iter(clients.values()), None)
 
 
-def _renamed(subject: str, source: str, destination: str) -> str:
-    """Apply a mapping. A function other than ``wildcard`` leaves a wildcard."""
+def _consumers_in(jsz: Response, stream_name: str) -> Iterator[ConsumerState]:
+    """Yield the consumers of one stream in a JSZ response."""
+    for account in jsz.account_details:
+        for stream in account.stream_detail:
+            if stream.name == stream_name:
+                yield from stream.consumer_detail
+
+
+def _mapped_subjects(states: Iterable[AccountState], subject: str) -> list[str]:
+    """Return the distinct subjects to which an account maps a subject; the subject itself if no mapping applies."""
+    mapped = []
+    for state in states:
+        for source, destinations in state.mappings.items():
+            if covers(source, subject):
+                mapped += [_apply_mapping(subject, source, destination.subject) for destination in destinations]
+    return list(dict.fromkeys(mapped)) if mapped else [subject]
+
+
+def _import_targets(states: Iterable[AccountState], subject: str) -> Iterator[tuple[str, str]]:
+    """Yield the exporting account and the subject there, for each valid service import of a subject."""
+    for state in states:
+        services = [share for share in state.imports if share.type == "service" and not share.invalid]
+        for service in services:
+            if not overlap(service.local, subject):
+                continue
+            # old JWTs have the exporter's subject in ``to``
+            is_old_form = service.to and not service.local_subject
+            remote_subject = service.to if is_old_form else service.subject
+            yield service.account, _apply_mapping(subject, service.local, remote_subject)
+
+
+def _apply_mapping(subject: str, source: str, destination: str) -> str:
+    """Fill the placeholders of ``destination`` with the tokens of a subject that the wildcards of ``source`` match.
+
+    Placeholders are ``*``, ``>``, ``$1`` and ``{{wildcard(1)}}``. Any other function becomes ``*``.
+    """
     tokens = subject.split(".")
-    pattern = source.split(".")
-    values = [token for token, each in zip(tokens, pattern, strict=False) if each == "*"]
-    numbered = {str(at): each for at, each in enumerate(values, 1)}
-    in_order = iter(values)
+    source_tokens = source.split(".")
+    captures = [token for token, pattern in zip(tokens, source_tokens, strict=False) if pattern == "*"]
+    captures_by_number = {str(number): token for number, token in enumerate(captures, 1)}
+    remaining_captures = iter(captures)
+    tail = ".".join(tokens[len(source_tokens) - 1 :])
 
-    def value(match: re.Match[str]) -> str:
-        if match[0] == ">":
-            return ".".join(tokens[len(pattern) - 1 :]) or ">"
-        return next(in_order, "*") if match[0] == "*" else numbered.get(match[1] or match[2], "*")
+    def fill(placeholder: re.Match[str]) -> str:
+        """Return the part of the subject that a placeholder stands for; a wildcard if that is unknown."""
+        if placeholder[0] == ">":
+            return tail or ">"
+        if placeholder[0] == "*":
+            return next(remaining_captures, "*")
+        dollar_number, function_number = placeholder.groups()
+        return captures_by_number.get(dollar_number or function_number, "*")
 
-    return re.sub(r"\$(\d+)|\{\{ *[wW]ildcard *\( *(\d+) *\) *\}\}|\{\{.*?\}\}|\*|>$", value, destination)
+    return re.sub(r"\$(\d+)|\{\{ *[wW]ildcard *\( *(\d+) *\) *\}\}|\{\{.*?\}\}|\*|>$", fill, destination)
 
 
-def _literal(subject: str) -> str:
+def _is_plain(subject: str) -> bool:
+    """Tell whether a subject has no wildcard, and is neither an API of the servers nor the reply to an import."""
+    is_reserved = re.match(r"\$(?!KV\.|O\.)|_R_\.", subject)
+    return subject == _without_wildcards(subject) and not is_reserved
+
+
+def _without_wildcards(subject: str) -> str:
+    """Return a literal subject that a pattern matches: each wildcard or space becomes ``x``."""
     return re.sub(r"[*>\s]", "x", subject)
 
 
-async def _each(work: Mapping[str, Awaitable[T]]) -> dict[str, T]:
-    return dict(zip(work, await asyncio.gather(*work.values()), strict=True))
+async def _gather_by_node(requests: Mapping[str, Awaitable[T]]) -> dict[str, T]:
+    """Await the requests concurrently, and return their results under the same keys."""
+    results = await asyncio.gather(*requests.values())
+    return dict(zip(requests, results, strict=True))
 
 
 async def _call(client: Client, subject: str, /, **options: object) -> Evidence[Response]:
+    """Send the options as a JSON request. Return the response without its envelope, or the reason for a failure."""
     try:
-        response = parsed((await client.request(subject, msgspec.json.encode(options))).data, Response)
+        reply = await client.request(subject, msgspec.json.encode(options))
+        response = parsed(reply.data, Response)
     except StepError as error:
         return error.failure
     if response is None:
@@ -321,9 +479,11 @@ async def _call(client: Client, subject: str, /, **options: object) -> Evidence[
     return Seen(response.data or response, subject)
 
 
-async def _usage(client: Client) -> Evidence[AccountUsage]:
+async def _read_usage(client: Client) -> Evidence[AccountUsage]:
+    """Request the JetStream usage and limits of a client's account."""
     try:
-        usage = parsed((await client.request(_ACCOUNT_INFO)).data, AccountUsage)
+        reply = await client.request(_ACCOUNT_INFO)
+        usage = parsed(reply.data, AccountUsage)
     except StepError as error:
         return error.failure
     if usage is not None and usage.error.get("err_code") == _NOT_ENABLED_FOR_ACCOUNT:
@@ -334,20 +494,25 @@ async def _usage(client: Client) -> Evidence[AccountUsage]:
 
 
 async def _trace(client: Client, subject: str) -> Evidence[list[Event]]:
+    """Trace a message without delivering it, and return its steps on all servers."""
     reports: list[Response] = []
+    events: list[Event] = []
 
-    def is_complete(data: bytes) -> bool:
-        reports.append(parsed(data, Response) or Response())
-        # the report of the first server can come last; it is the one that a client has entered
-        is_entered = any(it.type == "in" and not it.kind for each in reports for it in each.events)
-        return is_entered and len(reports) > sum(each.hops for each in reports)
+    def add_report(data: bytes) -> bool:
+        """Keep the trace report of one server, and return whether all servers have reported."""
+        new_report = parsed(data, Response) or Response()
+        reports.append(new_report)
+        events.extend(new_report.events)
+        # the report of the first server, which got the message from the client, can come last
+        has_first_server = any(event.type == "in" and event.kind == CLIENT for event in events)
+        return has_first_server and len(reports) > sum(report.hops for report in reports)
 
     try:
-        await client.trace(subject, is_complete)
+        await client.trace(subject, add_report)
     except StepError as error:
         return error.failure
-    events = [it for each in reports for it in each.events]
-    # an older server, or a limit of the user, ends a trace early
-    if end := next((it.error for it in events if it.error and (it.type == "in" or it.kind == ROUTE)), ""):
-        return Missing.of(Reason.NOT_READ, "the message trace", f"has ended: {end}")
+    for event in events:
+        # an older server, or a limit of the user, ends a trace early
+        if event.error and (event.type == "in" or event.kind == ROUTE):
+            return Missing.of(Reason.NOT_READ, "the message trace", f"has ended: {event.error}")
     return Seen(events, "message trace")

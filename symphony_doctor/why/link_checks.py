@@ -14,7 +14,7 @@ from symphony_doctor.model.report import CheckResult, ReportedFinding, Status
 from symphony_doctor.model.words import first_few
 from symphony_doctor.why.context import LinkState, Note, RequestContext, unchecked
 
-_BESIDE_REQUESTS: Final = (
+_UNRELATED_TO_REQUESTS: Final = (
     # backups, the web interface and the probe
     *("BK", "EX", "PR", "UI", "SY001", "SY002", "SY003", "SY004", "SY006", "LB001", "LB002", "LB003", "LB005", "LB009"),
     # risks for a later start or failure
@@ -23,7 +23,7 @@ _BESIDE_REQUESTS: Final = (
 )
 """Checks and families whose faults do not affect a request of a NATS client now. Any other check may."""
 
-_OF_EXPIRY: Final = ("ID006", "SV003")
+_EXPIRY_CHECKS: Final = ("ID006", "SV003")
 """Their warnings are about a time in the future."""
 
 _LINK_OF_CHECK: Final = {
@@ -43,20 +43,26 @@ _ONLY_ON_REQUEST: Final = frozenset({Reason.NOT_REQUESTED, Reason.ONE_SAMPLE, Re
 
 
 def _link_of(code: str) -> str:
-    return _LINK_OF_CHECK.get(code) or _LINK_OF_CHECK.get(code.rstrip(string.digits), "servers")
+    """Return the name of the link that shows the findings of a check."""
+    if code in _LINK_OF_CHECK:
+        return _LINK_OF_CHECK[code]
+    family = code.rstrip(string.digits)
+    return _LINK_OF_CHECK.get(family, "servers")
 
 
-def _is_beside_requests(code: str) -> bool:
-    return any(is_of_family(code, family) for family in _BESIDE_REQUESTS)
+def _is_unrelated_to_requests(code: str) -> bool:
+    """Tell whether the faults that a check finds cannot affect a client's request at present."""
+    return any(is_of_family(code, family) for family in _UNRELATED_TO_REQUESTS)
 
 
 def checks_of_link(context: RequestContext, link: str) -> list[CheckResult]:
     """Return the results of the checks whose findings a link would show."""
-    relevant = (result for result in context.report.applicable if not _is_beside_requests(result.code))
+    relevant = (result for result in context.report.applicable if not _is_unrelated_to_requests(result.code))
     return [result for result in relevant if _link_of(result.code) == link and not _is_unrequested(result)]
 
 
 def _is_unrequested(result: CheckResult) -> bool:
+    """Tell whether a check was skipped only for evidence that is optional or does not exist."""
     return result.status is Status.SKIPPED and bool(result.gaps) and not _reasons_of_skipping(result)
 
 
@@ -80,19 +86,20 @@ def skipped_checks(context: RequestContext, link: str) -> Iterator[Note]:
 
 def findings_on_path(context: RequestContext) -> Iterator[tuple[str, Note]]:
     """Yield each finding that can affect the request as a possible cause, with the name of its link."""
-    for found in context.report.findings:
-        if found.severity > Severity.INFO and _is_on_path(context, found):
-            yield _link_of(found.code), Note(found.finding.title, "", LinkState.PASSED, found)
+    for reported in context.report.findings:
+        if reported.severity > Severity.INFO and _is_on_path(context, reported):
+            yield _link_of(reported.code), Note(reported.finding.title, "", LinkState.PASSED, reported)
 
 
-def _is_on_path(context: RequestContext, found: ReportedFinding) -> bool:
-    if not context.is_about(found, context.complaint):
+def _is_on_path(context: RequestContext, reported: ReportedFinding) -> bool:
+    """Tell whether a finding can affect the request of the complaint."""
+    if not context.is_about(reported, context.complaint):
         return False
-    if found.code in _OF_EXPIRY:
-        return found.severity >= Severity.ERROR
-    if is_of_family(found.code, "LB") and not context.complaint.error:
+    if reported.code in _EXPIRY_CHECKS:
+        return reported.severity >= Severity.ERROR  # a warning is about a future expiry
+    if is_of_family(reported.code, "LB") and not context.complaint.error:
         return False  # a load balancer does not change what a stream contains
-    if found.finding.subject.kind in {"stream", "consumer"}:
+    if reported.finding.subject.kind in {"stream", "consumer"}:
         # without a stream name, infer from the error whether the request uses JetStream
         return bool(context.complaint.stream) or context.error.concerns("stream") or context.error.concerns("consumer")
-    return not _is_beside_requests(found.code)
+    return not _is_unrelated_to_requests(reported.code)

@@ -18,82 +18,108 @@ from symphony_doctor.why.responses import Event, Listened
 _NOT_REPORTED = "a refused publish or an unanswered request causes no advisory"
 
 
-def advisories(context: RequestContext) -> Iterator[Note]:
+def advisories_link(context: RequestContext) -> Iterator[Note]:
     """Yield the refused requests with their clients, the other advisories, the pulls, and the counters."""
-    found = context.live.advisories
+    evidence = context.live.advisories
     listened = context.live.listened
-    if found is None or listened is None:
+    if evidence is None or listened is None:
         return
-    events = items_of(found)
+    events = items_of(evidence)
     for line, count in Counter(map(_line_of, events)).items():
         yield Note(f"{count} of {line}")
-    yield from gaps([("", found)])
-    yield from _pulls(context, listened)
-    if summary := "; ".join(_summary(context, found, listened)):
+    yield from gaps([("", evidence)])
+    yield from _unseen_pulls(context, listened)
+    if summary := "; ".join(_summary(context, evidence, listened)):
         yield Note(f"in {listened.seconds:g} s: {summary}")
-    yield from _causes(context, found)
-    if isinstance(found, Seen) and not found.lacking and not any(event.error for event in events):
+    yield from _causes(context, evidence)
+    are_all_seen = isinstance(evidence, Seen) and not evidence.lacking
+    if are_all_seen and not any(event.error for event in events):
         yield Note(_NOT_REPORTED, state=LinkState.NOT_SEEN)
 
 
 def _line_of(event: Event) -> str:
+    """Describe an advisory in one line: a refused request, or an event of a stream or a consumer."""
     if event.error:
         return f"{event.client.label}: {event.subject.removeprefix('$JS.API.')}: {event.error}"
-    return f"{event.stream} {event.consumer}: {event.action or event.type.rpartition('.')[2]}"
+    _, _, short_type = event.type.rpartition(".")
+    return f"{event.stream} {event.consumer}: {event.action or short_type}"
 
 
-def _causes(context: RequestContext, found: Evidence[list[Event]]) -> Iterator[Note]:
-    events = items_of(found)
-    if refused := next((event for event in events if event.error), None):
-        known = known_error(refused.error) or KnownError()
-        is_sure = not known.is_routine and known == context.error
-        title = f"The servers refuse {refused.subject} of {refused.client.label}: {refused.error}"
-        yield failed(title, known.advice or "Correct this request in the client", is_sure=is_sure)
-    if lost := next((event for event in events if event.type.endswith(("max_deliver", "terminated"))), None):
+def _causes(context: RequestContext, evidence: Evidence[list[Event]]) -> Iterator[Note]:
+    """Yield as causes the first refused request and the first consumer that has given up messages."""
+    events = items_of(evidence)
+    refusals = [event for event in events if event.error]
+    if refusals:
+        refusal = refusals[0]
+        error = known_error(refusal.error) or KnownError()
+        is_sure = not error.is_routine and error == context.error
+        title = f"The servers refuse {refusal.subject} of {refusal.client.label}: {refusal.error}"
+        yield failed(title, error.advice or "Correct this request in the client", is_sure=is_sure)
+    losses = [event for event in events if event.type.endswith(("max_deliver", "terminated"))]
+    if losses:
+        loss = losses[0]
         fix = "Find out why its client does not acknowledge them. The server does not deliver them again"
-        yield possible(f"Consumer {lost.consumer} of stream {lost.stream} has given up messages", fix)
+        yield possible(f"Consumer {loss.consumer} of stream {loss.stream} has given up messages", fix)
 
 
-def _pulls(context: RequestContext, listened: Listened) -> Iterator[Note]:
+def _unseen_pulls(context: RequestContext, listened: Listened) -> Iterator[Note]:
     """Yield the reasons why pulls were not seen, each once."""
     reasons = [listened.pulls_lacking, *(watched.lacking for watched in listened.consumers.values())]
     for reason in dict.fromkeys(filter(None, reasons)):
         yield Note(f"pulls for {context.complaint.stream}: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
 
 
-def _summary(context: RequestContext, found: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
-    """Yield what the subscriptions and the counters show of the whole time."""
-    named = context.complaint.consumer
-    names = [named] if named else dict.fromkeys([*listened.consumers, *listened.counted_pulls])
-    counts = {name: count for name in names if (count := count_of_pulls(context, name)) is not None}
-    for name in sorted(counts, key=counts.__getitem__, reverse=True)[:3]:
-        yield f"{plural(counts[name], 'pull') if counts[name] else 'no pull'} seen for {name}"
-    if (stored := _stored_messages(context, listened.before)) is not None:
-        yield f"{context.complaint.stream} stored {plural(stored, 'message') if stored else 'no message'}"
-    if isinstance(found, Seen) and not found.lacking:
-        if not any(event.error for event in found.value):
-            yield "no API error was reported" + (
-                f" about {context.complaint.stream}" if context.complaint.stream else ""
-            )
+def _summary(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
+    """Yield phrases on the pulls, the stored messages and the API errors during `--listen`."""
+    complaint = context.complaint
+    for name, count in _pulls_by_consumer(context, listened).most_common(3):
+        pulls = plural(count, "pull") if count else "no pull"
+        yield f"{pulls} seen for {name}"
+    stored = _stored_messages(context, listened.before)
+    if stored is not None:
+        messages = plural(stored, "message") if stored else "no message"
+        yield f"{complaint.stream} stored {messages}"
+    if isinstance(evidence, Seen) and not evidence.lacking:
+        if not any(event.error for event in evidence.value):
+            scope = f" about {complaint.stream}" if complaint.stream else ""
+            yield f"no API error was reported{scope}"
     elif not listened.has_own_errors:
-        before, after = (
-            _api_errors(cluster, context.complaint.account) for cluster in (listened.before, context.cluster)
-        )
+        # advisories may be missing, so use the counters of the servers
+        before = _api_errors(listened.before, complaint.account)
+        after = _api_errors(context.cluster, complaint.account)
         if before is not None and after is not None and after > before:
             yield f"the servers counted {plural(after - before, 'API error')} of the account"
 
 
+def _pulls_by_consumer(context: RequestContext, listened: Listened) -> Counter[str]:
+    """Return the known numbers of pulls during `--listen`: for the named consumer, or else for all."""
+    named_consumer = context.complaint.consumer
+    names = [named_consumer] if named_consumer else [*listened.consumers, *listened.counted_pulls]
+    counts = Counter[str]()
+    for name in names:
+        count = count_of_pulls(context, name)
+        if count is not None:
+            counts[name] = count
+    return counts
+
+
 def _stored_messages(context: RequestContext, before: Cluster) -> int | None:
-    """Return the increase of the last sequence, if a leader has reported both values."""
-    streams = before.stream(context.complaint.account, context.complaint.stream), context.stream
-    first, last = (retention.led_state(stream) if stream else None for stream in streams)
-    if first is None or last is None or last.last_sequence < first.last_sequence:
+    """Return the number of messages that the stream has stored since ``before``; ``None`` if that is unknown."""
+    earlier = retention.led_state(before.stream(context.complaint.account, context.complaint.stream))
+    current = retention.led_state(context.stream)
+    if earlier is None or current is None:
         return None
-    return last.last_sequence - first.last_sequence if first.created_at == last.created_at else None
+    was_reset = current.created_at != earlier.created_at or current.last_sequence < earlier.last_sequence
+    if was_reset:
+        return None
+    return current.last_sequence - earlier.last_sequence
 
 
 def _api_errors(cluster: Cluster, account: str) -> int | None:
-    """Return the refused requests of an account. Each server reports the sum of all, with some delay."""
+    """Return the number of refused API requests of an account; ``None`` unless all servers have reported.
+
+    Each server reports the sum of all servers with some delay, so the highest number is the newest.
+    """
     counts = [0]
     for node in cluster.nodes:
         if not isinstance(node.jetstream, Seen) or node.jetstream.lacking:

@@ -21,7 +21,7 @@ from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.own_users import USER_INFO
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.inquiry import NO_USER, Inquiry
-from symphony_doctor.why.pull_counts import counted_pulls, read_counters, unreceived
+from symphony_doctor.why.pull_counts import Counters, counted_pulls, read_counters, unreceived
 from symphony_doctor.why.pull_watch import PULLS, StreamWatch, requests_about
 from symphony_doctor.why.responses import Event, Listened, LiveEvidence, Response, answered, parsed
 
@@ -45,12 +45,14 @@ class _Advisories:
         self.watch: StreamWatch | None = None
 
     async def subscribe(self, client: Client) -> None:
+        """Subscribe to the advisories if the user may. Set ``lacking`` if its permissions can hide some of them."""
         allowed = client.permissions.subscribe
         if not allowed.permits(_ADVISORIES):
             self.lacking = _DENIED
             return
         # a server accepts the subscription, and leaves out the denied subjects without an error
-        if any(overlap(denied.partition(" ")[0], _ADVISORIES) for denied in allowed.deny or ()):
+        denied_subjects = [rule.partition(" ")[0] for rule in allowed.deny or ()]  # a queue group can follow
+        if any(overlap(subject, _ADVISORIES) for subject in denied_subjects):
             self.lacking = _DENIED
         elif not client.can_publish(USER_INFO):
             self.lacking = Missing.of(
@@ -59,13 +61,16 @@ class _Advisories:
         await client.listen(_ADVISORIES, self._receive)
 
     def _receive(self, data: bytes, _reply: str) -> None:
+        """Pass an advisory to the watch of the pulls, and keep it if it reports an error, a loss or a deletion."""
         event = parsed(data, Event) or Event()
         if event.client.name.startswith(OWN_NAME):
             return
-        self.has_changes |= event.type.endswith(_CHANGES)
+        if event.type.endswith(_CHANGES):
+            self.has_changes = True
         if self.watch is not None:
             self.watch.notice(event)
-        error = (parsed(event.response, Response) or Response()).error
+        response = parsed(event.response, Response) or Response()
+        error = response.error
         if not (error or event.type.endswith(_LOSSES) or event.action == "delete"):
             return
         if len(self.events) == _MAX_ADVISORIES:
@@ -73,52 +78,69 @@ class _Advisories:
                 Reason.NOT_READ, f"advisories after the first {_MAX_ADVISORIES:,}", "were not kept"
             )
             return
-        words = f"{error.get('description')} ({error.get('err_code')})" if error else ""
-        self.events.append(replace(event, error=words, response=""))
+        error_text = f"{error.get('description')} ({error.get('err_code')})" if error else ""
+        self.events.append(replace(event, error=error_text, response=""))
 
 
 async def listen_to(
-    inquiry: Inquiry, about: Complaint, given: Credentials | None, seconds: float, say: Callable[[str], None]
+    inquiry: Inquiry, complaint: Complaint, given: Credentials | None, seconds: float, announce: Callable[[str], None]
 ) -> None:
-    """Keep the advisories, and compare the pulls with their consumers. Without a user, only read counters."""
-    listened = inquiry.live.listened = Listened(seconds, inquiry.cluster)
+    """Record the advisories and the pulls of an account for some seconds. Without a login, only read counters."""
+    listened = Listened(seconds, before=inquiry.cluster)
+    inquiry.live.listened = listened
     await inquiry.log_in_to_system(seconds)
-    client = await _log_in(inquiry, about, given, seconds)
-    outer_start = await read_counters(inquiry, about.account)
-    inner_start = outer_start and await read_counters(inquiry, about.account)
+    client = await _log_in(inquiry, complaint, given, seconds)
+    start_counters = await _read_counters_twice(inquiry, complaint.account)
     if isinstance(client, Missing):
         inquiry.live.advisories = client
         is_steady = False
         hint = " Use --as CREDS." if client == NO_USER else ""
-        say(f"{_invitation(seconds)}\nWithout a login, the requests of the account are not seen.{hint}")
+        announce(f"{_invitation(seconds)}\nWithout a login, the requests of the account are not seen.{hint}")
         # the logs and the closed connections record an attempt too
         await asyncio.sleep(seconds)
     else:
-        advisories = await _listen_as(client, about, listened, say)
+        advisories = await _listen_as(client, complaint, listened, announce)
         inquiry.live.advisories = Seen(advisories.events, "advisories", advisories.lacking)
         is_steady = not (advisories.lacking or advisories.has_changes)
-    inner_end = inner_start and await read_counters(inquiry, about.account)
-    outer_end = inner_end and await read_counters(inquiry, about.account)
-    if outer_start and inner_start and inner_end and outer_end:
-        listened.counted_pulls = counted_pulls(outer_start, outer_end, about.stream)
+    end_counters = None
+    if start_counters:
+        end_counters = await _read_counters_twice(inquiry, complaint.account)
+    if start_counters and end_counters:
+        outer_start, inner_start = start_counters
+        inner_end, outer_end = end_counters
+        listened.counted_pulls = counted_pulls(outer_start, outer_end, complaint.stream)
         listened.unreceived = unreceived((outer_start, outer_end), (inner_start, inner_end), is_steady=is_steady)
-    await _find_receivers(inquiry, about.account, listened)
+    await _find_receivers(inquiry, complaint.account, listened)
+
+
+async def _read_counters_twice(inquiry: Inquiry, account: str) -> tuple[Counters, Counters] | None:
+    """Return two successive readings, to bound an inner and an outer period; ``None`` if either is incomplete."""
+    first = await read_counters(inquiry, account)
+    if first is None:
+        return None
+    second = await read_counters(inquiry, account)
+    if second is None:
+        return None
+    return first, second
 
 
 def _invitation(seconds: float) -> str:
     return f"Listening for {seconds:g} s. Let the user try again now."
 
 
-async def _listen_as(client: Client, about: Complaint, listened: Listened, say: Callable[[str], None]) -> _Advisories:
+async def _listen_as(
+    client: Client, complaint: Complaint, listened: Listened, announce: Callable[[str], None]
+) -> _Advisories:
+    """Collect advisories and watch pulls, then close the client. The full time passes even if the connection fails."""
     advisories = _Advisories()
-    watch = StreamWatch(client, about.stream, about.consumer, listened) if about.stream else None
+    watch = StreamWatch(client, complaint.stream, complaint.consumer, listened) if complaint.stream else None
     advisories.watch = watch
     try:
         with suppress(StepError):
             await advisories.subscribe(client)
         if watch is not None:
             await watch.start()
-        say(_invitation(listened.seconds))
+        announce(_invitation(listened.seconds))
         end = time.monotonic() + listened.seconds
         try:
             await client.stay(listened.seconds)
@@ -139,36 +161,40 @@ async def _listen_as(client: Client, about: Complaint, listened: Listened, say: 
     return advisories
 
 
-async def _log_in(inquiry: Inquiry, about: Complaint, given: Credentials | None, seconds: float) -> Client | Missing:
-    """Log in to one node as a user of the account."""
-    requests = (USER_INFO, *(requests_about(about.stream) if about.stream else ()))
-    user = await inquiry.user_of(about.account, requests, (_ADVISORIES, f"{PULLS}.>"), seconds) or given
+async def _log_in(
+    inquiry: Inquiry, complaint: Complaint, given: Credentials | None, seconds: float
+) -> Client | Missing:
+    """Log in to one node in order to listen: with the doctor's own access to the account, else as ``given``."""
+    publish = [USER_INFO]
+    if complaint.stream:
+        publish += requests_about(complaint.stream)
+    own_user = await inquiry.user_of(
+        complaint.account, publish, subscribe=(_ADVISORIES, f"{PULLS}.>"), extra_seconds=seconds
+    )
+    user = own_user or given
     if user is None:
         return NO_USER
-    if await _has_one_connection_left(inquiry, about.account):
+    if await _has_one_connection_left(inquiry, complaint.account):
         return _NO_ROOM
-    failure = NO_USER
-    for node in _leader_first(inquiry.cluster, about):
-        logins, clients = await inquiry.log_in(user, (node,))
-        if node.name in clients:
-            return clients[node.name]
-        failure = logins[node.name].failure or failure
-    return failure
+    return await inquiry.log_in_to_first(user, _leader_first(inquiry.cluster, complaint))
 
 
 async def _has_one_connection_left(inquiry: Inquiry, account: str) -> bool:
-    """Tell whether a connection of the doctor is known to leave none for the user who tries again."""
-    owner = inquiry.cluster.account(account)
-    if owner is None or owner.token.max_connections < 0:
+    """Tell whether a connection of the doctor is known to leave none for the user's next attempt."""
+    stored_account = inquiry.cluster.account(account)
+    if stored_account is None or stored_account.token.max_connections < 0:
         return False
     responses = answered(await inquiry.ask_each_server("ACCOUNTZ", account=account))
     used = sum(response.account_detail.client_connections for _, response in responses)
-    return used + 1 >= owner.token.max_connections
+    return used + 1 >= stored_account.token.max_connections
 
 
-def _leader_first(cluster: Cluster, about: Complaint) -> list[Node]:
-    """Return the running nodes. If the leader's node stops, a subscription there ends together with the consumer's."""
-    wanted = (about.account, about.stream, about.consumer)
+def _leader_first(cluster: Cluster, complaint: Complaint) -> list[Node]:
+    """Return the running nodes, with the leader of the consumer first.
+
+    If that node stops, a subscription there ends together with the consumer's.
+    """
+    wanted = (complaint.account, complaint.stream, complaint.consumer)
     leaders = [
         consumer.leader
         for consumer in reported_consumers(*cluster.nodes)
@@ -179,7 +205,7 @@ def _leader_first(cluster: Cluster, about: Complaint) -> list[Node]:
 
 
 async def _find_receivers(inquiry: Inquiry, account: str, listened: Listened) -> None:
-    """Find the clients that refused pulls were answered to: a pull does not name its sender."""
+    """Record the clients that subscribe to the reply subject of a refused pull. A pull does not name its sender."""
     refusing = [watched for watched in listened.consumers.values() if watched.refusals and watched.refused_reply]
     if not refusing:
         return
@@ -187,29 +213,43 @@ async def _find_receivers(inquiry: Inquiry, account: str, listened: Listened) ->
     inquiry.live.accounts[account] = await inquiry.ask_each_server("ACCOUNTZ", account=account)
     for watched in refusing:
         watched.receivers = await inquiry.ask_each_server("CONNZ", acc=account, filter_subject=watched.refused_reply)
-    del inquiry.live.accounts[account]
+    del inquiry.live.accounts[account]  # so that ``follow`` reads the account, and its claims too
 
 
-def with_refusal(about: Complaint, live: LiveEvidence) -> Complaint:
-    """Keep the advisories about the request, and take the error and the names from the most telling refusal."""
+def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:
+    """Return the complaint with the error and the names of the most relevant refusal during `--listen`, if one fits.
+
+    This also changes ``live``: it drops the advisories about other streams, and sorts the rest by relevance.
+    """
     if not isinstance(live.advisories, Seen):
-        return about
-    wanted = known_error(about.error)
+        return complaint
+    reported_error = known_error(complaint.error)
     events = live.advisories.value
-    errors = {each: known_error(each) or KnownError() for each in {it.error for it in events}}
-    events[:] = (
-        it
-        for it in events
-        if not about.stream or Complaint(stream=it.stream).with_names_in(it.subject).stream in {"", about.stream}
-    )
-    # clients ask whether a stream exists before they create it
-    events.sort(key=lambda it: (not it.error, errors[it.error] != wanted, errors[it.error].is_routine))
-    first = next(iter(events), None)
-    is_publish = about.subject and not about.subject.startswith("$")
-    if (
-        not first
-        or not first.error
-        or (errors[first.error] != wanted and (errors[first.error].is_routine or is_publish))
-    ):
-        return about
-    return replace(about, error=about.error if wanted and wanted.needs else first.error).with_names_in(first.subject)
+    error_texts = {event.error for event in events}
+    errors = {text: known_error(text) or KnownError() for text in error_texts}
+
+    def relevance(event: Event) -> tuple[bool, bool, bool]:
+        """Return a sort key that puts refusals first: those with the user's error at the top, routine ones last."""
+        error = errors[event.error]
+        return not event.error, error != reported_error, error.is_routine
+
+    if complaint.stream:
+        events[:] = [event for event in events if _stream_of(event) in {"", complaint.stream}]
+    events.sort(key=relevance)
+    if not events or not events[0].error:
+        return complaint
+    refusal = events[0]
+    is_other_error = errors[refusal.error] != reported_error
+    is_publish = complaint.subject and not complaint.subject.startswith("$")
+    # working clients get routine errors too: they ask whether a stream exists before they create it
+    if is_other_error and (errors[refusal.error].is_routine or is_publish):
+        return complaint
+    names_server_rule = reported_error is not None and reported_error.needs
+    if not names_server_rule:
+        complaint = replace(complaint, error=refusal.error)
+    return complaint.with_names_in(refusal.subject)
+
+
+def _stream_of(advisory: Event) -> str:
+    """Return the stream that an advisory names, directly or in the subject of its request; empty if it names none."""
+    return Complaint(stream=advisory.stream).with_names_in(advisory.subject).stream

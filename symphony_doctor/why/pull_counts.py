@@ -46,7 +46,8 @@ async def read_counters(inquiry: Inquiry, account: str) -> Counters | None:
     )
     if not all(map(_is_complete, responses)):
         return None
-    return Counters(*map(_counters_in, responses))
+    of_account, of_system = responses
+    return Counters(of_account=_counters_in(of_account), of_system=_counters_in(of_system))
 
 
 def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, int]:
@@ -64,26 +65,29 @@ def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, i
 
 
 def unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Counters], *, is_steady: bool) -> int:
-    """Return the least number of pulls and direct gets that had no subscriber.
+    """Return a lower bound for the number of pulls and direct gets that had no subscriber.
 
     This is the number of imported requests minus the number of delivered ones. Servers are not read at
     the same moment, so the former are counted in the ``inner`` period, and the latter in the longer ``outer`` one.
     A deleted consumer loses its counter. ``is_steady`` is true if no consumer was created or deleted.
     """
-    api_requests = _increases(outer[0].of_system, outer[1].of_system)
-    received = _increases(outer[0].of_account, outer[1].of_account)
-    sent = _increases(inner[0].of_account, inner[1].of_account)
+    outer_start, outer_end = outer
+    inner_start, inner_end = inner
+    api_requests = _increases(outer_start.of_system, outer_end.of_system)
+    received = _increases(outer_start.of_account, outer_end.of_account)
+    sent = _increases(inner_start.of_account, inner_end.of_account)
     if not api_requests or received is None or sent is None:
         return 0
-    most_api_requests = max(api_requests.values())
+    api_request_count = max(api_requests.values())
     imports = [subscription for subscription in sent if subscription.subject == _API]
     has_other_subscriber = len(imports) > len({subscription.node for subscription in imports})
-    if has_other_subscriber or (most_api_requests and not is_steady):
+    if has_other_subscriber or (api_request_count and not is_steady):
         return 0
     # a request that has a subscriber passes the import of each server that it is routed to
-    servers = len({subscription.node for subscription in api_requests})
+    server_count = len({subscription.node for subscription in api_requests})
     deliveries = sum(count for subscription, count in received.items() if subscription.subject != _API)
-    return max(0, sum(sent[subscription] for subscription in imports) - most_api_requests - servers * deliveries)
+    imported = sum(sent[subscription] for subscription in imports)
+    return max(0, imported - api_request_count - server_count * deliveries)
 
 
 def _increases(before: dict[_Subscription, int], after: dict[_Subscription, int]) -> dict[_Subscription, int] | None:
@@ -94,15 +98,19 @@ def _increases(before: dict[_Subscription, int], after: dict[_Subscription, int]
 
 
 def _is_complete(responses: ByNode) -> bool:
-    return bool(responses) and all(
-        isinstance(response, Seen) and len(response.value.subscriptions_list) < _MAX_SUBSCRIPTIONS
-        for response in responses.values()
-    )
+    """Tell whether each server has responded with a list of subscriptions that was not cut off."""
+    if not responses:
+        return False
+    for response in responses.values():
+        if not isinstance(response, Seen) or len(response.value.subscriptions_list) >= _MAX_SUBSCRIPTIONS:
+            return False
+    return True
 
 
 def _counters_in(responses: ByNode) -> dict[_Subscription, int]:
+    """Return the message count of each subscription to the JetStream API in some SUBSZ responses."""
     return {
-        _Subscription(node, found.cid, found.sid, found.subject): found.msgs
-        for node, found in subscriptions_in(responses)
-        if overlap(found.subject, _API)
+        _Subscription(node, subscription.cid, subscription.sid, subscription.subject): subscription.msgs
+        for node, subscription in subscriptions_in(responses)
+        if overlap(subscription.subject, _API)
     }

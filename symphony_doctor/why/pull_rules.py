@@ -65,7 +65,11 @@ def refusal_of(pull: Pull | None, config: Mapping[str, Any]) -> PullRefusal | No
         return _PUSH
     if pull is None:
         return _INVALID
-    return _heartbeat(pull) or _limits(pull, config) or _priority(pull, config)
+    if refusal := _heartbeat_refusal(pull):
+        return refusal
+    if refusal := _limit_refusal(pull, config):
+        return refusal
+    return _priority_refusal(pull, config)
 
 
 def limits_in(config: Mapping[str, Any]) -> list[str]:
@@ -74,49 +78,56 @@ def limits_in(config: Mapping[str, Any]) -> list[str]:
     if batch := config.get("max_batch"):
         limits.append(f"max_batch = {batch}")
     if expires := config.get("max_expires"):
-        limits.append(f"max_expires = {_seconds(expires)}")
+        limits.append(f"max_expires = {_in_seconds(expires)}")
     if size := config.get("max_bytes"):
         limits.append(f"max_bytes = {size}")
-    if _policy(config) != "none":
-        limits.append(f"priority_groups = {_groups(config)}")
+    if _priority_policy(config) != "none":
+        limits.append(f"priority_groups = {_format_groups(config)}")
     return limits
 
 
-def _heartbeat(pull: Pull) -> PullRefusal | None:
+def _heartbeat_refusal(pull: Pull) -> PullRefusal | None:
+    """Return a refusal if the idle heartbeat of a pull is more than half of its expiry."""
     if pull.idle_heartbeat <= 0 or 2 * pull.idle_heartbeat <= pull.expires:
         return None
-    reason = f"their heartbeat of {_seconds(pull.idle_heartbeat)} exceeds half their expiry of {_seconds(pull.expires)}"
+    heartbeat = _in_seconds(pull.idle_heartbeat)
+    reason = f"their heartbeat of {heartbeat} exceeds half their expiry of {_in_seconds(pull.expires)}"
     return PullRefusal("heartbeat", reason, "Let the client set an expiry of at least twice its idle heartbeat")
 
 
-def _limits(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
-    if 0 < (batch := config.get("max_batch", 0)) < pull.batch:
+def _limit_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
+    """Return a refusal if a pull exceeds max_batch, max_expires or max_bytes of its consumer. 0 means no limit."""
+    max_batch = config.get("max_batch", 0)
+    if 0 < max_batch < pull.batch:
         return PullRefusal(
             "max_batch",
-            f"they ask for {pull.batch} messages, and its max_batch is {batch}",
-            f"Let the client fetch a batch of at most {batch}, or raise max_batch of the consumer",
+            f"they ask for {pull.batch} messages, and its max_batch is {max_batch}",
+            f"Let the client fetch a batch of at most {max_batch}, or raise max_batch of the consumer",
         )
-    if 0 < (expires := config.get("max_expires", 0)) < pull.expires:
+    max_expires = config.get("max_expires", 0)
+    if 0 < max_expires < pull.expires:
         return PullRefusal(
             "max_expires",
-            f"they wait {_seconds(pull.expires)}, and its max_expires is {_seconds(expires)}",
-            f"Let the client wait at most {_seconds(expires)} in a fetch, or raise max_expires of the consumer",
+            f"they wait {_in_seconds(pull.expires)}, and its max_expires is {_in_seconds(max_expires)}",
+            f"Let the client wait at most {_in_seconds(max_expires)} in a fetch, or raise max_expires of the consumer",
         )
-    if 0 < (size := config.get("max_bytes", 0)) < pull.max_bytes:
+    max_bytes = config.get("max_bytes", 0)
+    if 0 < max_bytes < pull.max_bytes:
         return PullRefusal(
             "max_bytes",
-            f"they ask for {pull.max_bytes} bytes, and its max_bytes is {size}",
-            f"Let the client fetch at most {size} bytes, or raise max_bytes of the consumer",
+            f"they ask for {pull.max_bytes} bytes, and its max_bytes is {max_bytes}",
+            f"Let the client fetch at most {max_bytes} bytes, or raise max_bytes of the consumer",
         )
     return None
 
 
-def _priority(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
+def _priority_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
+    """Return a refusal if the priority options of a pull do not fit the policy or the groups of its consumer."""
     # from 2.11, which has introduced priorities, the leader adds its version
     version = version_numbers(config.get("metadata", {}).get("_nats.ver", "2.10.0"))
     if not pull.is_json or version < (2, 11):
         return None
-    policy = _policy(config)
+    policy = _priority_policy(config)
     if (pull.min_pending or pull.min_ack_pending) and policy != "overflow":
         reason = "they set min_pending or min_ack_pending, and its priority_policy is not overflow"
         return PullRefusal("overflow", reason, "Remove these options from the client, or use an overflow consumer")
@@ -127,17 +138,17 @@ def _priority(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
         return PullRefusal("priority", f"their priority is {pull.priority}", "Use a priority from 0 to 9 in the client")
     if policy != "none" and pull.group not in config.get("priority_groups", ()):
         reason = "their priority group is not one of its own" if pull.group else "they name no priority group"
-        return PullRefusal("group", reason, f"Let the client name one of its priority_groups: {_groups(config)}")
+        return PullRefusal("group", reason, f"Let the client name one of its priority_groups: {_format_groups(config)}")
     return None
 
 
-def _policy(config: Mapping[str, Any]) -> str:
+def _priority_policy(config: Mapping[str, Any]) -> str:
     return config.get("priority_policy") or "none"
 
 
-def _groups(config: Mapping[str, Any]) -> str:
+def _format_groups(config: Mapping[str, Any]) -> str:
     return first_few(config.get("priority_groups", ()), 3)
 
 
-def _seconds(nanoseconds: int) -> str:
+def _in_seconds(nanoseconds: int) -> str:
     return f"{nanoseconds / NANOSECONDS:.9g} s"

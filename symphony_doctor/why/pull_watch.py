@@ -26,11 +26,11 @@ PULLS: Final = "$JS.API.CONSUMER.MSG.NEXT"
 _MAX_CONSUMERS: Final = 10
 _MAX_PULLS: Final = 1000
 """A server delays the publishers of a subscriber that is far behind. So many pulls fit into every buffer."""
-_CHECK_EVERY = 0.5
-_LEADER_TIMEOUT = 1.0
+_CHECK_INTERVAL_SECONDS = 0.5
+_LEADER_TIMEOUT_SECONDS = 1.0
 _NOT_FOUND: Final = frozenset({10014, 10059})
 """The error codes for a missing consumer and a missing stream."""
-_SHORTEST_ACK: Final = len("$JS.ACK...1.1.1.1700000000000000000.0")
+_SHORTEST_ACK_BYTES: Final = len("$JS.ACK...1.1.1.1700000000000000000.0")
 """The reply subject of a message without the two names. It counts for max_bytes."""
 _NO_REPLY: Final = PullRefusal("reply", "they have no reply subject", "Let the client send each pull as a request")
 
@@ -60,12 +60,12 @@ def requests_about(stream: str) -> tuple[str, ...]:
 
 
 class StreamWatch:
-    """Watches the ``named`` consumer, else the first consumers of a stream. The results are added to ``listened``."""
+    """Watches the named ``consumer``, else the first consumers of a stream. The results are added to ``listened``."""
 
-    def __init__(self, client: Client, stream: str, named: str, listened: Listened) -> None:
+    def __init__(self, client: Client, stream: str, consumer: str, listened: Listened) -> None:
         self._client = client
         self._stream = stream
-        self._named = named
+        self._named_consumer = consumer
         self._listened = listened
         self._watches: dict[str, _ConsumerWatch] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -73,9 +73,9 @@ class StreamWatch:
 
     async def start(self) -> None:
         """Subscribe to the pulls of the consumers that exist now."""
-        names = [self._named] if self._named else await self._consumer_names()
+        names = [self._named_consumer] if self._named_consumer else await self._consumer_names()
         for name in names:
-            self._add(name, None)
+            self._watch_consumer(name, lacking=None)
         for watch in list(self._watches.values()):
             await watch.started.wait()
 
@@ -83,8 +83,9 @@ class StreamWatch:
         """React to a consumer that is created or deleted, or that loses or elects its leader."""
         if advisory.stream != self._stream or self._is_stopped:
             return
-        if advisory.action == "create" and advisory.consumer and self._named in {"", advisory.consumer}:
-            self._add(
+        is_new_consumer = advisory.action == "create" and advisory.consumer
+        if is_new_consumer and self._named_consumer in {"", advisory.consumer}:
+            self._watch_consumer(
                 advisory.consumer, Missing.of(Reason.NOT_READ, "the first pulls of a new consumer", "can be missed")
             )
         is_gone = advisory.action == "delete" or advisory.type.endswith("consumer_quorum_lost")
@@ -101,12 +102,13 @@ class StreamWatch:
         await asyncio.gather(*self._tasks)
 
     def cancel(self) -> None:
-        """Give up after an interrupt. The connection must be closed."""
+        """Cancel the watches after an interrupt. The caller must close the connection to end their subscriptions."""
         self._is_stopped = True
         for task in self._tasks:
             task.cancel()
 
     async def _consumer_names(self) -> tuple[str, ...]:
+        """Request the names of the stream's consumers. A failure is recorded in ``listened``."""
         try:
             reply = await _request(self._client, f"$JS.API.CONSUMER.NAMES.{self._stream}")
         except StepError as error:
@@ -119,9 +121,11 @@ class StreamWatch:
             self._listened.has_own_errors = True
         return names.consumers or ()
 
-    def _add(self, name: str, lacking: Missing | None) -> None:
-        # any client of the account can publish an advisory
-        if name in self._watches or not re.fullmatch(r"[^\s.*>]{1,255}", name) or not name.isprintable():
+    def _watch_consumer(self, name: str, lacking: Missing | None) -> None:
+        """Start to watch a consumer, unless too many are watched. ``lacking`` is why some pulls may be missed."""
+        # any client of the account can publish an advisory, with any name in it
+        is_valid_name = re.fullmatch(r"[^\s.*>]{1,255}", name) and name.isprintable()
+        if name in self._watches or not is_valid_name:
             return
         if len(self._watches) == _MAX_CONSUMERS:
             limit = f"are watched for only {_MAX_CONSUMERS} consumers; use --consumer"
@@ -133,49 +137,57 @@ class StreamWatch:
 
 
 class _ConsumerWatch:
+    """Compares the pulls for one consumer with its configuration, while its leader responds."""
+
     def __init__(self, client: Client, stream: str, name: str, listened: Listened) -> None:
         self.started = asyncio.Event()
         self._client = client
         self._stream = stream
         self._name = name
         self._listened = listened
-        self._seen = listened.consumers[name]
+        self._watched = listened.consumers[name]
         self._subject = f"{PULLS}.{stream}.{name}"
         self._subscription = ""
         self._wake = asyncio.Event()
-        self._is_gone = self._is_stopped = False
+        self._is_gone = False
+        self._is_stopped = False
         self._byte_limits: list[int] = []
         """max_bytes of each valid pull since the last delivery"""
-        self._reply = ""
+        self._last_reply_subject = ""
 
     def check_now(self, *, is_gone: bool) -> None:
-        self._is_gone |= is_gone
+        """Wake the watch to read the consumer again. ``is_gone`` means that it was deleted or lost its leader."""
+        if is_gone:
+            self._is_gone = True
         self._wake.set()
 
     def stop(self) -> None:
+        """Make ``run`` unsubscribe and return."""
         self._is_stopped = True
         self._wake.set()
 
     async def run(self) -> None:
+        """Check the consumer at intervals until ``stop``. ``started`` is set after the first check or a failure."""
         try:
             if not self._client.permissions.subscribe.permits(self._subject):
-                self._seen.lacking = Missing.of(Reason.NOT_ALLOWED, "subscription to pulls")
+                self._watched.lacking = Missing.of(Reason.NOT_ALLOWED, "subscription to pulls")
                 return
             while not self._is_stopped:
                 exists = await self._check()
                 self.started.set()
                 # each request about a missing consumer would count as an error of the account
+                timeout = _CHECK_INTERVAL_SECONDS if exists else None
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._wake.wait(), _CHECK_EVERY if exists else None)
+                    await asyncio.wait_for(self._wake.wait(), timeout)
                 self._wake.clear()
             await self._finish()
         except StepError as error:
-            self._seen.lacking = error.failure
+            self._watched.lacking = error.failure
         finally:
             self.started.set()
 
     async def _check(self) -> bool:
-        """Subscribe if the leader of the consumer responds, else unsubscribe. Tell whether the consumer may exist."""
+        """Subscribe if the leader of the consumer responds, else unsubscribe. Return whether it may exist."""
         if self._is_gone:
             self._is_gone = False
             await self._unsubscribe(Missing.of(Reason.NOT_READ, "the consumer", "was deleted or lost its leader"))
@@ -183,9 +195,11 @@ class _ConsumerWatch:
         if isinstance(state, Missing):
             await self._unsubscribe(state)
             return exists
-        self._keep(state)
-        if not (self._subscription or self._is_gone) and self._seen.pulls < _MAX_PULLS:
-            self._subscription = await self._client.listen(self._subject, self._receive, _MAX_PULLS - self._seen.pulls)
+        self._record_state(state)
+        remaining_pulls = _MAX_PULLS - self._watched.pulls
+        # an advisory can have set ``_is_gone`` again during the request
+        if remaining_pulls > 0 and not self._subscription and not self._is_gone:
+            self._subscription = await self._client.listen(self._subject, self._receive, remaining_pulls)
         return True
 
     async def _read_state(self) -> tuple[ConsumerState | Missing, bool]:
@@ -194,58 +208,71 @@ class _ConsumerWatch:
         self._client.require(subject)
         no_leader = Missing.of(Reason.REQUEST_TIMED_OUT, "the leader of the consumer")
         try:
-            reply = await asyncio.wait_for(_request(self._client, subject), _LEADER_TIMEOUT)
+            reply = await asyncio.wait_for(_request(self._client, subject), _LEADER_TIMEOUT_SECONDS)
         except (TimeoutError, StepError):
             if self._client.lost is not None:
                 raise self._client.lost from None
             self._listened.has_own_errors = True
             return no_leader, True
-        if error := (parsed(reply, _Reply) or _Reply()).error:
+        response = parsed(reply, _Reply) or _Reply()
+        if error := response.error:
             self._listened.has_own_errors = True
             return _refused("CONSUMER.INFO", error), error.get("err_code") not in _NOT_FOUND
         state = parsed(reply, ConsumerState)
+        is_clustered = self._listened.before.size > 1
         # a replica responds for a consumer without a leader, and the meta leader for one that is being created
-        if state is None or (not state.cluster.get("leader") and self._listened.before.size > 1):
+        if state is None or (is_clustered and not state.cluster.get("leader")):
             return no_leader, True
         return state, True
 
     async def _unsubscribe(self, reason: Missing | None) -> None:
-        self._seen.lacking = self._seen.lacking or reason
+        """End the subscription to the pulls, if one exists. ``reason`` is why further pulls are missed."""
+        self._record_gap(reason)
         if self._subscription:
             await self._client.unsubscribe(self._subscription)
             self._subscription = ""
 
-    def _keep(self, state: ConsumerState) -> None:
-        seen = self._seen
-        earlier = self._seen.state
+    def _record_gap(self, reason: Missing | None) -> None:
+        """Keep the first reason why pulls may have been missed."""
+        if self._watched.lacking is None:
+            self._watched.lacking = reason
+
+    def _record_state(self, state: ConsumerState) -> None:
+        """Keep the newest state of the consumer, and forget the observations that it makes obsolete."""
+        watched = self._watched
+        earlier = self._watched.state
         if earlier is not None and earlier.config != state.config:
             # the refusals are past, and the last of them were judged by an outdated configuration
-            seen.refusals = {}
-            seen.refused = {}
-            seen.was_full = False
+            watched.refusals = {}
+            watched.refused = {}
+            watched.was_full = False
         has_delivered = earlier and earlier.delivered.get("consumer_seq") != state.delivered.get("consumer_seq")
         if has_delivered or not state.num_pending:
             self._byte_limits.clear()
-        seen.was_full |= 0 < state.config.get("max_waiting", 0) <= state.num_waiting
-        seen.state = state
+        if 0 < state.config.get("max_waiting", 0) <= state.num_waiting:
+            watched.was_full = True
+        watched.state = state
 
     def _receive(self, body: bytes, reply: str) -> None:
-        seen = self._seen
+        """Count a pull. Record the rule by which the server refuses it, or else its max_bytes."""
+        watched = self._watched
         pull = pull_in(body)
-        seen.pulls += 1
-        if seen.pulls == _MAX_PULLS:
-            seen.lacking = seen.lacking or Missing.of(Reason.NOT_READ, "further pulls", "were not compared")
-        refusal = refusal_of(pull, seen.state.config if seen.state else {}) if reply else _NO_REPLY
+        watched.pulls += 1
+        if watched.pulls == _MAX_PULLS:
+            self._record_gap(Missing.of(Reason.NOT_READ, "further pulls", "were not compared"))
+        config = watched.state.config if watched.state else {}
+        refusal = refusal_of(pull, config) if reply else _NO_REPLY
         if refusal is not None:
-            self._count(refusal, 1, reply)
+            self._record_refusal(refusal, pulls=1, reply=reply)
         elif pull is not None:
             self._byte_limits.append(pull.max_bytes)
-            self._reply = reply
+            self._last_reply_subject = reply
 
-    def _count(self, refusal: PullRefusal, pulls: int, reply: str) -> None:
-        self._seen.refusals.setdefault(refusal.rule, refusal)
-        self._seen.refused[refusal.rule] = self._seen.refused.get(refusal.rule, 0) + pulls
-        self._seen.refused_reply = reply
+    def _record_refusal(self, refusal: PullRefusal, pulls: int, reply: str) -> None:
+        """Add a number of refused pulls to the count of their rule, and keep the reply subject of the last."""
+        self._watched.refusals.setdefault(refusal.rule, refusal)
+        self._watched.refused[refusal.rule] = self._watched.refused.get(refusal.rule, 0) + pulls
+        self._watched.refused_reply = reply
 
     async def _finish(self) -> None:
         """Unsubscribe. If each pull had a max_bytes and got nothing, compare them with the next message."""
@@ -256,42 +283,50 @@ class _ConsumerWatch:
         # the response also shows that the server has accepted the subscription
         state, _ = await self._read_state()
         if isinstance(state, Missing):
-            self._seen.lacking = self._seen.lacking or state
+            self._record_gap(state)
             return
-        self._keep(state)
-        if state.num_waiting or not self._byte_limits or min(self._byte_limits) <= 0:
+        self._record_state(state)
+        all_had_max_bytes = bool(self._byte_limits) and min(self._byte_limits) > 0
+        if state.num_waiting or not all_had_max_bytes:
             return
         largest = max(self._byte_limits)
-        size = await self._least_size_of_next(state)
+        size = await self._min_size_of_next(state)
         if size > largest:
             reason = f"their max_bytes is {largest}, and the next message needs at least {size} bytes"
             refusal = PullRefusal(
                 "next message", reason, "Raise max_bytes in the client's fetch above the largest message"
             )
-            self._count(refusal, len(self._byte_limits), self._reply)
+            self._record_refusal(refusal, len(self._byte_limits), self._last_reply_subject)
 
-    async def _least_size_of_next(self, state: ConsumerState) -> int:
-        """Return the least size of the next message as max_bytes counts it. Its content is not kept."""
+    async def _min_size_of_next(self, state: ConsumerState) -> int:
+        """Return a lower bound for the size of the next message as max_bytes counts it. Its content is not kept."""
         config = state.config
-        ack = _SHORTEST_ACK + len(self._stream) + len(self._name)
+        ack_bytes = _SHORTEST_ACK_BYTES + len(self._stream) + len(self._name)
         subject = f"$JS.API.STREAM.MSG.GET.{self._stream}"
-        # such a consumer skips messages, or leaves out their content
+        # last_per_subject skips messages, and headers_only omits their content
         is_plain = config.get("deliver_policy") != "last_per_subject" and not config.get("headers_only")
         if not (is_plain and self._client.can_publish(subject)):
-            return ack
-        messages = []
-        for pattern in config.get("filter_subjects") or [config.get("filter_subject") or ">"]:
+            return ack_bytes
+        sequences_and_sizes = []
+        single_filter = config.get("filter_subject") or ">"
+        filters = config.get("filter_subjects") or [single_filter]
+        for pattern in filters:
             body = {"seq": state.delivered.get("stream_seq", 0) + 1, "next_by_subj": pattern}
-            reply = parsed(await _request(self._client, subject, msgspec.json.encode(body)), _Reply) or _Reply()
+            data = await _request(self._client, subject, msgspec.json.encode(body))
+            reply = parsed(data, _Reply) or _Reply()
             if reply.message is None:
                 self._listened.has_own_errors = True
             else:
                 message = reply.message
-                messages.append((message.seq, len(message.subject) + len(message.hdrs) + len(message.data)))
-        return ack + (min(messages)[1] if messages else 0)
+                sequences_and_sizes.append((message.seq, len(message.subject) + len(message.hdrs) + len(message.data)))
+        if not sequences_and_sizes:
+            return ack_bytes
+        _, size_of_first = min(sequences_and_sizes)
+        return ack_bytes + size_of_first
 
 
 async def _request(client: Client, subject: str, body: bytes = b"") -> bytes:
+    """Return the body of the response to a request. Raise ``StepError`` if it has no responders."""
     reply = await client.request(subject, body)
     if reply.status == NO_RESPONDERS:
         raise StepError(Missing.of(Reason.UNEXPECTED_RESPONSE, "the JetStream API", "no responders"), is_fault=False)
@@ -299,6 +334,7 @@ async def _request(client: Client, subject: str, body: bytes = b"") -> bytes:
 
 
 def _refused(request: str, error: Mapping[str, Any]) -> Missing:
+    """Turn an error of the JetStream API into the reason why pulls are not watched."""
     if error.get("err_code") in _NOT_FOUND:
         return Missing.of(Reason.NOT_READ, "listening to the pulls of a missing consumer", "would hide its error")
     return Missing.of(Reason.UNEXPECTED_RESPONSE, request, str(error.get("description")))

@@ -15,8 +15,8 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.reports._next_steps import first_command
-from symphony_doctor.reports._problems import problems_of
-from symphony_doctor.reports.text.page import cut
+from symphony_doctor.reports._problems import Problem, problems_of
+from symphony_doctor.reports.text.page import Span, cut
 from symphony_doctor.reports.text.recap import ROWS
 from symphony_doctor.reports.text.screen import ReportPage
 from symphony_doctor.why.answer import Answer, Link
@@ -44,6 +44,7 @@ class Result(Struct, frozen=True):
     """the settings in effect that concern the error"""
     other_problems: int
     next_step: tuple[str, tuple[str, ...]]
+    """a heading, and the command that collects more evidence; the command can be empty"""
     old_release: str = ""
     """a sentence on a server that runs an old patch release"""
     user_file: str = ""
@@ -60,14 +61,11 @@ def to_document(result: Result) -> str:
     from symphony_doctor.reports.json_v1 import to_json, without_commands  # noqa: PLC0415 - start-up time
 
     report = json.loads(to_json(result.report))
-    links = [
-        {
-            "name": each.name,
-            "state": each.state,
-            "evidence": [{"node": it.node or None, "state": it.state, "text": it.text} for it in each.notes],
-        }
-        for each in result.answer.links
-    ]
+    links = []
+    for link in result.answer.links:
+        evidence = [{"node": note.node or None, "state": note.state, "text": note.text} for note in link.notes]
+        links.append({"name": link.name, "state": link.state, "evidence": evidence})
+    _, command = result.next_step
     document = {
         "schema": SCHEMA,
         **{key: report[key] for key in ("doctor", "generated_at", "cluster", "access", "problems")},
@@ -78,37 +76,54 @@ def to_document(result: Result) -> str:
         "findings": report["findings"],
         "other_problems": result.other_problems,
         "old_release": result.old_release if not result.answer.failed and result.old_release else None,
-        "next_command": shell_line(*command) if (command := result.next_step[1]) else None,
+        "next_command": shell_line(*command) if command else None,
     }
     return without_commands(json.dumps(document, indent=2)) + "\n"
 
 
 def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
-    """Return the links, then the cause. If both do not fit, the links that did not fail share lines."""
+    """Return the links, then the conclusion. Unless ``verbose``, both are shortened to fit on one screen."""
     page = ReportPage(width)
-    end = _conclusion(result, width, verbose=verbose)
-    links = result.answer.links
-    names = (
-        f"{kind} {name}" for kind, name in asdict(result.complaint).items() if name and kind not in {"error", "bucket"}
-    )
-    error = result.complaint.error and f'"{cut(result.complaint.error, width // 2)}"'
-    page.add((cut(one_line(f"Why: {', '.join(filter(None, (error, *names)))}"), width), "bold"))
-    whole = ReportPage(width)
-    for link in links:
-        _add_link(whole, link, result.report, verbose=verbose)
-    if verbose or page.rows() + whole.rows() + end.rows() <= ROWS:
-        page.extend(whole)
+    page.add((_headline(result.complaint, width), "bold"))
+    conclusion = _conclusion(result, width, verbose=verbose)
+    link_lines = ReportPage(width)
+    for link in result.answer.links:
+        _add_link(link_lines, link, result.report, verbose=verbose)
+    if verbose or page.rows() + link_lines.rows() + conclusion.rows() <= ROWS:
+        page.extend(link_lines)
     else:
-        for (state, label), some in by_key(((it.state, _label(it)), it.name) for it in _judged(links)).items():
-            page.wrap([_MARKS[state], (f" {label}: {', '.join(some)}", "")], indent=2, hanging=2)
-        for link in (each for each in links if each.name == "advisories"):
-            _add_link(page, link, result.report, verbose=False)
+        _add_links_by_state(page, result)
     # the meaning of the error always stays
-    for shorter in (replace(result, settings=""), replace(result, settings="", next_step=("", ()))):
-        if not verbose and page.rows() + end.rows() > ROWS:
-            end = _conclusion(shorter, width, verbose=False, is_short=True)
-    page.extend(end)
+    without_settings = replace(result, settings="")
+    without_next_step = replace(without_settings, next_step=("", ()))
+    for shorter in (without_settings, without_next_step):
+        if not verbose and page.rows() + conclusion.rows() > ROWS:
+            conclusion = _conclusion(shorter, width, verbose=False, is_short=True)
+    page.extend(conclusion)
     return page.text(color=color)
+
+
+def _headline(complaint: Complaint, width: int) -> str:
+    """Return one line with the error and the names of a complaint. A bucket appears as its stream."""
+    parts = []
+    if complaint.error:
+        parts.append(f'"{cut(complaint.error, width // 2)}"')
+    for kind, name in asdict(complaint).items():
+        if name and kind not in {"error", "bucket"}:
+            parts.append(f"{kind} {name}")
+    return cut(one_line(f"Why: {', '.join(parts)}"), width)
+
+
+def _add_links_by_state(page: ReportPage, result: Result) -> None:
+    """Add the short form of the links: one line of names for each state. Only the advisories keep their notes."""
+    links = result.answer.links
+    links_by_label = by_key((_label(link), link) for link in _judged(links))
+    for label, group in links_by_label.items():
+        names = ", ".join(link.name for link in group)
+        page.wrap([_MARKS[group[0].state], (f" {label}: {names}", "")], indent=2, hanging=2)
+    for link in links:
+        if link.name == "advisories":
+            _add_link(page, link, result.report, verbose=False)
 
 
 def embedded(screen: str, format_: str) -> str:
@@ -117,81 +132,128 @@ def embedded(screen: str, format_: str) -> str:
         head = '<!DOCTYPE html>\n<html lang="en">\n<meta charset="utf-8">\n<title>symphony-doctor why</title>'
         return f"{head}\n<pre>\n{html.escape(screen)}</pre>\n</html>\n"
     if format_ == "markdown":
-        fence = "`" * max(3, 1 + max(map(len, re.findall("`+", screen)), default=0))
+        longest_backtick_run = max(map(len, re.findall("`+", screen)), default=0)
+        fence = "`" * max(3, longest_backtick_run + 1)
         return f"{fence}text\n{screen}{fence}\n"
     return screen
 
 
 def _judged(links: tuple[Link, ...]) -> list[Link]:
-    """Return the links without those that have a possible cause: they have not failed, and are not ruled out."""
-    return [it for it in links if it.state is LinkState.FAILED or not it.has_cause]
+    """Return the links that have failed or have no cause. A link with only a possible cause has no verdict."""
+    return [link for link in links if link.state is LinkState.FAILED or not link.has_cause]
 
 
 def _label(link: Link) -> str:
+    """Return the state of a link as the screen names it."""
     return "partly seen" if link.is_partly_seen else link.state
 
 
+class _Line(Struct, frozen=True):
+    """The content of a note without its node. Notes with the same content share a line on the screen."""
+
+    state: LinkState
+    is_cause: bool
+    text: str
+
+
 def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool) -> None:
-    is_list = link.name == "advisories"
-    notes = by_key(((it.state, bool(it.cause), it.text), it.node) for it in link.notes if not (is_list and it.cause))
-    for at, ((state, is_cause, text), names) in enumerate(
-        [*notes.items()][: None if verbose else _MAX_ADVISORIES if is_list else 1]
-    ):
-        nodes = sorted({*names} - {""})
-        line = one_line(
-            f"{'all nodes' if len(nodes) == len(report.nodes) > 1 else first_few(nodes, 3)}: " * bool(nodes) + text
-        )
-        if state is LinkState.PASSED and link.is_partly_seen and not (is_cause or verbose or is_list):
-            line = f"partly seen; {line}"
-        mark = (
-            ("?", "bold yellow")
-            if is_cause and state is LinkState.PASSED
-            else _MARKS[link.state if state is LinkState.PASSED and (is_list or not verbose) else state]
-        )
-        shown = line if verbose else cut(line, (page.width - 15) * (1 + is_list))
-        page.wrap([mark, (f" {'' if at else link.name:<11}", ""), (shown, "")], indent=2, hanging=13)
+    """Add the notes of a link: all if ``verbose``, otherwise the first, or the first few of the advisories."""
+    is_advisories = link.name == "advisories"
+    # the causes among the advisories repeat other notes
+    notes = [note for note in link.notes if not (is_advisories and note.cause)]
+    nodes_by_line = by_key((_Line(note.state, bool(note.cause), note.text), note.node) for note in notes)
+    lines = list(nodes_by_line)
+    if not verbose:
+        max_lines = _MAX_ADVISORIES if is_advisories else 1
+        lines = lines[:max_lines]
+    for index, line in enumerate(lines):
+        text = one_line(_node_prefix(nodes_by_line[line], report) + line.text)
+        if not verbose:
+            is_plain_evidence = line.state is LinkState.PASSED and not line.is_cause
+            if is_plain_evidence and link.is_partly_seen and not is_advisories:
+                text = f"partly seen; {text}"
+            max_rows = 2 if is_advisories else 1
+            text = cut(text, (page.width - 15) * max_rows)
+        mark = _mark(line, link, stands_for_link=is_advisories or not verbose)
+        heading = link.name if index == 0 else ""
+        page.wrap([mark, (f" {heading:<11}", ""), (text, "")], indent=2, hanging=13)
+
+
+def _node_prefix(names: list[str], report: Report) -> str:
+    """Return a prefix such as ``node1, node2: `` or ``all nodes: ``; empty if no node is named."""
+    nodes = sorted({name for name in names if name})
+    if not nodes:
+        return ""
+    if len(nodes) > 1 and len(nodes) == len(report.nodes):
+        return "all nodes: "
+    return f"{first_few(nodes, 3)}: "
+
+
+def _mark(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
+    """Return the symbol before a line. A passed line that stands for its whole link shows the link's state."""
+    if line.state is not LinkState.PASSED:
+        return _MARKS[line.state]
+    if line.is_cause:
+        return "?", "bold yellow"
+    return _MARKS[link.state if stands_for_link else line.state]
 
 
 def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = False) -> ReportPage:
+    """Return the part of the screen below the links: the causes with their remedies, and the verdict."""
     page = ReportPage(width)
-    answer = result.answer
     report = result.report
-    first, *others = problems_of(report, verbose=True) or [None]
-    if first is not None:
+    problems = problems_of(report, verbose=True)
+    if problems:
+        first = problems[0]
         page.first_command = first_command(report) if first.code and report.next_reads_nodes else None
-        short = tuple(replace(it, by_hand=() if it.fix_commands else it.by_hand) for it in first.repairs[:1])
-        if is_short and short and short[0].by_hand:
-            short = (replace(short[0], title=f"{short[0].title} (-v shows the steps)", by_hand=()),)
-        page.problems(
-            filter(None, (first, *others)) if verbose else [replace(first, repairs=short)],
-            verbose=verbose,
-        )
+        shown = problems if verbose else (_with_first_repair(first, is_short=is_short),)
+        page.problems(shown, verbose=verbose)
     page.blank()
-    for other in filter(None, [] if verbose or is_short else others[:2]):
-        page.add((cut(f"Also (-v): {other.title}", page.width), ""))
+    if not verbose and not is_short:
+        for other in problems[1:3]:
+            page.add((cut(f"Also (-v): {other.title}", page.width), ""))
     if result.other_problems:
         # the diagnosis has also used the credentials of --as
-        run = doctor_command("run", *(("--creds", result.user_file) if result.user_file else ()))
+        run = doctor_command("run", "--creds", result.user_file) if result.user_file else doctor_command("run")
         page.wrap([(f"{run} reports {plural(result.other_problems, 'other problem')}.", "yellow")])
-    if answer.failed:
-        page.wrap([(f"The first link that fails: {answer.failed}.", "bold red")])
-        return page
+    if result.answer.failed:
+        page.wrap([(f"The first link that fails: {result.answer.failed}.", "bold red")])
+    else:
+        _add_hints(page, result)
+        page.wrap([(_open_verdict(result.answer, has_possible_cause=bool(problems)), "bold yellow")])
+    return page
+
+
+def _with_first_repair(problem: Problem, *, is_short: bool) -> Problem:
+    """Keep only the first repair of a problem. Drop its manual steps if `fix` can do them, or if room is short."""
+    if not problem.repairs:
+        return problem
+    repair = problem.repairs[0]
+    if repair.fix_commands:
+        repair = replace(repair, by_hand=())
+    elif is_short and repair.by_hand:
+        repair = replace(repair, title=f"{repair.title} (-v shows the steps)", by_hand=())
+    return replace(problem, repairs=(repair,))
+
+
+def _add_hints(page: ReportPage, result: Result) -> None:
+    """Add the meaning of the error, a hint on an old release, and the command that collects more evidence."""
     if result.explanation:
         page.wrap([(one_line(result.explanation), "")], hanging=2)
     if result.old_release:
         page.wrap([(result.old_release, "yellow")])
-    if result.next_step[1]:
-        page.add((f"{result.next_step[0]}:", ""))
-        page.add(("  ", ""), (shell_line(*result.next_step[1]), "cyan"))
-    names_of = by_key((_label(link), link.name) for link in _judged(answer.links))
+    heading, command = result.next_step
+    if command:
+        page.add((f"{heading}:", ""))
+        page.add(("  ", ""), (shell_line(*command), "cyan"))
+
+
+def _open_verdict(answer: Answer, *, has_possible_cause: bool) -> str:
+    """Return the last line of an answer in which no link fails. It lists the links by their state."""
+    verdict = "The cause above is possible, but not proven." if has_possible_cause else "No cause found."
+    names_by_label = by_key((_label(link), link.name) for link in _judged(answer.links))
     headings = {"passed": "Ruled out", "partly seen": "Partly seen", "not seen": "Not seen"}
-    words = (f" {heading}: {', '.join(names_of[label])}." for label, heading in headings.items() if label in names_of)
-    page.wrap(
-        [
-            (
-                ("The cause above is possible, but not proven." if first else "No cause found.") + "".join(words),
-                "bold yellow",
-            )
-        ]
-    )
-    return page
+    for label, heading in headings.items():
+        if label in names_by_label:
+            verdict += f" {heading}: {', '.join(names_by_label[label])}."
+    return verdict

@@ -41,7 +41,7 @@ class TraceReport(Struct, frozen=True):
 
 
 def is_whole_trace(reports: Sequence[TraceReport]) -> bool:
-    """Tell whether each server on the way has reported."""
+    """Tell whether each server that the message passed has reported."""
     has_start = any(report.is_entered_by(_CLIENT) for report in reports)
     return has_start and len(reports) == 1 + sum(report.hops for report in reports)
 
@@ -52,9 +52,10 @@ def responder_in(reports: Sequence[TraceReport]) -> str:
         return ""
     if len(reports) == 1:
         return reports[0].server.name
-    ends = [
-        report.server.name
-        for report in reports
-        if report.is_entered_by(_ROUTE) and not any(event.type in {"eg", "js"} for event in report.events)
-    ]
-    return ends[0] if len(ends) == 1 else ""
+    # a trace omits the server's own subscriptions, so the responder shows no receiver
+    candidates = []
+    for report in reports:
+        has_visible_receiver = any(event.type in {"eg", "js"} for event in report.events)
+        if report.is_entered_by(_ROUTE) and not has_visible_receiver:
+            candidates.append(report.server.name)
+    return candidates[0] if len(candidates) == 1 else ""

@@ -21,8 +21,9 @@ from symphony_doctor.why.stored import BucketEntry, Contents
 
 T = TypeVar("T")
 
+CLIENT: Final = 0
 ROUTE: Final = 1
-"""The ``kind`` of a route in a message trace; that of a client is 0."""
+"""The ``kind`` of a connection in a message trace."""
 
 
 class Share(Struct, frozen=True):
@@ -38,9 +39,14 @@ class Share(Struct, frozen=True):
 
     @property
     def local(self) -> str:
-        """Return the subjects of an import in the importing account. Old JWTs have a prefix in ``to``."""
-        old = f"{self.to}.{self.subject}" if self.to and self.type == "stream" else self.subject
-        return re.sub(r"\$\d+", "*", self.local_subject or old)
+        """Return the subject pattern of an import in the importing account. A reference such as $1 becomes ``*``."""
+        if self.local_subject:
+            subject = self.local_subject
+        elif self.to and self.type == "stream":
+            subject = f"{self.to}.{self.subject}"  # old JWTs have a prefix in ``to``
+        else:
+            subject = self.subject
+        return re.sub(r"\$\d+", "*", subject)
 
 
 class AccountState(Struct, frozen=True):
@@ -82,8 +88,10 @@ class Peer(Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """Return the name and the address. A program can write a secret into its name."""
-        return f"{mask(self.name, lambda _: '***') or 'a client'} at {self.ip or self.host or 'an unknown address'}"
+        """Return the name and the address. The name is masked, because a program can write a secret into it."""
+        name = mask(self.name, lambda _: "***")
+        address = self.ip or self.host
+        return f"{name or 'a client'} at {address or 'an unknown address'}"
 
 
 class ConsumerState(Struct, frozen=True):
@@ -101,6 +109,13 @@ class ConsumerState(Struct, frozen=True):
     paused: bool = False
     is_of_follower: bool = False
     """the consumer's leader did not respond, so the counts are unknown"""
+
+    @property
+    def filters(self) -> list[str]:
+        """Return the subject filters; ``>`` for a consumer without one."""
+        if subject := self.config.get("filter_subject"):
+            return [subject]
+        return self.config.get("filter_subjects") or [">"]
 
 
 class AccountLimits(Struct, frozen=True):
@@ -123,7 +138,11 @@ class AccountUsage(Struct, frozen=True):
 
 
 class Event(Struct, frozen=True):
-    """A step of a message trace, or an advisory of JetStream."""
+    """A step of a message trace, or an advisory of JetStream.
+
+    In a trace, ``type`` is ``in`` (ingress), ``sm`` (subject mapping), ``se`` (stream export), ``si`` (service import),
+    ``js`` (a stream) or ``eg`` (egress).
+    """
 
     type: str = ""
     error: str = ""
@@ -216,7 +235,7 @@ class LiveEvidence(Struct):
     lacking: Missing
     accounts: dict[str, ByNode] = {}
     claims: dict[str, dict[str, Any]] = {}
-    """the ``nats`` section of the JWT of each account on the way"""
+    """the ``nats`` section of the JWT of each account that the request passes"""
     user: Jwt | None = None
     permissions: Permissions | None = None
     logins: dict[str, ProbeStep] = {}
@@ -224,7 +243,7 @@ class LiveEvidence(Struct):
     elsewhere: ByNode = {}
     """the subscriptions to the subject in all accounts"""
     nearby: ByNode = {}
-    """subscriptions to any subject in the last account of the way"""
+    """subscriptions to any subject in the last account that the request reaches"""
     clients: ByNode = {}
     closed: ByNode = {}
     readers: ByNode = {}
@@ -245,28 +264,42 @@ class LiveEvidence(Struct):
         return None
 
     def in_effect(self, account: str) -> dict[str, AccountState]:
-        """Return an account as each node has it. A server loads an account only when it is used."""
-        return {
-            node: each.account_detail
-            for node, each in answered(self.accounts.get(account, {}))
-            if each.account_detail.jwt
-        }
+        """Return the state of an account on each node that has loaded it. A server loads it only when it is used."""
+        responses = answered(self.accounts.get(account, {}))
+        return {node: response.account_detail for node, response in responses if response.account_detail.jwt}
+
+    def account_states(self, account: str) -> list[AccountState]:
+        """Return an account as the servers have it in effect, else as its JWT declares it; empty if it is unknown."""
+        if states := self.in_effect(account):
+            return list(states.values())
+        declared = self.declared(account)
+        return [declared] if declared else []
+
+    def connection_count(self, account: str) -> int:
+        """Return the number of client connections of an account on all servers that responded."""
+        return sum(state.client_connections for state in self.in_effect(account).values())
 
 
 def answered(responses: ByNode) -> list[tuple[str, Response]]:
     """Return the nodes that responded, with their responses."""
-    return [(node, each.value) for node, each in responses.items() if not isinstance(each, Missing)]
+    return [(node, response.value) for node, response in responses.items() if not isinstance(response, Missing)]
 
 
 def subscriptions_in(responses: ByNode) -> list[tuple[str, Subscription]]:
     """Return each subscription with its node."""
-    return [(node, it) for node, each in answered(responses) for it in each.subscriptions_list]
+    subscriptions = []
+    for node, response in answered(responses):
+        subscriptions += [(node, subscription) for subscription in response.subscriptions_list]
+    return subscriptions
 
 
 def clients_in(responses: ByNode) -> list[tuple[str, Peer]]:
     """Return each client with its node, except the doctor's own connections."""
-    found = ((node, it) for node, each in answered(responses) for it in each.connections or ())
-    return [(node, each) for node, each in found if not each.name.startswith(OWN_NAME)]
+    clients = []
+    for node, response in answered(responses):
+        peers = response.connections or ()
+        clients += [(node, peer) for peer in peers if not peer.name.startswith(OWN_NAME)]
+    return clients
 
 
 def parsed(text: str | bytes, kind: type[T]) -> T | None:

@@ -12,53 +12,85 @@ from symphony_doctor.formats.nats.stream_meta import flatten
 from symphony_doctor.model import retention
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.jetstream import Stream
+from symphony_doctor.model.jetstream import Consumer, Stream
 from symphony_doctor.model.lookup import by_key, items_of, reported_consumers
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few
 from symphony_doctor.why.context import RequestContext
-from symphony_doctor.why.responses import AccountLimits, AccountUsage, ConsumerState, clients_in, parsed
+from symphony_doctor.why.responses import AccountLimits, AccountUsage, ConsumerState, LiveEvidence, clients_in, parsed
 from symphony_doctor.why.users import rights_of
 
-_DURATIONS: Final = ("max_age", "duplicate_window", "ack_wait", "backoff", "_threshold", "_heartbeat", "max_expires")
-_OF_STATE: Final = ("messages", "stored_bytes", "first_sequence", "last_sequence", "consumers")
-_OF_JETSTREAM: Final = ("max_storage", "reserved_storage", "max_memory", "reserved_memory")
-_SIZES: Final = ("bytes", "storage", "memory", "payload", "_size")
+_DURATION_SUFFIXES: Final = (
+    "max_age",
+    "duplicate_window",
+    "ack_wait",
+    "backoff",
+    "_threshold",
+    "_heartbeat",
+    "max_expires",
+)
+_STATE_FIELDS: Final = ("messages", "stored_bytes", "first_sequence", "last_sequence", "consumers")
+_JETSTREAM_FIELDS: Final = ("max_storage", "reserved_storage", "max_memory", "reserved_memory")
+_SIZE_SUFFIXES: Final = ("bytes", "storage", "memory", "payload", "_size")
 _UNLIMITED: Final = "-1"
 _MAX_SHOWN_SETTINGS: Final = 8
 
 
 def requested_consumers(context: RequestContext) -> Seen[list[ConsumerState]] | None:
     """Return the consumers with their whole configuration, if a server has responded to the request for them."""
-    live = context.live.consumers
-    return live if isinstance(live, Seen) and (live.value or not live.lacking) else None
+    consumers = context.live.consumers
+    if not isinstance(consumers, Seen):
+        return None
+    if consumers.lacking and not consumers.value:
+        return None
+    return consumers
 
 
 def consumers_of(context: RequestContext) -> Evidence[list[ConsumerState]]:
-    """Return the consumers of the stream. A diagnosis, and so a bundle, has only a part of their configuration."""
-    about = context.complaint
+    """Return the consumers of the stream: those that `why` has requested, else those that the diagnosis has seen."""
+    complaint = context.complaint
     nodes = context.cluster.nodes
-    reasons = (it if isinstance(it := node.jetstream, Missing) else it.value.consumers_lacking for node in nodes)
-    if (live := requested_consumers(context)) is not None:
+    requested = requested_consumers(context)
+    if requested is not None:
+        lacking = requested.lacking
         # a consumer with one replica can be on a node that is down
-        down = Missing.of(Reason.SERVER_DOWN) if any(each.is_down for each in nodes) else None
-        return Seen(live.value, live.where, live.lacking or down)
-    found = [
-        ConsumerState(
-            it.name,
-            {"max_ack_pending": it.limit, "filter_subjects": [*it.delivery.filters] if it.delivery else []},
-            {"leader": it.leader},
-            num_pending=it.waiting,
-            num_ack_pending=it.unacknowledged,
-            push_bound=it.has_client,
-            paused=it.is_paused,
-        )
-        for it in reported_consumers(*nodes)
-        if about.account in {"", it.account} and about.stream in {"", it.stream}
+        if lacking is None and any(node.is_down for node in nodes):
+            lacking = Missing.of(Reason.SERVER_DOWN)
+        return Seen(requested.value, requested.where, lacking)
+    consumers = [
+        _as_consumer_state(consumer)
+        for consumer in reported_consumers(*nodes)
+        if complaint.account in {"", consumer.account} and complaint.stream in {"", consumer.stream}
     ]
-    return Seen(found, "JSZ", next(filter(None, reasons), None if nodes else context.live.lacking))
+    return Seen(consumers, "JSZ", lacking=_gap_in_consumers(context))
+
+
+def _as_consumer_state(consumer: Consumer) -> ConsumerState:
+    """Convert a consumer of a diagnosis or a bundle, which has only a part of its configuration."""
+    filters = list(consumer.delivery.filters) if consumer.delivery else []
+    return ConsumerState(
+        name=consumer.name,
+        config={"max_ack_pending": consumer.limit, "filter_subjects": filters},
+        cluster={"leader": consumer.leader},
+        num_pending=consumer.waiting,
+        num_ack_pending=consumer.unacknowledged,
+        push_bound=consumer.has_client,
+        paused=consumer.is_paused,
+    )
+
+
+def _gap_in_consumers(context: RequestContext) -> Missing | None:
+    """Return the first reason why the diagnosis may have missed consumers."""
+    if not context.cluster.nodes:
+        return context.live.lacking
+    for node in context.cluster.nodes:
+        if isinstance(node.jetstream, Missing):
+            return node.jetstream
+        if node.jetstream.value.consumers_lacking:
+            return node.jetstream.value.consumers_lacking
+    return None
 
 
 def in_effect(context: RequestContext, *patterns: str, changed: bool = False, named: bool = False) -> str:
@@ -80,7 +112,7 @@ def in_effect(context: RequestContext, *patterns: str, changed: bool = False, na
         return ""
     assignments = []
     for key in dict.fromkeys(keys):
-        distinct_values = dict.fromkeys(_shown(key, value) for value in values_by_key[key])
+        distinct_values = dict.fromkeys(_format_value(key, value) for value in values_by_key[key])
         assignments.append(f"{key} = {first_few(distinct_values, 4)}")
     return f"In effect: {'; '.join(assignments[:_MAX_SHOWN_SETTINGS])}."
 
@@ -130,61 +162,96 @@ def _keys_named_in(error: str, keys: Iterable[str]) -> list[str]:
     return named_keys
 
 
-def _shown(key: str, value: str) -> str:
+def _format_value(key: str, value: str) -> str:
+    """Format the value of a setting: a duration in seconds, a size with its unit, and a long text cut off."""
     if not re.fullmatch("[0-9]{1,19}", value):
         return value[:100]
-    if key.endswith(_DURATIONS):
+    if key.endswith(_DURATION_SUFFIXES):
         return f"{int(value) / NANOSECONDS:.9f}".rstrip("0").rstrip(".") + " s"
-    return size_words(int(value)) if key.endswith(_SIZES) else value
+    return size_words(int(value)) if key.endswith(_SIZE_SUFFIXES) else value
 
 
 def _settings(context: RequestContext) -> Iterator[tuple[str, object]]:
-    about = context.complaint
+    """Yield all settings that concern the request, as pairs of a key prefix and a value, which can be nested."""
+    complaint = context.complaint
     live = context.live
-    claims = context.live.claims.get(context.complaint.account, {})
-    streams = [each for each in context.cluster.streams if each.account == about.account]
-    refused = next((each.request for each in items_of(live.advisories or live.lacking) if each.error), "")
-    # in a cluster, headers precede the request
-    request = parsed(refused.rpartition("\r\n\r\n")[2], dict[str, Any]) or {}
-    subjects = [str(each) for each in it] if isinstance(it := request.get("subjects"), list) else [about.subject or ">"]
-    clients = sorted((it for _, it in clients_in(live.clients)), key=lambda it: -it.subscriptions)
+    claims = live.claims.get(complaint.account, {})
     yield "account", claims.get("limits") or _reported_limits(live.usage)
-    yield "object", about.entry if about.stream.startswith("OBJ_") else None
-    yield "user", live.user and rights_of(live.user, claims)
+    if complaint.stream.startswith("OBJ_"):
+        yield "object", complaint.entry
+    if live.user:
+        yield "user", rights_of(live.user, claims)
+    request = _refused_request(live)
     yield "request", request.get("config", request)
-    yield "subscriptions", [f"{each.subscriptions:,} of {each.label}" for each in clients[:2]]
-    yield "consumer.client", [each.label for _, each in clients_in(live.readers)]
-    for consumer in items_of(consumers_of(context)) if context.stream else ():
-        filters = consumer.config.get("filter_subject") or consumer.config.get("filter_subjects") or "no filter"
-        yield "consumers", f"{consumer.name} ({filters})"
-        if about.consumer in {"", consumer.name}:
+
+    clients = [peer for _, peer in clients_in(live.clients)]
+    clients.sort(key=lambda peer: peer.subscriptions, reverse=True)
+    yield "subscriptions", [f"{peer.subscriptions:,} of {peer.label}" for peer in clients[:2]]
+    yield "consumer.client", [peer.label for _, peer in clients_in(live.readers)]
+    if context.stream:
+        yield from _consumer_settings(context)
+
+    subjects = [complaint.subject or ">"]
+    if isinstance(request.get("subjects"), list):
+        subjects = [str(subject) for subject in request["subjects"]]
+    yield from _stream_settings(context, subjects)
+    yield from _node_settings(context.cluster)
+
+
+def _refused_request(live: LiveEvidence) -> dict[str, Any]:
+    """Return the JSON body of the first refused request among the advisories; empty without one."""
+    if live.advisories is None:
+        return {}
+    for advisory in items_of(live.advisories):
+        if advisory.error:
+            # in a cluster, headers precede the body
+            _, _, body = advisory.request.rpartition("\r\n\r\n")
+            return parsed(body, dict[str, Any]) or {}
+    return {}
+
+
+def _consumer_settings(context: RequestContext) -> Iterator[tuple[str, object]]:
+    """Yield the filters of each consumer of the stream, and the configuration of the named one, or else of all."""
+    for consumer in items_of(consumers_of(context)):
+        filters = consumer.config.get("filter_subject") or consumer.config.get("filter_subjects")
+        yield "consumers", f"{consumer.name} ({filters or 'no filter'})"
+        if context.complaint.consumer in {"", consumer.name}:
             yield "consumer", consumer.config | {"name": consumer.name, "waiting_pulls": consumer.num_waiting}
-    used = Counter[str]()
-    for stream in sorted(streams, key=lambda it: it.name.startswith(("KV_", "OBJ_"))):
+
+
+def _stream_settings(context: RequestContext, subjects: list[str]) -> Iterator[tuple[str, object]]:
+    """Yield the account's streams that take some subjects, the details of the request's stream, and the storage use."""
+    streams = [stream for stream in context.cluster.streams if stream.account == context.complaint.account]
+    buckets_last = sorted(streams, key=lambda stream: stream.name.startswith(("KV_", "OBJ_")))
+    used_bytes = Counter[str]()
+    for stream in buckets_last:
         config = stream.config
         state = stream.state
-        yield "streams", [f"{stream.name} ({it})" for it in own_subjects(config) for x in subjects if overlap(it, x)]
+        for pattern in own_subjects(config):
+            if any(overlap(pattern, subject) for subject in subjects):
+                yield "streams", f"{stream.name} ({pattern})"
         size = max(state.stored_bytes if state else 0, retention.number(config, "max_bytes"))
-        used[f"used_or_reserved_{config.storage}_bytes"] += size * config.num_replicas
+        used_bytes[f"used_or_reserved_{config.storage}_bytes"] += size * config.num_replicas
         if stream is context.stream:
             yield "stream", {path: value.strip('"') for path, value in config.shown.items()}
-            yield "state", state and {key: getattr(state, key) for key in _OF_STATE}
-    yield "account", used
+            if state:
+                yield "state", {key: getattr(state, key) for key in _STATE_FIELDS}
+    yield "account", used_bytes
     yield "account", _largest_streams(streams)
-    yield from _of_nodes(context.cluster)
 
 
 def _largest_streams(streams: list[Stream]) -> dict[str, list[str]]:
-    """Return the streams that use or reserve the most, with all replicas, for each kind of storage."""
+    """Describe the bytes that each stream uses or reserves with all replicas, by storage kind, the largest first."""
     entries = []
     for stream in streams:
         stored = stream.state.stored_bytes if stream.state else 0
         reserved = retention.number(stream.config, "max_bytes")
         size = max(stored, reserved) * stream.config.num_replicas
         if size:
-            words = f"{stream.name} ({'reserves' if reserved > stored else 'uses'} {size_words(size)})"
-            entries.append((size, f"used_most_of_{stream.config.storage}_by", words))
-    return by_key((key, words) for _, key, words in sorted(entries, reverse=True))
+            verb = "reserves" if reserved > stored else "uses"
+            description = f"{stream.name} ({verb} {size_words(size)})"
+            entries.append((size, f"used_most_of_{stream.config.storage}_by", description))
+    return by_key((key, description) for _, key, description in sorted(entries, reverse=True))
 
 
 def _reported_limits(usage: Evidence[AccountUsage] | None) -> dict[str, object] | None:
@@ -197,6 +264,7 @@ def _reported_limits(usage: Evidence[AccountUsage] | None) -> dict[str, object] 
 
 
 def _as_claims(limits: AccountLimits) -> dict[str, object]:
+    """Return JetStream limits under the names that they have in an account JWT."""
     return {
         "disk_storage": limits.max_storage,
         "mem_storage": limits.max_memory,
@@ -205,13 +273,15 @@ def _as_claims(limits: AccountLimits) -> dict[str, object]:
     }
 
 
-def _of_nodes(cluster: Cluster) -> Iterator[tuple[str, object]]:
+def _node_settings(cluster: Cluster) -> Iterator[tuple[str, object]]:
+    """Yield the size of the cluster, and the client port, server settings and JetStream limits of each node."""
     yield "nodes", cluster.size
     for node in cluster.nodes:
         if isinstance(node.greeting, Seen):
-            yield f"client_port.{'with' if node.greeting.value.tls_required else 'without'}_tls", node.client_url
+            prefix = "client_port.with_tls" if node.greeting.value.tls_required else "client_port.without_tls"
+            yield prefix, node.client_url
         if isinstance(node.server, Seen):
             server = node.server.value
-            yield "server", dict(server.settings) | {"version": server.version, "tags": [*(server.tags or ())]}
+            yield "server", dict(server.settings) | {"version": server.version, "tags": list(server.tags or ())}
         if isinstance(node.jetstream, Seen):
-            yield "jetstream", {key: getattr(node.jetstream.value, key) for key in _OF_JETSTREAM}
+            yield "jetstream", {key: getattr(node.jetstream.value, key) for key in _JETSTREAM_FIELDS}

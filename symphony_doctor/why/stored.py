@@ -10,6 +10,7 @@ from msgspec import Struct, field
 from symphony_doctor.formats.nats.buckets import is_chunk_subject
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
 from symphony_doctor.sources.nats.monitoring import Time
+from symphony_doctor.why.entry_names import has_wildcard
 
 
 class Operation(StrEnum):
@@ -36,11 +37,17 @@ class ObjectDescription(Struct, frozen=True):
     link_name: str = ""
 
 
+class SourcePosition(Struct, frozen=True):
+    """The stream from which a server has copied a message, and the sequence of the message there."""
+
+    stream: str
+    sequence: int
+
+
 class Revision(Struct, frozen=True):
     """A stored message. ``stored_at`` is in Unix seconds, and ``size`` the bytes of its payload.
 
-    ``ttl`` is the seconds of its Nats-TTL header: 0 without one, infinite for ``never``. ``source`` is the stream from
-    which the server copied it, with its sequence there.
+    ``ttl`` is the seconds of its Nats-TTL header: 0 without one, infinite for ``never``.
     """
 
     subject: str
@@ -49,7 +56,7 @@ class Revision(Struct, frozen=True):
     size: int
     operation: Operation = Operation.WRITTEN
     ttl: float = 0.0
-    source: tuple[str, int] | None = None
+    source: SourcePosition | None = None
     description: ObjectDescription | None = None
 
 
@@ -170,17 +177,24 @@ class Contents(Struct, frozen=True):
     orphan_age: float | None = None
 
     def orphaned_chunks(self) -> Counter[str]:
-        """Return the subjects of chunks that no object refers to; none unless all descriptions are understood."""
+        """Count the chunks that no object refers to, by subject. Empty unless all descriptions are understood."""
+        if isinstance(self.subjects, Missing) or not self.has_all_descriptions:
+            return Counter()
         objects = [sample for sample in self.samples if sample.operation is Operation.WRITTEN]
-        used = [sample.description.chunk_subject for sample in objects if sample.description]
-        if isinstance(self.subjects, Missing) or not self.has_all_descriptions or len(used) < len(objects):
+        descriptions = [sample.description for sample in objects if sample.description]
+        if len(descriptions) < len(objects):
             return Counter()
         # the chunks of a store that was restored under another name keep the former name in their subject
-        uploads = {subject.rpartition(".")[2] for subject in used}
+        used_uploads = {_upload_id(description.chunk_subject) for description in descriptions}
         orphans = Counter[str]()
         for subject, count in self.subjects.value.items():
             # a subject with a wildcard would make a purge delete other chunks
-            is_chunk = is_chunk_subject(subject.encode()) and not {"*", ">"} & set(subject.split("."))
-            if is_chunk and subject.rpartition(".")[2] not in uploads:
+            is_chunk = is_chunk_subject(subject.encode()) and not has_wildcard(subject)
+            if is_chunk and _upload_id(subject) not in used_uploads:
                 orphans[subject] = count
         return orphans
+
+
+def _upload_id(chunk_subject: str) -> str:
+    """Return the last token of a chunk's subject, which all chunks of one upload share."""
+    return chunk_subject.rpartition(".")[2]

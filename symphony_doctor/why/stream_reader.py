@@ -20,7 +20,7 @@ from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepErr
 from symphony_doctor.sources.nats.monitoring import Time
 from symphony_doctor.why.responder import TraceReport, is_whole_trace, responder_in
 from symphony_doctor.why.responses import parsed
-from symphony_doctor.why.stored import DirectRead, ObjectDescription, Operation, Revision, StreamInfo
+from symphony_doctor.why.stored import DirectRead, ObjectDescription, Operation, Revision, SourcePosition, StreamInfo
 
 READ_REQUESTS: Final = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*", "$JS.API.DIRECT.GET.>")
 """The permissions that a reader needs."""
@@ -31,10 +31,10 @@ MAX_SUBJECTS: Final = 20_000
 _NO_MESSAGE = 10037
 _NO_STREAM = 10059
 _NOT_FOUND = 404
-_LONGEST_SUBJECT: Final = 2048
+_MAX_SUBJECT_BYTES: Final = 2048
 """Bytes that are safe in a protocol line. A server closes the connection at 4 KB."""
 
-_SECONDS: Final = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "us": 1e-6, "\N{MICRO SIGN}s": 1e-6, "ns": 1e-9}
+_SECONDS_PER_UNIT: Final = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "us": 1e-6, "\N{MICRO SIGN}s": 1e-6, "ns": 1e-9}
 _DURATION_PART: Final = r"([0-9]{1,20}(?:\.[0-9]{0,20})?|\.[0-9]{1,20})(h|ms|m|s|[un\N{MICRO SIGN}]s)"
 _MARKER_REASONS: Final = {"MaxAge": Operation.EXPIRED, "Purge": Operation.REMOVED, "Remove": Operation.REMOVED}
 _OPERATIONS: Final = {"DEL": Operation.DELETED, "PURGE": Operation.PURGED}
@@ -139,29 +139,34 @@ class StreamReader:
         request, body = self._direct_request(subject)
         reports: list[TraceReport] = []
 
-        def is_complete(data: bytes) -> bool:
+        def add_report(data: bytes) -> bool:
+            """Keep the trace report of one server, and return whether all servers have reported."""
             reports.append(parsed(data, TraceReport) or TraceReport())
             return is_whole_trace(reports)
 
         try:
-            reply = await self._client.request_with_trace(request, _encoded(body), is_complete)
+            reply = await self._client.request_with_trace(request, _encoded(body), add_report)
         except StepError as error:
             return error.failure
         revision = _direct_revision(request, reply)
         if isinstance(revision, Missing):
             return revision
         sequence = revision.value.sequence if revision.value else 0
-        stream = _headers(reply.headers, is_last=True).get("Nats-Stream", "")
+        stream = _headers(reply.headers, prefer_last=True).get("Nats-Stream", "")
         return Seen(DirectRead(sequence, responder_in(reports), stream), request)
 
     def _direct_request(self, subject: str) -> tuple[str, Mapping[str, object] | None]:
-        """Prefer the form with the subject in the request's subject: permissions for single keys allow only that."""
+        """Return the subject and the body of a direct get for the last message of a subject.
+
+        The form without a body is preferred, because permissions for single keys allow only that.
+        """
         plain = f"$JS.API.DIRECT.GET.{self.stream}"
-        if len(subject.encode()) < _LONGEST_SUBJECT and self._client.can_publish(f"{plain}.{subject}"):
+        if len(subject.encode()) < _MAX_SUBJECT_BYTES and self._client.can_publish(f"{plain}.{subject}"):
             return f"{plain}.{subject}", None
         return plain, {"last_by_subj": subject}
 
     async def _from_leader(self, body: Mapping[str, object]) -> Evidence[Revision | None]:
+        """Get the message that ``body`` selects from the stream's leader; ``None`` if no message matches."""
         request = f"$JS.API.STREAM.MSG.GET.{self.stream}"
         reply = await self._request(request, body)
         if isinstance(reply, Missing):
@@ -174,13 +179,16 @@ class StreamReader:
         return self._refusal(request, reply)
 
     async def _request(self, subject: str, body: Mapping[str, object] | None) -> Message | Missing:
+        """Send a JSON request, and return the reply or the reason for a failure."""
         try:
             return await self._client.request(subject, _encoded(body))
         except StepError as error:
             return error.failure
 
     def _refusal(self, request: str, reply: Message) -> Missing:
-        error = (parsed(reply.data, _ApiResponse) or _ApiResponse()).error
+        """Return why a reply has no result: the stream does not exist, or the response is unexpected."""
+        response = parsed(reply.data, _ApiResponse) or _ApiResponse()
+        error = response.error
         if error is not None and error.err_code == _NO_STREAM:
             return Missing.of(Reason.NOT_FOUND, f"stream {self.stream}")
         return _unexpected(request, reply, error.description if error else "")
@@ -191,40 +199,52 @@ def _encoded(body: Mapping[str, object] | None) -> bytes:
 
 
 def _unexpected(request: str, reply: Message, description: str = "") -> Missing:
+    """Return missing evidence for a reply that cannot be used, with the server's ``description`` if it gave one."""
     if reply.status == NO_RESPONDERS:
         description = "no responders"
     return Missing.of(Reason.UNEXPECTED_RESPONSE, request, description or "an unexpected response")
 
 
 def _direct_revision(request: str, reply: Message | Missing) -> Evidence[Revision | None]:
+    """Return the revision in the reply to a direct get; ``None`` if the server has found no message."""
     if isinstance(reply, Missing):
         return reply
     if reply.status == _NOT_FOUND:
         return Seen(None, request)
-    added = _headers(reply.headers, is_last=True)
+    headers = _headers(reply.headers, prefer_last=True)
     with suppress(KeyError, msgspec.ValidationError):
-        fields = {"subject": added["Nats-Subject"], "seq": added["Nats-Sequence"], "time": added["Nats-Time-Stamp"]}
+        fields = {
+            "subject": headers["Nats-Subject"],
+            "seq": headers["Nats-Sequence"],
+            "time": headers["Nats-Time-Stamp"],
+        }
         message = msgspec.convert(fields | {"hdrs": reply.headers, "data": reply.data}, _StoredMessage, strict=False)
         return Seen(_revision(message), request)
     return _unexpected(request, reply)
 
 
-def _headers(block: bytes, *, is_last: bool = False) -> dict[str, str]:
-    """Return the first value of each header, which the server obeys, or the last, which a direct get has added."""
-    lines = block.decode(errors="replace").split("\r\n")[1:]
+def _headers(block: bytes, *, prefer_last: bool = False) -> dict[str, str]:
+    """Parse a header block. A repeated header gets its first value, which is the one that the server obeys.
+
+    With ``prefer_last`` it gets its last value, which is the one that a direct get has added.
+    """
+    _status_line, *lines = block.decode(errors="replace").split("\r\n")
     headers = {}
-    for line in lines if is_last else reversed(lines):
+    for line in lines:
         name, _, value = line.partition(":")
-        headers[name] = value.strip()
+        if prefer_last or name not in headers:
+            headers[name] = value.strip()
     return headers
 
 
 def _revision(message: _StoredMessage) -> Revision:
+    """Return the metadata of a stored message, from its headers and, for an object, from its description."""
     headers = _headers(message.hdrs)
     operation = _OPERATIONS.get(headers.get("KV-Operation", ""), Operation.WRITTEN)
     operation = _MARKER_REASONS.get(headers.get("Nats-Marker-Reason", ""), operation)
     description = None
-    if operation is Operation.WRITTEN and (store := re.match(r"\$O\.([^.]+)\.M\.", message.subject)):
+    store = re.match(r"\$O\.([^.]+)\.M\.", message.subject)
+    if store and operation is Operation.WRITTEN:
         info = parsed(message.data, _ObjectInfo)
         if info is not None and info.deleted:
             operation = Operation.DELETED
@@ -233,24 +253,27 @@ def _revision(message: _StoredMessage) -> Revision:
     # a stream of another account has a hash after its name
     source = re.match(r"([^\s:]+)\S* ([0-9]{1,20})\b", headers.get("Nats-Stream-Source", ""))
     return Revision(
-        message.subject,
-        message.seq,
-        message.time.timestamp(),
-        len(message.data),
-        operation,
-        ttl_seconds(headers.get("Nats-TTL", "")),
-        (source[1], int(source[2])) if source else None,
-        description,
+        subject=message.subject,
+        sequence=message.seq,
+        stored_at=message.time.timestamp(),
+        size=len(message.data),
+        operation=operation,
+        ttl=ttl_seconds(headers.get("Nats-TTL", "")),
+        source=SourcePosition(stream=source[1], sequence=int(source[2])) if source else None,
+        description=description,
     )
 
 
 def _description(info: _ObjectInfo, store: Bucket) -> ObjectDescription | None:
+    """Return the description of a link or an object; ``None`` if it has no valid target and no valid upload ID."""
     link = info.options.link if info.options else None
     if link is not None and re.fullmatch(r"[\w-]{1,255}", link.bucket):
-        return ObjectDescription(0, 0, "", link.bucket, link.name or "")
+        return ObjectDescription(size=0, chunks=0, chunk_subject="", link_bucket=link.bucket, link_name=link.name or "")
     if not re.fullmatch(r"[^\s.*>]{1,255}", info.nuid or ""):
         return None
-    return ObjectDescription(info.size or 0, info.chunks or 0, f"{store.prefix('C')}{info.nuid}")
+    return ObjectDescription(
+        size=info.size or 0, chunks=info.chunks or 0, chunk_subject=f"{store.prefix('C')}{info.nuid}"
+    )
 
 
 def ttl_seconds(text: str) -> float:
@@ -261,4 +284,5 @@ def ttl_seconds(text: str) -> float:
         return float(text)
     if not re.fullmatch(rf"\+?(?:{_DURATION_PART}){{1,9}}", text):
         return 0.0
-    return float(int(sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_DURATION_PART, text))))
+    seconds = sum(float(number) * _SECONDS_PER_UNIT[unit] for number, unit in re.findall(_DURATION_PART, text))
+    return float(math.floor(seconds))

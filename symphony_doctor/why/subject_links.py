@@ -22,10 +22,12 @@ from symphony_doctor.why.context import (
 )
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.responses import (
+    CLIENT,
     ROUTE,
     AccountState,
     Event,
     Hop,
+    LiveEvidence,
     Peer,
     Share,
     Subscription,
@@ -34,180 +36,290 @@ from symphony_doctor.why.responses import (
 )
 from symphony_doctor.why.users import permissions_in, rights_of, user_in
 
-DOMAIN = "Check that a server has this jetstream.domain, or remove the domain from the client"
+DOMAIN_FIX = "Check that a server has this jetstream.domain, or remove the domain from the client"
 
 
-def imports(context: RequestContext) -> Iterator[Note]:
+def import_link(context: RequestContext) -> Iterator[Note]:
     """Judge whether the imports of the subject are in effect on each node; without a subject, all imports."""
-    about = context.complaint
+    complaint = context.complaint
     hops = context.live.hops
-    if about.stream and not about.subject:
+    if complaint.stream and not complaint.subject:
         return
-    if not about.account or not context.live.in_effect(about.account):
-        yield from context.finding_notes("AC011", is_sure=not (about.subject or about.error))
-    if hops[:1] and hops[0].subject != about.subject:
-        yield Note(f"the account maps {about.subject} to {hops[0].subject}")
-    for account, subject in [(it.account, it.subject) for it in hops] or [(about.account, about.subject or ">")]:
-        if account:
-            notes = [*imports_of(context, account, subject)]
-            yield from notes if notes or account != about.account else _not_imported(context, about.subject)
+    if not complaint.account or not context.live.in_effect(complaint.account):
+        yield from context.finding_notes("AC011", is_sure=not (complaint.subject or complaint.error))
+    if hops and hops[0].subject != complaint.subject:
+        yield Note(f"the account maps {complaint.subject} to {hops[0].subject}")
+    path = [(hop.account, hop.subject) for hop in hops]
+    if not path:
+        path = [(complaint.account, complaint.subject or ">")]
+    for account, subject in path:
+        if not account:
+            continue
+        if notes := list(imports_of(context, account, subject)):
+            yield from notes
+        elif account == complaint.account:
+            yield from _not_imported(context, complaint.subject)
 
 
 def _not_imported(context: RequestContext, subject: str) -> Iterator[Note]:
-    """Yield the signs that a subject without an import belongs to another account."""
-    is_unused = all(
-        not subscriptions_in(each.subscriptions) and not gaps(each.subscriptions.items()) for each in context.live.hops
-    )
-    for each in (it for state in [context.live.declared(context.complaint.account)] if state for it in state.imports):
-        if overlap(each.subject, subject) and not subject.startswith("$JS."):
-            title = f"{context.name()} imports {each.subject} from {context.name(each.account)} as {each.local}"
-            yield failed(title, f"Use {each.local}", is_sure=is_unused)
-    yield Note(f"{context.name()} has no import" + f" of {subject}" * bool(subject))
+    """Yield that the account has no import of a subject, after a fault if it imports it under another name."""
+    name = context.account_name()
+    declared = context.live.declared(context.complaint.account) or AccountState()
+    is_unused = all(_is_proven_unsubscribed(hop) for hop in context.live.hops)
+    for share in declared.imports:
+        if overlap(share.subject, subject) and not subject.startswith("$JS."):
+            title = f"{name} imports {share.subject} from {context.account_name(share.account)} as {share.local}"
+            yield failed(title, f"Use {share.local}", is_sure=is_unused)
+    yield Note(f"{name} has no import of {subject}" if subject else f"{name} has no import")
+
+
+def _is_proven_unsubscribed(hop: Hop) -> bool:
+    """Tell whether all servers have responded, and none has a subscription to the subject of a hop."""
+    return not subscriptions_in(hop.subscriptions) and not gaps(hop.subscriptions.items())
 
 
 def imports_of(context: RequestContext, account: str, subject: str, kind: str = "") -> Iterator[Note]:
-    """Compare the declared imports of a subject with those in effect. Yield nothing if none is declared."""
+    """Compare the declared imports of a subject with those in effect. Yield nothing if none is declared.
+
+    ``kind`` is ``service`` or ``stream``, or empty for both.
+    """
     declared = context.live.declared(account)
-    states = context.live.in_effect(account)
     if declared is None:
-        yield unseen(f"JWT of {context.name(account)} was read" if context.live.accounts else context.live.lacking)
-        return
-    for each in (it for it in declared.imports if overlap(it.local, subject) and kind in {"", it.type}):
-        words = f"{each.type} import of {each.local} from {context.name(each.account)}"
-        yield from gaps(context.live.accounts[account].items()) or [unseen("server has the account in use")] * (
-            not states
+        yield unseen(
+            f"JWT of {context.account_name(account)} was read" if context.live.accounts else context.live.lacking
         )
-        for node, state in states.items():
-            if any(_is_same(it, each) for it in state.imports):
-                yield Note(f"the {words} is in effect", node)
-                continue
-            # a finding describes one import of an account
-            if sum(not any(_is_same(it, other) for it in state.imports) for other in declared.imports) == 1:
-                yield from context.finding_notes("AC011", about=Complaint(account=account))
-            yield from context.finding_notes("AC011", about=Complaint(account=each.account), is_sure=False)
-            fix = (
-                f"Export this {each.type} from {context.name(each.account)}. A private export needs an activation token"
-            )
-            yield failed(f"The {words} is not in effect for {context.name(account)}", fix, node=node)
+        return
+    for share in declared.imports:
+        if overlap(share.local, subject) and kind in {"", share.type}:
+            yield from _judge_import(context, account, share, declared.imports)
 
 
-def _is_same(active: Share, declared: Share) -> bool:
-    is_alike = (active.account, active.type) == (declared.account, declared.type)
-    return (
-        is_alike
-        and not active.invalid
-        and (overlap(active.local, declared.local) or active.subject == declared.subject)
-    )
+def _judge_import(
+    context: RequestContext, account: str, share: Share, all_imports: tuple[Share, ...]
+) -> Iterator[Note]:
+    """Yield for each server that has loaded an account whether one of its declared imports is in effect."""
+    states = context.live.in_effect(account)
+    if account_gaps := gaps(context.live.accounts[account].items()):
+        yield from account_gaps
+    elif not states:
+        yield unseen("server has the account in use")
+    exporter = context.account_name(share.account)
+    label = f"{share.type} import of {share.local} from {exporter}"
+    for node, state in states.items():
+        if _is_in_effect(share, state):
+            yield Note(f"the {label} is in effect", node)
+            continue
+        broken_imports = [other for other in all_imports if not _is_in_effect(other, state)]
+        # a finding describes only one import of an account, so with several it may be about another
+        if len(broken_imports) == 1:
+            yield from context.finding_notes("AC011", about=Complaint(account=account))
+        yield from context.finding_notes("AC011", about=Complaint(account=share.account), is_sure=False)
+        fix = f"Export this {share.type} from {exporter}. A private export needs an activation token"
+        yield failed(f"The {label} is not in effect for {context.account_name(account)}", fix, node=node)
 
 
-def subscriber(context: RequestContext) -> Iterator[Note]:
+def _is_in_effect(declared: Share, state: AccountState) -> bool:
+    """Tell whether a server has a valid import that matches one in the account's JWT."""
+    for active in state.imports:
+        if active.invalid or (active.account, active.type) != (declared.account, declared.type):
+            continue
+        if overlap(active.local, declared.local) or active.subject == declared.subject:
+            return True
+    return False
+
+
+def subscriber_link(context: RequestContext) -> Iterator[Note]:
     """Judge whether a client or a stream receives the subject."""
-    about = context.complaint
+    complaint = context.complaint
+    stream = context.stream
+    if not complaint.subject:
+        if not complaint.stream:
+            yield unseen("subject was named; use --subject")
+        return
+    if complaint.stream and not complaint.subject.startswith("$JS."):
+        # the subjects of a mirror or a stream with sources need no subscriber, and an unseen stream may be one
+        if stream is None:
+            if stream_gaps := gaps_in_streams(context):
+                yield from stream_gaps
+                return
+        elif stream.config.mirror or stream.config.sources:
+            return
+    if complaint.stream:
+        yield from context.finding_notes("JS027")
+    yield from _judge_receivers(context)
+
+
+def _judge_receivers(context: RequestContext) -> Iterator[Note]:
+    """Yield the receivers of the subject according to subscriptions and traces, or the lack of any."""
     live = context.live
-    if not about.subject:
-        yield from [unseen("subject was named; use --subject")] * (not about.stream)
-        return
-    if about.stream and not about.subject.startswith("$JS.") and (notes := _of_copy(context)) is not None:
-        yield from notes
-        return
-    lacking = gaps(it for hop in live.hops for it in hop.subscriptions.items()) if live.hops else [unseen(live.lacking)]
-    lacking += gaps(clients for hop in live.hops for clients in hop.clients.items())
-    unread = (it.account for it in live.hops if it.account and live.declared(it.account) is None)
-    lacking += (unseen(f"JWT of {context.name(each)}, which has its imports") for each in unread)
-    found = [note for hop in live.hops for note in _receivers(context, hop)]
-    takers = Complaint(account=about.account, subject=about.subject).streams(context.cluster)
-    found += [Note(f"stream {each.name} has this subject") for each in takers if not live.hops]
-    found += _importers(context)
-    yield from context.finding_notes("JS027") if about.stream else ()
-    traces = {node: each.value for node, each in live.traces.items() if isinstance(each, Seen)}
-    steps = ((node, it) for node, events in traces.items() for it in events)
-    reached = {node for node, it in steps if it.type not in {"in", "sm", "se"} and it.kind != ROUTE}
-    is_local = len(live.hops) == 1
-    yield from _undelivered(context, traces, reached if is_local else set())
-    is_bridged = any(it.leafnode_connections for hop in live.hops for it in live.in_effect(hop.account).values())
-    is_bridged |= any(
-        isinstance(node.server, Seen) and bool(node.server.value.gateways) for node in context.cluster.nodes
-    )
-    yield from found
-    loaded = (it for it in live.hops if live.in_effect(it.account))
-    unserved = (it for it in loaded if not (subscriptions_in(it.subscriptions) or "*" in it.subject))
-    yield from (_unserved(context, each, is_sure=False) for each in unserved if found and not (lacking or is_local))
-    is_traced = bool(traces) and len(traces) == len(live.traces)
-    if traces and not is_traced:
+    subscription_gaps = _subscription_gaps(context)
+    receivers = list(_all_receivers(context))
+    traces = {node: trace.value for node, trace in live.traces.items() if isinstance(trace, Seen)}
+    delivering_nodes = {node for node, events in traces.items() if _reaches_receiver(events)}
+    # a trace is conclusive only if the message stays in one account, under one subject
+    is_single_hop = len(live.hops) == 1
+    yield from _undelivered(context, traces, delivering_nodes if is_single_hop else set())
+    yield from receivers
+    if receivers and not subscription_gaps and not is_single_hop:
+        yield from _unserved_hops(context)
+
+    are_traces_complete = bool(traces) and len(traces) == len(live.traces)
+    if traces and not are_traces_complete:
         yield from unchecked_gaps(live.traces.items())
-    if found and not reached:
-        yield from (unchecked(note.text, note.node) for note in lacking)
-    if reached and is_local:
-        yield from (Note("a traced message reaches a receiver", node) for node in sorted(reached))
-    elif not found and (lacking or is_bridged) and not (is_traced and is_local):
-        yield from lacking or [unseen("subscriber in this cluster; leaf nodes and gateways are not examined")]
-    elif not found and (unanswered := unanswered_streams(context)):
+    if receivers and not delivering_nodes:
+        for gap in subscription_gaps:
+            yield unchecked(gap.text, gap.node)
+
+    if delivering_nodes and is_single_hop:
+        for node in sorted(delivering_nodes):
+            yield Note("a traced message reaches a receiver", node)
+    elif not receivers:
+        yield from _no_receiver(context, subscription_gaps, is_traced=are_traces_complete and is_single_hop)
+
+
+def _subscription_gaps(context: RequestContext) -> list[Note]:
+    """Return the reasons why a subscriber may have been missed: unread subscriptions, clients or account JWTs."""
+    live = context.live
+    if not live.hops:
+        return [unseen(live.lacking)]
+    notes = []
+    for hop in live.hops:
+        notes += gaps(hop.subscriptions.items())
+    for hop in live.hops:
+        notes += gaps(hop.clients.items())
+    unread_accounts = [hop.account for hop in live.hops if hop.account and live.declared(hop.account) is None]
+    notes += [unseen(f"JWT of {context.account_name(account)}, which has its imports") for account in unread_accounts]
+    return notes
+
+
+def _all_receivers(context: RequestContext) -> Iterator[Note]:
+    """Yield the streams, clients and stream exports that get the subject. Without hops, no client is known."""
+    complaint = context.complaint
+    for hop in context.live.hops:
+        yield from _receiving_streams(context, hop)
+        yield from _receiving_clients(context, hop)
+    if not context.live.hops:
+        for stream in Complaint(account=complaint.account, subject=complaint.subject).streams(context.cluster):
+            yield Note(f"stream {stream.name} has this subject")
+    yield from _importers(context)
+
+
+def _reaches_receiver(trace: list[Event]) -> bool:
+    """Tell whether a trace has a step other than ingress, a subject mapping, a stream export or a route."""
+    return any(event.type not in {"in", "sm", "se"} and event.kind != ROUTE for event in trace)
+
+
+def _unserved_hops(context: RequestContext) -> Iterator[Note]:
+    """Yield a possible cause for each hop in a loaded account whose subject is known and has no subscription."""
+    for hop in context.live.hops:
+        may_be_served = subscriptions_in(hop.subscriptions) or "*" in hop.subject
+        if context.live.in_effect(hop.account) and not may_be_served:
+            yield _unserved(context, hop, is_sure=False)
+
+
+def _no_receiver(context: RequestContext, subscription_gaps: list[Note], *, is_traced: bool) -> Iterator[Note]:
+    """Yield the fault that the subject has no receiver, or the reason why one may have been missed.
+
+    ``is_traced`` means that conclusive traces have found no receiver either.
+    """
+    if not is_traced and subscription_gaps:
+        yield from subscription_gaps
+    elif not is_traced and _has_leaf_nodes_or_gateways(context):
+        yield unseen("subscriber in this cluster; leaf nodes and gateways are not examined")
+    elif unanswered := unanswered_streams(context):
         yield unseen(f"response from {first_few(unanswered, 3)}, which may take the subject")
-    elif not found:
-        yield _unserved(context, live.hops[-1], is_sure=True)
+    else:
+        yield _unserved(context, context.live.hops[-1], is_sure=True)
 
 
-def _of_copy(context: RequestContext) -> list[Note] | None:
-    """Return notes if the stream is or may be a mirror or has sources. Its subjects then need no subscriber."""
-    if context.stream is None:
-        return gaps_in_streams(context) or None
-    return [] if context.stream.config.mirror or context.stream.config.sources else None
+def _has_leaf_nodes_or_gateways(context: RequestContext) -> bool:
+    """Tell whether the request can leave this cluster."""
+    for hop in context.live.hops:
+        if any(state.leafnode_connections for state in context.live.in_effect(hop.account).values()):
+            return True
+    return any(isinstance(node.server, Seen) and node.server.value.gateways for node in context.cluster.nodes)
 
 
-def _undelivered(context: RequestContext, traces: dict[str, list[Event]], reached: set[str]) -> Iterator[Note]:
-    """Yield the traced messages that did not arrive. ``reached`` are the nodes through which one did."""
+def _undelivered(context: RequestContext, traces: dict[str, list[Event]], delivering_nodes: set[str]) -> Iterator[Note]:
+    """Yield the traced messages that did not arrive. ``delivering_nodes`` are the nodes through which one did."""
     for node, events in traces.items():
-        for event in (it for it in events if it.type == "eg" and it.error and it.kind == 0):
-            yield possible(f"The server does not deliver to {event.name}: {event.error}", "Check its permissions")
-        if node not in reached and reached:
+        for event in events:
+            is_egress_to_client = event.type == "eg" and event.kind == CLIENT
+            if is_egress_to_client and event.error:
+                yield possible(f"The server does not deliver to {event.name}: {event.error}", "Check its permissions")
+        if delivering_nodes and node not in delivering_nodes:
             yield from context.finding_notes("RT006", "RT010", "RT011")
             title = f"A message on {context.complaint.subject} does not reach its subscriber through {node}"
             fix = f"Check the routes of {node}, and their `permissions` in nats.config"
-            yield failed(title, fix, f"It does through {first_few(sorted(reached), 3)}.")
+            yield failed(title, fix, f"It does through {first_few(sorted(delivering_nodes), 3)}.")
 
 
-def _receivers(context: RequestContext, hop: Hop) -> Iterator[Note]:
-    place = f" in account {context.name(hop.account)}" * (hop.account != context.complaint.account)
+def _account_suffix(context: RequestContext, hop: Hop) -> str:
+    """Return `` in account NAME`` if a hop is outside the account of the complaint; otherwise an empty text."""
+    if hop.account == context.complaint.account:
+        return ""
+    return f" in account {context.account_name(hop.account)}"
+
+
+def _receiving_streams(context: RequestContext, hop: Hop) -> Iterator[Note]:
+    """Yield the streams that take the subject of a hop. For those of another account, yield their findings too."""
     for stream in Complaint(account=hop.account, subject=hop.subject).streams(context.cluster):
-        yield from (
-            context.finding_notes("JS004", "JS036", about=Complaint(account=stream.account, stream=stream.name))
-            if place
-            else ()
-        )
-        yield Note(f"stream {stream.name}{place} has this subject")
-        if not subscriptions_in(hop.subscriptions) and not gaps(hop.subscriptions.items()):
+        if hop.account != context.complaint.account:
+            yield from context.finding_notes(
+                "JS004", "JS036", about=Complaint(account=stream.account, stream=stream.name)
+            )
+        yield Note(f"stream {stream.name}{_account_suffix(context, hop)} has this subject")
+        if _is_proven_unsubscribed(hop):
             yield unchecked(f"no server reports a subscription of {stream.name}")
-    peers = {(node, each.cid): each for node, each in clients_in(hop.clients)}
-    subscriptions = {(node, each.cid): each for node, each in subscriptions_in(hop.subscriptions)}
-    for key, peer in peers.items():
-        if subscription := subscriptions.get(key, Subscription(hop.subject) if hop.account else None):
-            queue = subscription.qgroup and f" in queue group {subscription.qgroup}"
-            yield Note(f"{peer.label}{place} subscribes to {subscription.subject}{queue}", key[0])
-            yield from _replies(context, hop, peer, subscription)
-    # an import is a subscription of the server, too
-    imported = {it.local for each in context.live.in_effect(hop.account).values() for it in each.imports}
-    if not peers and hop.subject.startswith("$") and {it.subject for it in subscriptions.values()} - imported:
+
+
+def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
+    """Yield the clients that subscribe to the subject of a hop, or a note that the servers themselves do."""
+    place = _account_suffix(context, hop)
+    peers = {(node, peer.cid): peer for node, peer in clients_in(hop.clients)}
+    subscriptions = {
+        (node, subscription.cid): subscription for node, subscription in subscriptions_in(hop.subscriptions)
+    }
+    for (node, client_id), peer in peers.items():
+        if (node, client_id) in subscriptions:
+            subscription = subscriptions[node, client_id]
+        elif hop.account:
+            subscription = Subscription(hop.subject)  # with an account, the servers have listed only subscribers
+        else:
+            continue
+        queue = f" in queue group {subscription.qgroup}" if subscription.qgroup else ""
+        yield Note(f"{peer.label}{place} subscribes to {subscription.subject}{queue}", node)
+        yield from _reply_faults(context, hop, peer, subscription)
+
+    served_subjects = {subscription.subject for subscription in subscriptions.values()}
+    # an import is a subscription of the server too, but it only forwards
+    for state in context.live.in_effect(hop.account).values():
+        served_subjects -= {share.local for share in state.imports}
+    if not peers and hop.subject.startswith("$") and served_subjects:
         yield Note("the servers respond to it")
     elif not hop.account and subscriptions:
-        names = first_few(sorted({context.name(it.account) for it in subscriptions.values()}), 3)
-        yield unseen(f"account was named; it has subscriptions only in {names}")
+        accounts = {context.account_name(subscription.account) for subscription in subscriptions.values()}
+        yield unseen(f"account was named; it has subscriptions only in {first_few(sorted(accounts), 3)}")
 
 
-def _replies(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscription) -> Iterator[Note]:
+def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscription) -> Iterator[Note]:
     """Yield the signs that a subscriber does not respond. They matter only if the message is a request."""
-    user = user_in(peer.jwt)
-    rights = rights_of(user, context.live.claims.get(hop.account, {})) if user else {}
-    reply = "_INBOX" if hop.account == context.complaint.account else "_R_"
-    allowed = permissions_in(rights)
     if context.complaint.stream or not context.complaint.error:
         return
-    for export in (context.live.declared(hop.account) or AccountState()).exports if reply == "_R_" else ():
-        if export.response_threshold and overlap(export.subject, hop.subject):
-            title = f"The export of {export.subject} drops replies after {export.response_threshold / 1e9:g} s"
-            yield possible(title, "Raise its response_threshold, if the service can take longer")
-    if allowed and not rights.get("resp") and not allowed.publish.permits(f"{reply}.x.x"):
+    is_imported = hop.account != context.complaint.account
+    if is_imported:
+        exporter = context.live.declared(hop.account) or AccountState()
+        for export in exporter.exports:
+            if export.response_threshold and overlap(export.subject, hop.subject):
+                title = f"The export of {export.subject} drops replies after {export.response_threshold / 1e9:g} s"
+                yield possible(title, "Raise its response_threshold, if the service can take longer")
+    user = user_in(peer.jwt)
+    rights = rights_of(user, context.live.claims.get(hop.account, {})) if user else {}
+    permissions = permissions_in(rights)
+    reply_prefix = "_R_" if is_imported else "_INBOX"
+    if permissions and not rights.get("resp") and not permissions.publish.permits(f"{reply_prefix}.x.x"):
         fix = "Allow responses in the permissions of its user (`nsc edit user --allow-pub-response`)"
-        yield possible(f"The subscriber {peer.label} may not publish replies to {reply}.>", fix)
+        yield possible(f"The subscriber {peer.label} may not publish replies to {reply_prefix}.>", fix)
     elif subscription.msgs and not peer.in_msgs:
         detail = f"It has received {plural(subscription.msgs, 'message')} on {subscription.subject}, and sent none."
         fix = "Check that the service runs and replies. A client that only listens turns 'no responders' into a timeout"
@@ -215,43 +327,78 @@ def _replies(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscr
 
 
 def _importers(context: RequestContext) -> list[Note]:
-    """Return notes on a stream export: its subscribers are in other accounts, under any subject."""
+    """Return a note if a stream export covers the subject. Its subscribers are in other accounts, and not seen."""
     declared = context.live.declared(context.complaint.account)
     subject = context.complaint.subject
-    is_exported = declared and any(it.type == "stream" and overlap(it.subject, subject) for it in declared.exports)
+    is_exported = declared and any(
+        export.type == "stream" and overlap(export.subject, subject) for export in declared.exports
+    )
     if not is_exported:
         return []
     if context.error.is_transient and not context.stream:
         fix = "For requests, export it as a service from the account that responds, and import it here"
-        return [possible(f"{subject} leaves {context.name()} through a stream export, which carries no replies", fix)]
+        return [
+            possible(
+                f"{subject} leaves {context.account_name()} through a stream export, which carries no replies", fix
+            )
+        ]
     return [unseen("importing account was named for this stream export; ask again with its --account")]
 
 
-def _unserved(context: RequestContext, last: Hop, *, is_sure: bool) -> Note:
-    about = context.complaint
-    live = context.live
-    place = last.account and f" in account {context.name(last.account)}"
-    title = f"No client or stream subscribes to {last.subject}{place}"
+def _unserved(context: RequestContext, hop: Hop, *, is_sure: bool) -> Note:
+    """Return the fault that nothing subscribes to the subject of a hop, with the likeliest mistake.
 
-    def imported(account: str, kind: str) -> list[Share]:
-        states = [*live.in_effect(account).values()] or [live.declared(account) or AccountState()]
-        return [it for it in states[0].imports if it.type == kind and overlap(it.local, about.subject)]
-
-    if len(live.hops) == 1 and (streams := imported(about.account, "stream")):
-        detail = f"It is a stream import, which only carries messages from {context.name(streams[0].account)} to here."
+    A wrong kind of import, domain or account always fails the link. Otherwise ``is_sure`` decides.
+    """
+    complaint = context.complaint
+    place = f" in account {context.account_name(hop.account)}" if hop.account else ""
+    title = f"No client or stream subscribes to {hop.subject}{place}"
+    stream_imports = _matching_imports(context.live, complaint.account, complaint.subject, "stream")
+    if stream_imports and len(context.live.hops) == 1:
+        exporter = context.account_name(stream_imports[0].account)
+        detail = f"It is a stream import, which only carries messages from {exporter} to here."
         return failed(title, "Start the subscriber. For requests, export and import a service instead", detail)
-    if re.match(r"\$JS\.[^.]+\.API\.", last.subject):
-        return failed(title, DOMAIN)
-    others = {each.account for _, each in subscriptions_in(live.elsewhere) if each.subject != ">"}
-    others = {key for key in others & live.accounts.keys() if key != about.account and not imported(key, "service")}
-    if names := first_few(sorted(map(context.name, others)), 3):
+    if re.match(r"\$JS\.[^.]+\.API\.", hop.subject):
+        return failed(title, DOMAIN_FIX)
+    if accounts := first_few(_other_subscribing_accounts(context), 3):
         fix = "Connect with a user of that account, or export the subject there and import it here"
-        return failed(title, fix, f"It has a subscriber in account {names}, and no import leads there.")
-    subjects = [each.subject for _, each in subscriptions_in(live.nearby)]
-    subjects += (
-        it for each in context.cluster.streams if each.account == last.account for it in own_subjects(each.config)
-    )
-    usual = (it for it in subjects if not it.startswith(("$", "_")) or it[:2] == last.subject[:2])
+        return failed(title, fix, f"It has a subscriber in account {accounts}, and no import leads there.")
+    detail = nearest(hop.subject, _served_subjects(context, hop), min_similarity=0.4)
+    if hop.subject != complaint.subject:
+        detail = f"{context.account_name()} maps or imports {complaint.subject} to this subject. {detail}"
     fix = "Correct the subject, start the service that responds, or add the subject to a stream"
-    renamed = f"{context.name()} maps or imports {about.subject} to this subject. " * (last.subject != about.subject)
-    return failed(title, fix, renamed + nearest(last.subject, usual, 0.4), is_sure=is_sure)
+    return failed(title, fix, detail, is_sure=is_sure)
+
+
+def _matching_imports(live: LiveEvidence, account: str, subject: str, kind: str) -> list[Share]:
+    """Return an account's ``stream`` or ``service`` imports of a subject, from the first server or else its JWT."""
+    states = live.account_states(account)
+    if not states:
+        return []
+    return [share for share in states[0].imports if share.type == kind and overlap(share.local, subject)]
+
+
+def _other_subscribing_accounts(context: RequestContext) -> list[str]:
+    """Return the names of the other accounts that subscribe to the subject, except through ``>`` or an import."""
+    live = context.live
+    keys = {subscription.account for _, subscription in subscriptions_in(live.elsewhere) if subscription.subject != ">"}
+    keys.discard(context.complaint.account)
+    names = []
+    for key in keys:
+        was_read = key in live.accounts
+        if was_read and not _matching_imports(live, key, context.complaint.subject, "service"):
+            names.append(context.account_name(key))
+    return sorted(names)
+
+
+def _served_subjects(context: RequestContext, hop: Hop) -> Iterator[str]:
+    """Yield the subjects of subscriptions and streams that a client may have meant instead of that of a hop."""
+    subjects = [subscription.subject for _, subscription in subscriptions_in(context.live.nearby)]
+    for stream in context.cluster.streams:
+        if stream.account == hop.account:
+            subjects += own_subjects(stream.config)
+    for subject in subjects:
+        is_internal = subject.startswith(("$", "_"))
+        begins_alike = subject[:2] == hop.subject[:2]
+        if begins_alike or not is_internal:
+            yield subject

@@ -18,6 +18,7 @@ from symphony_doctor.model.logins import login_fault
 from symphony_doctor.sources.node.tokens import token_of
 
 RESTRICTIONS = {"src": "from the addresses", "times": "at the times", "allowed_connection_types": "with"}
+"""The claims that restrict the logins of a user, each with its phrase in a message."""
 
 
 def user_in(text: str) -> Jwt | None:
@@ -27,50 +28,88 @@ def user_in(text: str) -> Jwt | None:
     return None
 
 
-def rights_of(user: Jwt, account: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the permissions and limits of a user. A scoped signing key replaces those in its JWT."""
-    for key in account.get("signing_keys") or ():
-        if isinstance(key, dict) and key.get("key") == user.issuer and isinstance(key.get("template"), dict):
-            text = json.dumps(key["template"]).replace("{{subject()}}", user.subject)
-            return dict(json.loads(text.replace("{{name()}}", json.dumps(user.name)[1:-1])))
-    own = dict(claims_of(user).get("nats") or {})
-    defaults = account.get("default_permissions")
-    return own | defaults if isinstance(defaults, dict) and not any(map(own.get, ("pub", "sub", "resp"))) else own
+def rights_of(user: Jwt, account_claims: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the permissions and limits of a user.
+
+    The template of a scoped signing key replaces those in its JWT. A user without permissions gets the account's
+    default permissions.
+    """
+    for key in account_claims.get("signing_keys") or ():
+        is_scoped = isinstance(key, dict) and isinstance(key.get("template"), dict)
+        if is_scoped and key.get("key") == user.issuer:
+            return _filled_template(key["template"], user)
+    user_claims = dict(claims_of(user).get("nats") or {})
+    has_permissions = any(user_claims.get(claim) for claim in ("pub", "sub", "resp"))
+    defaults = account_claims.get("default_permissions")
+    if isinstance(defaults, dict) and not has_permissions:
+        return user_claims | defaults
+    return user_claims
+
+
+def _filled_template(template: dict[str, Any], user: Jwt) -> dict[str, Any]:
+    """Put the key and the name of a user into the template of a scoped signing key."""
+    escaped_name = json.dumps(user.name)[1:-1]  # without the quotation marks
+    text = json.dumps(template).replace("{{subject()}}", user.subject).replace("{{name()}}", escaped_name)
+    return dict(json.loads(text))
 
 
 def permissions_in(rights: Mapping[str, Any]) -> Permissions | None:
-    """Return the subjects of a user; ``None`` if only a server can fill in their template."""
+    """Return the permissions of a user; ``None`` if they are invalid, or only a server can fill in their template."""
     subjects = {"publish": rights.get("pub") or {}, "subscribe": rights.get("sub") or {}}
-    with suppress(msgspec.ValidationError):
-        return None if "{{" in str(subjects) else msgspec.convert(subjects, Permissions)
-    return None
+    if "{{" in str(subjects):
+        return None
+    try:
+        return msgspec.convert(subjects, Permissions)
+    except msgspec.ValidationError:
+        return None
 
 
-def refusal_reasons(cluster: Cluster, user: Jwt, account: Mapping[str, Any], at: float) -> Iterator[tuple[str, str]]:
+def refusal_reasons(
+    cluster: Cluster, user: Jwt, account_claims: Mapping[str, Any], now: float
+) -> Iterator[tuple[str, str]]:
     """Yield reasons why a server has refused a user, each with its remedy. The first is the most certain."""
     name = user.name or user.subject
-    token = token_of(user)
-    own = claims_of(user).get("nats") or {}
-    owner = cluster.account(token.account or "")
-    if owner is None and (
-        signer := next((it for it in cluster.accounts if user.issuer in it.token.signing_keys), None)
-    ):
-        yield f"A signing key signed user {name}, but its JWT lacks issuer_account", f"Set it to {signer.key}"
-    is_expired = user.expires_at is not None and user.expires_at <= at
-    if (cluster.accounts or is_expired) and (fault := login_fault(cluster, token, at)):
-        push = ". If the account or its key is new, push the account JWT instead (`nsc push`)"
-        is_listed = owner is not None and user.issuer in {owner.key, *owner.token.signing_keys}
-        yield f"{fault[0]}{name}{fault[1]}", fault[2] + push * (not is_listed and not is_expired)
-    if (user.not_before or 0) > at:
-        yield f"The credentials of {name} are not valid yet", "Correct the clock of the issuer, and reissue them"
-    if owner and user.issuer in owner.token.scoped_keys and any(map(own.get, ("pub", "sub", "subs", "payload"))):
-        yield f"User {name} has permissions or limits, which its scoped signing key forbids", "Reissue it without them"
-    if user.issuer == token.account and any(each.strict_signing for each in operators_of(cluster)):
-        yield f"The account key signed user {name}; the operator requires signing keys", "Reissue it with a signing key"
-    rights = rights_of(user, account)
-    if rights.get("bearer_token") and (account.get("limits") or {}).get("disallow_bearer"):
+    yield from _validity_faults(cluster, user, name, now)
+    yield from _signing_faults(cluster, user, name)
+    rights = rights_of(user, account_claims)
+    account_limits = account_claims.get("limits") or {}
+    if rights.get("bearer_token") and account_limits.get("disallow_bearer"):
         yield f"User {name} has a bearer token, which its account forbids", "Reissue the user without bearer_token"
-    for key, words in RESTRICTIONS.items():
+    for key, phrase in RESTRICTIONS.items():
         if rights.get(key):
-            yield f"User {name} may connect only {words} {rights[key]}", f"Check {key} in its JWT against the client"
+            yield f"User {name} may connect only {phrase} {rights[key]}", f"Check {key} in its JWT against the client"
     yield f"The server refuses user {name}", "Check that the client signs with the seed of this JWT. Else reissue both"
+
+
+def _validity_faults(cluster: Cluster, user: Jwt, name: str, now: float) -> Iterator[tuple[str, str]]:
+    """Yield a reason and a remedy if a user's JWT has an unknown issuer, is revoked, or is not valid at this time."""
+    token = token_of(user)
+    account = cluster.account(token.account or "")
+    if account is None:
+        for signer in cluster.accounts:
+            if user.issuer in signer.token.signing_keys:
+                yield f"A signing key signed user {name}, but its JWT lacks issuer_account", f"Set it to {signer.key}"
+                break
+    is_expired = user.expires_at is not None and user.expires_at <= now
+    # without the JWTs of the accounts, only an expiry can be proven
+    fault = login_fault(cluster, token, now) if cluster.accounts or is_expired else None
+    if fault:
+        before_name, after_name, fix = fault
+        is_known_issuer = account is not None and user.issuer in {account.key, *account.token.signing_keys}
+        if not is_known_issuer and not is_expired:
+            fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
+        yield f"{before_name}{name}{after_name}", fix
+    if (user.not_before or 0) > now:
+        yield f"The credentials of {name} are not valid yet", "Correct the clock of the issuer, and reissue them"
+
+
+def _signing_faults(cluster: Cluster, user: Jwt, name: str) -> Iterator[tuple[str, str]]:
+    """Yield a reason and a remedy if the key that signed a user may not sign such a JWT."""
+    token = token_of(user)
+    account = cluster.account(token.account or "")
+    claims = claims_of(user).get("nats") or {}
+    is_scoped = account is not None and user.issuer in account.token.scoped_keys
+    if is_scoped and any(claims.get(claim) for claim in ("pub", "sub", "subs", "payload")):
+        yield f"User {name} has permissions or limits, which its scoped signing key forbids", "Reissue it without them"
+    if user.issuer == token.account and any(operator.strict_signing for operator in operators_of(cluster)):
+        yield f"The account key signed user {name}; the operator requires signing keys", "Reissue it with a signing key"

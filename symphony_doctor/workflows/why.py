@@ -20,7 +20,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.judging import Threshold
 from symphony_doctor.model.log import Log
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._problems import root_id
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.file_system import LogFiles
@@ -42,17 +42,17 @@ from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_peopl
 from symphony_doctor.workflows.gather import observe, until_stopped
 from symphony_doctor.workflows.next_command import with_next_command
 
-_ONE_ATTEMPT = tuple(Threshold(each, "least_attempts", 1, "why") for each in ("SV010", "SV011", "SV013"))
+_ONE_ATTEMPT = tuple(Threshold(code, "least_attempts", 1, "why") for code in ("SV010", "SV011", "SV013"))
 """`run` waits for several refusals. Here a user has complained, so one is enough."""
 
-_OF_STREAM = (
+_STREAM_SETTINGS = (
     "stream.retention",
     "stream.storage",
     "stream.max_*",
     "stream.duplicate_window",
     "stream.subject_transform.*",
 )
-_OF_CONSUMER = (
+_CONSUMER_SETTINGS = (
     "consumer.filter*",
     "consumer.deliver_*",
     "consumer.ack_*",
@@ -67,132 +67,233 @@ async def find_cause(
     request: Request,
     checks: Sequence[Check],
     secrets: Secrets,
-    complaint: Complaint,
+    given: Complaint,
     user: Credentials | None,
     listen: float | None,
     problems: Iterable[str],
 ) -> Result:
-    """Answer a complaint. With ``listen``, first watch a new attempt for so many seconds."""
-    reason = Reason.NO_CREDENTIALS if request.network else Reason.OFFLINE
-    live = LiveEvidence(
-        Missing.of(Reason.NOT_READ, "a bundle", "does not contain it") if request.bundles else Missing.of(reason)
-    )
-    logs: dict[Log, LogFiles] = {}
-    # a muted finding can be the cause too
-    judging = replace(request.judging, thresholds=(*request.judging.thresholds, *_ONE_ATTEMPT), mutes=())
-    asking = replace(
-        request, judging=judging, keep_log=logs.__setitem__, backups=None, repair_credentials=(user,) if user else ()
-    )
-    about = replace(complaint, account=complaint.account or (user and user.account) or "").with_names_in(
-        f"{complaint.error} {complaint.subject}"
-    )
+    """Diagnose the cluster, ask the servers about the request of a complaint, and return the answer.
 
-    async def inquire(cluster: Cluster, work: Callable[[Inquiry], Awaitable[None]]) -> bool:
-        async with AsyncExitStack() as stack:
-            doing = partial(work, Inquiry(request, cluster, live, stack))
-            return (
-                await until_stopped(lambda it: it.control.do("", "", 0, doing, lambda _: None), request, stoppable=True)
-            )[1]
+    With ``listen``, first watch a new attempt for so many seconds. ``problems`` are the checks that failed to load.
+    """
+    live = LiveEvidence(lacking=_reason_for_no_live_evidence(request))
+    log_files: dict[Log, LogFiles] = {}
+    complaint = given
+    if user and user.account and not given.account:
+        complaint = replace(given, account=user.account)
+    complaint = complaint.with_names_in(f"{given.error} {given.subject}")
 
     async with node_hosts(request.directories, request.environment) as hosts:
         if listen:
             cluster = await observe(replace(request, read_logs=False), secrets, hosts)
-            about = _resolved(about, user, cluster)
-            await inquire(cluster, lambda it: listen_to(it, about, user, listen, partial(click.echo, err=True)))
-            about = with_refusal(about, live)
-        error = known_error(about.error) or KnownError()
-        concerns_load_balancer = any(code.startswith("LB") for code in error.checks)
-        asking = replace(asking, walks_paths=concerns_load_balancer, account=about.account)
-        report, cluster = await diagnose_with_snapshot(
-            asking, checks, secrets, problems=problems, stoppable=True, hosts=hosts, confirms=True
-        )
-        if about.error and (error.is_exact or not error.text):
-            live.log_lines = await asyncio.to_thread(
-                search, about.error, cluster, logs, request.bundles, secrets.redact
+            complaint = _resolved(complaint, user, cluster)
+            announce = partial(click.echo, err=True)
+            await _inquire(
+                request, cluster, live, lambda inquiry: listen_to(inquiry, complaint, user, listen, announce)
             )
-    about = _resolved(about, user, cluster)
-    if request.network and not report.is_interrupted and await inquire(cluster, lambda it: it.follow(about, user)):
-        report = replace(report, is_interrupted=True)
-        live = LiveEvidence(Missing.of(Reason.INTERRUPTED))
-    return _result(
-        RequestContext(about, error, cluster, report, live),
+            complaint = with_refusal(complaint, live)
+        error = known_error(complaint.error) or KnownError()
+        diagnosis_request = _diagnosis_request(request, complaint, error, user, log_files)
+        report, cluster = await diagnose_with_snapshot(
+            diagnosis_request, checks, secrets, problems=problems, stoppable=True, hosts=hosts, confirms=True
+        )
+        is_unknown_error = not error.text
+        if complaint.error and (error.is_exact or is_unknown_error):
+            live.log_lines = await asyncio.to_thread(
+                search, complaint.error, cluster, log_files, request.bundles, secrets.redact
+            )
+
+    complaint = _resolved(complaint, user, cluster)
+    if request.network and not report.is_interrupted:
+        is_interrupted = await _inquire(request, cluster, live, lambda inquiry: inquiry.follow(complaint, user))
+        if is_interrupted:
+            report = replace(report, is_interrupted=True)
+            live = LiveEvidence(lacking=Missing.of(Reason.INTERRUPTED))
+    context = RequestContext(complaint, error, cluster, report, live)
+    return _result(context, request, replace(given, error=secrets.redact(given.error)), user)
+
+
+def _reason_for_no_live_evidence(request: Request) -> Missing:
+    """Return the reason to show for any evidence that is not requested from the running servers."""
+    if request.bundles:
+        return Missing.of(Reason.NOT_READ, "a bundle", "does not contain it")
+    return Missing.of(Reason.NO_CREDENTIALS if request.network else Reason.OFFLINE)
+
+
+def _diagnosis_request(
+    request: Request, complaint: Complaint, error: KnownError, user: Credentials | None, log_files: dict[Log, LogFiles]
+) -> Request:
+    """Adapt the options of a diagnosis to one complaint. The diagnosis fills ``log_files``, for a later search."""
+    # a muted finding can be the cause too
+    judging = replace(request.judging, thresholds=(*request.judging.thresholds, *_ONE_ATTEMPT), mutes=())
+    concerns_load_balancer = any(code.startswith("LB") for code in error.checks)
+    return replace(
         request,
-        replace(complaint, error=secrets.redact(complaint.error)),
-        user,
+        judging=judging,
+        keep_log=log_files.__setitem__,
+        backups=None,
+        repair_credentials=(user,) if user else (),
+        walks_paths=concerns_load_balancer,
+        account=complaint.account,
     )
 
 
+async def _inquire(
+    request: Request, cluster: Cluster, live: LiveEvidence, work: Callable[[Inquiry], Awaitable[None]]
+) -> bool:
+    """Run ``work`` with a new inquiry, and close its connections. Return whether Ctrl-C ended it early."""
+    async with AsyncExitStack() as stack:
+        inquiry = Inquiry(request, cluster, live, stack)
+
+        async def run(stoppable_request: Request) -> None:
+            """Do the work without a progress text, and abandon it at an interrupt."""
+            await stoppable_request.control.do(
+                who="", what="", seconds=0, work=partial(work, inquiry), instead=lambda _: None
+            )
+
+        _, is_interrupted = await until_stopped(run, request, stoppable=True)
+        return is_interrupted
+
+
 def _resolved(complaint: Complaint, user: Credentials | None, cluster: Cluster) -> Complaint:
-    keys = [each.key for each in cluster.accounts if complaint.account and complaint.account in {each.name, each.key}]
+    """Replace the account's name with its key, and complete the other names. The account of ``--as`` has priority.
+
+    Raise ``UsageError`` if the name is ambiguous, or is not that of the user's account.
+    """
+    name = complaint.account
+    keys = [account.key for account in cluster.accounts if name and name in {account.name, account.key}]
     if user is not None and user.account:
-        if keys and user.account not in keys and (other := cluster.account(user.account)):
+        user_account = cluster.account(user.account)
+        names_other_account = keys and user.account not in keys
+        if names_other_account and user_account:
             raise UsageError(
-                f"--as: {user.label} is a user of account {other.name}, not of {complaint.account}. Omit one option"
+                f"--as: {user.label} is a user of account {user_account.name}, not of {name}. Omit one option"
             )
         return replace(complaint, account=user.account).resolved(cluster)
     if len(keys) > 1:
-        raise UsageError(
-            f"--account: several accounts have the name {complaint.account}. Use a key: {' '.join(keys[:5])}"
-        )
-    return replace(complaint, account=keys[0] if keys else complaint.account).resolved(cluster)
+        raise UsageError(f"--account: several accounts have the name {name}. Use a key: {' '.join(keys[:5])}")
+    return replace(complaint, account=keys[0] if keys else name).resolved(cluster)
 
 
 def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> Result:
+    """Judge the links, and reduce the report to the causes of the complaint and their root causes."""
     answer = answer_to(context)
-    causes = [it if it.code else replace(it, id=f"request-{at}") for at, it in enumerate(answer.causes, 1)]
-    # all findings decide how `fix` selects one of them
-    is_planned = any(each.code for each in causes)
-    if is_planned:
+    # a cause without a check code was found by a link, and has no ID yet
+    causes = [
+        cause if cause.code else replace(cause, id=f"request-{number}") for number, cause in enumerate(answer.causes, 1)
+    ]
+    if any(cause.code for cause in causes):
+        # plan before the report is reduced: all findings decide how `fix` selects one of them
         report = for_people(_with_own_restarts(context.report, context.cluster, request), context.cluster, request)
     else:
         report = with_next_command(context.report, context.cluster, request)
-    by_id = {each.id: each for each in (*report.findings, *(it for it in causes if not it.code))}
-    roots = dict.fromkeys(root_id(each, by_id) for each in causes)
-    related = (replace(it, cause=root_id(it, by_id)) for it in causes if it.id not in roots)
-    lowered = {each.code for each in _ONE_ATTEMPT}
-    usual = (it for it in report.roots if it.code not in lowered and not has_mute(it, request.judging.mutes))
-    others = sum(each.severity > Severity.INFO and each.id not in roots for each in usual)
-    error = context.error
-    meaning = ""
-    settings = ""
-    if not any(each.finding.title == error.cause for each in causes):
-        patterns = error.shows or (() if causes else _OF_CONSUMER if context.complaint.consumer else _OF_STREAM)
-        meaning = error.meaning
-        settings = in_effect(context, *patterns)
-    step = _next_step(replace(context, report=report), request, given, user)
-    report = replace(report, findings=(*(by_id[root] for root in roots), *related))
-    named = replace(context.complaint, account=context.name())
-    has_other_access = any(access.means is not Means.ACCOUNT_CREDENTIALS for access in context.cluster.access)
-    user_file = user.label if user is not None and not (has_other_access or request.credentials) else ""
-    old_release = old_patch_release(context.cluster)
-    return Result(named, answer, report, meaning, settings, others, step, old_release, user_file)
+    roots, related = _roots_and_related(causes, report)
+    is_meaning_shown = any(cause.finding.title == context.error.cause for cause in causes)
+    return Result(
+        complaint=replace(context.complaint, account=context.account_name()),
+        answer=answer,
+        report=replace(report, findings=(*roots, *related)),
+        meaning="" if is_meaning_shown else context.error.meaning,
+        settings="" if is_meaning_shown else _relevant_settings(context, has_cause=bool(causes)),
+        other_problems=_count_other_problems(report, roots, request),
+        next_step=_next_step(replace(context, report=report), request, given, user),
+        old_release=old_patch_release(context.cluster),
+        user_file=_sole_credentials_file(context.cluster, request, user),
+    )
+
+
+def _roots_and_related(
+    causes: list[ReportedFinding], report: Report
+) -> tuple[list[ReportedFinding], list[ReportedFinding]]:
+    """Return the distinct root causes of some findings, and the other findings, each linked directly to its root."""
+    by_id = {reported.id: reported for reported in report.findings}
+    by_id.update({cause.id: cause for cause in causes if not cause.code})
+    root_ids = dict.fromkeys(root_id(cause, by_id) for cause in causes)
+    roots = [by_id[finding_id] for finding_id in root_ids]
+    related = [replace(cause, cause=root_id(cause, by_id)) for cause in causes if cause.id not in root_ids]
+    return roots, related
+
+
+def _count_other_problems(report: Report, shown: list[ReportedFinding], request: Request) -> int:
+    """Count the root problems that `run` would report besides those that the answer shows."""
+    shown_ids = {reported.id for reported in shown}
+    codes_with_lowered_threshold = {threshold.code for threshold in _ONE_ATTEMPT}
+    count = 0
+    for root in report.roots:
+        if root.code in codes_with_lowered_threshold or has_mute(root, request.judging.mutes):
+            continue
+        if root.severity > Severity.INFO and root.id not in shown_ids:
+            count += 1
+    return count
+
+
+def _relevant_settings(context: RequestContext, *, has_cause: bool) -> str:
+    """Describe the settings that concern the error; without such or a cause, those of the consumer or the stream."""
+    if context.error.shows:
+        return in_effect(context, *context.error.shows)
+    if has_cause:
+        return ""
+    patterns = _CONSUMER_SETTINGS if context.complaint.consumer else _STREAM_SETTINGS
+    return in_effect(context, *patterns)
+
+
+def _sole_credentials_file(cluster: Cluster, request: Request, user: Credentials | None) -> str:
+    """Return the file of ``--as`` if it was the only access to the servers; otherwise an empty text."""
+    has_other_access = any(access.means is not Means.ACCOUNT_CREDENTIALS for access in cluster.access)
+    if user is None or has_other_access or request.credentials:
+        return ""
+    return user.label
 
 
 def _with_own_restarts(report: Report, cluster: Cluster, request: Request) -> Report:
     """Give each remedy its own restart. In `run` several findings share one, but `why` shows only the first."""
-    if not any(remedy.alone for found in report.findings for remedy in found.finding.remedies):
+    if not any(_shares_restart(reported) for reported in report.findings):
         return report
     renderer = Renderer(cluster, surroundings_of(request, cluster))
     findings = []
-    for found in report.findings:
+    for reported in report.findings:
         remedies: list[Remedy] = []
-        for remedy in found.finding.remedies:
-            remedies += (
-                renderer.remedies(replace(found.finding, remedies=(remedy.alone,))) if remedy.alone else [remedy]
-            )
-        findings.append(found.with_remedies(remedies))
+        for remedy in reported.finding.remedies:
+            if remedy.alone:
+                remedies += renderer.remedies(replace(reported.finding, remedies=(remedy.alone,)))
+            else:
+                remedies.append(remedy)
+        findings.append(reported.with_remedies(remedies))
     return replace(report, findings=tuple(findings))
+
+
+def _shares_restart(reported: ReportedFinding) -> bool:
+    """Tell whether a remedy of a finding shares its restart with others, and so has a stand-alone form."""
+    return any(remedy.alone for remedy in reported.finding.remedies)
 
 
 def _next_step(
     context: RequestContext, request: Request, given: Complaint, user: Credentials | None
 ) -> tuple[str, tuple[str, ...]]:
-    """Return a heading and the command that sees more. The system account adds the most."""
-    names = (it for kind, name in asdict(given).items() if name and kind != "error" for it in (f"--{kind}", name))
-    again = ("why", *filter(None, [given.error]), *names, *(("--as", user.label) if user else ()))
-    more = context.report.next_command
+    """Return a heading and the command that collects more evidence. The system account adds the most."""
     if context.report.credentials_command:
         return "To see more, get access to the system account, and ask again", context.report.credentials_command
-    if context.live.advisories is None and any(each.is_passed for each in context.live.logins.values()):
-        return "To watch while the user tries again", ("symphony-doctor", *again, *request.options, "--listen", "30s")
-    return "To see more", (*more[: more.index("run")], *again, *more[more.index("run") + 1 :]) if "run" in more else ()
+    why = _why_arguments(given, user)
+    has_listened = context.live.advisories is not None
+    can_log_in = any(login.is_passed for login in context.live.logins.values())
+    if can_log_in and not has_listened:
+        return "To watch while the user tries again", ("symphony-doctor", *why, *request.options, "--listen", "30s")
+    # the diagnosis can propose a `run` with more access; propose `why` with the same options
+    command = context.report.next_command
+    if "run" not in command:
+        return "To see more", ()
+    position = command.index("run")
+    return "To see more", (*command[:position], *why, *command[position + 1 :])
+
+
+def _why_arguments(complaint: Complaint, user: Credentials | None) -> list[str]:
+    """Return the subcommand and the arguments that ask about a complaint again."""
+    arguments = ["why"]
+    if complaint.error:
+        arguments.append(complaint.error)
+    for kind, name in asdict(complaint).items():
+        if name and kind != "error":
+            arguments += [f"--{kind}", name]
+    if user:
+        arguments += ["--as", user.label]
+    return arguments
