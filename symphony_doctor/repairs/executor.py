@@ -313,7 +313,7 @@ class Executor(Struct, frozen=True):
         step = planned.step
         action = self.actions[step.action]
         action_io = self._action_io(client, self._record(planned))
-        self.session.dialogue.warn(f"{planned.id}: {step.title} ...")
+        self.session.dialogue.warn(f"{planned.id}: applying ...")
 
         try:
             if guard is not None:

@@ -22,17 +22,31 @@ Render = Callable[[Iterable[AnyStep | Command | str]], Iterable[Command]]
 """Returns the commands of the steps that a repair leaves to a person."""
 
 
-def plan_text(plan: Plan, *, render: Render, restarts: bool = False, before: str = "", after: str = "") -> str:
+def plan_text(
+    plan: Plan,
+    *,
+    render: Render,
+    restarts: bool = False,
+    before: str = "",
+    after: str = "",
+    earlier: Iterable[PlannedStep] = (),
+) -> str:
     """Return the steps with their places, risks and results, and the findings that are not repaired.
 
     With ``restarts`` the doctor does itself what follows the steps. ``before`` and ``after`` are the other parts of
-    the plan.
+    the plan. A safe step that is among those of an ``earlier`` plan only refers to it.
     """
     heading = f"Plan {plan.id}: {plural(len(plan.steps), 'step')}" if plan.steps else f"Plan {plan.id}"
     text = _text([heading if plan.steps or before or after else "Nothing will be changed."]) + before
     shown: dict[tuple[str, tuple[str, ...]], str] = {}
     previous: PlannedStep | None = None
+    earlier_ids = {_content(planned): planned.id for planned in earlier}
     for planned in plan.steps:
+        earlier_id = earlier_ids.get(_content(planned))
+        if earlier_id and planned.step.risk is Risk.SAFE:
+            text += _text([f"{planned.id} is step {earlier_id} above"])
+            previous = None
+            continue
         if previous is not None and _is_alike(previous, planned):
             text += _text([_heading(planned)])
             continue
@@ -45,6 +59,12 @@ def plan_text(plan: Plan, *, render: Render, restarts: bool = False, before: str
     if plan.declined:
         text += _text(["", "Not repaired:", *_declined(plan.declined)])
     return text
+
+
+def _content(planned: PlannedStep) -> tuple[object, ...]:
+    """Return all that a plan shows of a step, except its id."""
+    step = planned.step
+    return planned.finding, step.title, step.where, planned.changes, planned.difference
 
 
 def access_text(sentences: Iterable[str], deferred: Iterable[ReportedFinding]) -> str:

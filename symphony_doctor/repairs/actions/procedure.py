@@ -261,7 +261,7 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
     elif isinstance(step, Edit) and step.change:
         yield f"{step.files[0]}: {step.change.operation} {step.change.key} {step.change.value}"
     elif isinstance(step, Wait):
-        yield f"wait up to {step.minutes}m until {step.codes} finds no problem"
+        yield f"wait up to {step.minutes}m for these checks to pass: {step.codes.replace(',', ', ')}"
     elif isinstance(step, Pause):
         yield f"wait {step.seconds} s"
 

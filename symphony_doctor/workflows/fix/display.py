@@ -8,6 +8,7 @@ from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.engine.gating import Gating
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
+from symphony_doctor.model.plan import PlannedStep
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.reports.plan import (
     access_text,
@@ -28,6 +29,7 @@ class PlanDisplay:
     def __init__(self, session: ChangeSession) -> None:
         self._session = session
         self._earlier_texts: set[str] = set()
+        self._earlier_steps: list[PlannedStep] = []
 
     def show(self, whole_plan: WholePlan, *, is_after_changes: bool) -> None:
         """Show a plan. One without work is shown at most once, and after changes only if it declines a repair."""
@@ -39,12 +41,14 @@ class PlanDisplay:
             restarts=includes_restarts,
             before=access_text(whole_plan.key.lines, whole_plan.deferred) if whole_plan.key else "",
             after=restarts_text(whole_plan.restarts) if includes_restarts else "",
+            earlier=self._earlier_steps,
         )
         is_informative = bool(whole_plan.plan.declined) or not is_after_changes
         is_news = is_informative and text not in self._earlier_texts
         if whole_plan.has_work or is_news:
             session.dialogue.tell(text)
         self._earlier_texts.add(text)
+        self._earlier_steps += whole_plan.plan.steps
 
 
 def command_printer(cluster: Cluster, request: Request) -> Callable[[Iterable[AnyStep | Command | str]], list[Command]]:

@@ -137,7 +137,7 @@ def test_many_streams_are_scaled_in_two_runs_where_the_first_is_interrupted(star
     options = (*doctor.arguments("both"), *doctor.creds("alice"), "--yes", "--journal", str(doctor.journal))
     with subprocess.Popen([str(PROGRAM), "fix", *options], stderr=subprocess.PIPE, stdout=subprocess.DEVNULL) as first:
         assert first.stderr is not None
-        assert any(b": Scale stream" in line for line in first.stderr)
+        assert any(b": applying ..." in line for line in first.stderr)
         first.send_signal(signal.SIGINT)
         first.stderr.read()
     assert first.returncode == 130

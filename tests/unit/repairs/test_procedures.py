@@ -230,7 +230,7 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
     session = FakeSession(tmp_path, look=lambda: (reports.pop(0), healthy()))
     action_io = StepIO(None, Change(session), session.access, session.journal.step("s-1", procedure.name, ""))
     step = planned(Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m")))
-    assert step.changes == ("wait up to 6m until JS018 finds no problem",)
+    assert step.changes == ("wait up to 6m for these checks to pass: JS018",)
     run(procedure.apply(step, action_io))
     assert (reports, session.journal.entries()) == ([], ())
 
