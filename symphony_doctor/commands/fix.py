@@ -16,6 +16,7 @@ from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, JOURNAL, LOST, SE
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import DEBUG_PODS, OFFLINE, RUNNING_CLUSTER, evidence_options
 from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.commands.checks import CHECKS_DIR
 from symphony_doctor.commands.run import CHECKS_AND_REPORT, REPAIRS, WATCH, ReportOptions, WatchOptions, diagnose
 from symphony_doctor.commands.verify import RATE, verification_of
 from symphony_doctor.console.interrupts import run_interruptible
@@ -113,7 +114,8 @@ def log(journal: Path | None) -> None:
 @click.argument("step", required=False)
 @RUNNING_CLUSTER.plus(DEBUG_PODS, OFFLINE)
 @change_options(YES, *ACCOUNT_ACCESS, SERVICE)
-def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None:
+@CHECKS_DIR
+def undo_steps(step: str | None, target: Target, options: RepairOptions, checks_directories: tuple[Path, ...]) -> None:
     """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps.
 
     \b
@@ -127,4 +129,6 @@ def undo_steps(step: str | None, target: Target, options: RepairOptions) -> None
 
     session = open_session(Request(environment=os.environ), replace(options, restart=True))
     context = click.get_current_context()  # another thread needs it to mask the secrets that it reads
-    run_interruptible(undo(session, step, lambda: context.invoke(request_of, target, is_for_change=True)))
+    run_interruptible(
+        undo(session, step, lambda: context.invoke(request_of, target, is_for_change=True), checks_directories)
+    )

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import LIFETIME, RepairAccess
 from symphony_doctor.changes.journal import Entry, StepRecord
+from symphony_doctor.changes.node_shell import NodeFailed
 from symphony_doctor.changes.session import Change, ChangeSession
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
@@ -323,9 +324,9 @@ class Executor(Struct, frozen=True):
                 guard.copied_from(step["stream"], step["leader"])
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             message = str(error)
-            # a refusal precedes the change, or comes from a file operation that changed nothing
+            # a refused operation changes nothing, but an earlier one of the step may have replaced a file
             may_have_changed = action_io.has_begun and isinstance(error, RepairFailed | RepairUncertain)
-            if not may_have_changed:
+            if not may_have_changed and not action_io.has_replaced_file:
                 return self._refuse(planned, message)
             if isinstance(error, RepairUncertain):
                 message += "; it is unknown whether the change was made"
@@ -395,7 +396,7 @@ class Executor(Struct, frozen=True):
         """Return the undo of an action. Raises ``RepairRefused`` if it has none, or the cluster's state forbids it."""
         action = self.actions.get(action_name)
         if action is None:
-            raise RepairRefused(f"unknown action {action_name}")
+            raise RepairRefused(f"unknown action {action_name}. Install its package, or use --checks-dir")
         if action.undo is None:
             raise RepairRefused(action.why_no_undo)
         if cluster.nodes:
@@ -427,7 +428,7 @@ class Executor(Struct, frozen=True):
                     former_replicas = int(step["had"])
                     await guard.record(step["stream"], former_replicas)
                 message = await undo_function(step, began.before, action_io)
-            except (RepairRefused, RepairFailed, RepairUncertain) as error:
+            except (RepairRefused, RepairFailed, RepairUncertain, NodeFailed) as error:
                 return Undone(last.step, f"{last.step} was not undone: {error}", has_failed=True)
         StepRecord(journal, last).write(journals.UNDONE, message)
         return Undone(last.step, message)

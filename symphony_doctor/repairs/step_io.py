@@ -67,6 +67,7 @@ class StepIO(ActionRequests):
     ) -> None:
         super().__init__(client, change.session.request.seconds, self._must_have_begun)
         self.has_begun = False
+        self.has_replaced_file = False
         self._change = change
         self._access = access
         self._record = record
@@ -188,6 +189,10 @@ class StepIO(ActionRequests):
         With ``keep``, the old file stays next to it.
         """
         self._must_have_begun()
+        await self._replace(path, expected, content, keep=keep)
+        self.has_replaced_file = True
+
+    async def _replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool) -> None:
         host, remote_path = split_location(path)
         if not host:
             local_path = self._local_path(path)

@@ -27,7 +27,7 @@ RUN_BY = {
         "test_the_commands_for_a_built_in_check": r"--built-in|-m pytest tests/",
     },
     "integration/commands/test_writing_a_repair.py": {
-        "test_the_example_repairs_and_undoes_as_a_package": r"--journal lab/journal"
+        "test_the_example_repairs_and_undoes_as_a_package_and_as_a_directory": r"--journal lab/journal"
     },
     "hosts/test_certificates.py": {
         "test_certificates_are_renewed_before_they_expire": (

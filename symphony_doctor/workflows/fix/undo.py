@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain, groupby
+from pathlib import Path
 
 import click
 
@@ -34,13 +35,18 @@ from symphony_doctor.workflows.fix.execution import all_actions, executor_of
 from symphony_doctor.workflows.sessions import with_absolute_paths
 
 
-async def undo(session: ChangeSession, wanted: str | None, request_of: Callable[[], Request]) -> None:
+async def undo(
+    session: ChangeSession,
+    wanted: str | None,
+    request_of: Callable[[], Request],
+    checks_directories: tuple[Path, ...] = (),
+) -> None:
     """Undo the ``wanted`` step or plan, else the last plan. Raises ``NotDoneError`` for the steps that are left.
 
     ``request_of`` is called only if servers are needed, and after the confirmation.
     """
     dialogue = session.dialogue
-    actions = all_actions(providers(()), dialogue.warn)
+    actions = all_actions(providers(checks_directories), dialogue.warn)
     steps = _select_steps(session, wanted, actions)
     _confirm(dialogue, steps)
 

@@ -32,7 +32,7 @@ async def settings_and_count(lab, name):
     return {**info["config"], "messages": info["state"]["messages"]}
 
 
-def test_the_example_repairs_and_undoes_as_a_package(lab, tmp_path, documented):
+def test_the_example_repairs_and_undoes_as_a_package_and_as_a_directory(lab, tmp_path, documented):
     site = install_example("writing-a-repair.md", ("acme_repairs.py", "pyproject.toml"), tmp_path)
     environment = {"PYTHONPATH": f"{site}{os.pathsep}{os.environ['PYTHONPATH']}"}
     for name in ("LOGS_web", "ORDERS"):
@@ -40,12 +40,13 @@ def test_the_example_repairs_and_undoes_as_a_package(lab, tmp_path, documented):
     before = asyncio.run(settings_and_count(lab, "LOGS_web"))
     assert (before["compression"], before["messages"]) == ("none", 1)
 
-    repair = documented.run("ACME002", tmp_path, environment=environment)
+    for loading in ({"environment": environment}, {"more": ("--checks-dir", "acme")}):
+        repair = documented.run("ACME002", tmp_path, **loading)
 
-    assert "fixed: Compress stream LOGS_web" in repair.out
-    assert asyncio.run(settings_and_count(lab, "LOGS_web")) == {**before, "compression": "s2"}
-    assert asyncio.run(settings_and_count(lab, "ORDERS"))["compression"] == "none"
+        assert "fixed: Compress stream LOGS_web" in repair.out
+        assert asyncio.run(settings_and_count(lab, "LOGS_web")) == {**before, "compression": "s2"}
+        assert asyncio.run(settings_and_count(lab, "ORDERS"))["compression"] == "none"
 
-    documented.run("fix undo", tmp_path, environment=environment)
+        documented.run("fix undo", tmp_path, **loading)
 
-    assert asyncio.run(settings_and_count(lab, "LOGS_web")) == before
+        assert asyncio.run(settings_and_count(lab, "LOGS_web")) == before

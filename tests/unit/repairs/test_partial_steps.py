@@ -1,0 +1,61 @@
+"""A step that ends between two files is a failure that can be undone, and not a refusal."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.node_shell import NodeFailed
+from symphony_doctor.model.action import Action, Step
+from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.plan import Plan, PlannedStep, Verdict
+from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.repairs.executor import Executor
+from symphony_doctor.repairs.history import history
+from symphony_doctor.testing import healthy
+from tests.support.sessions import NO_FINDINGS, FakeSession
+
+STEP = Step("site.write", (), "Write two files", "", (), Risk.SAFE)
+PLAN = Plan("p", (PlannedStep("p-1", "fault", "XX001", "", STEP),), ())
+FINDING = Finding("fault", "", Subject("node", "node1"), (), (), (Remedy("Write", (), action=STEP.action),))
+REPORT = replace(NO_FINDINGS, findings=(ReportedFinding("fault", "XX001", "x", Severity.ERROR, FINDING, None, ""),))
+
+
+def executor_in(folder):
+    async def write_both(_step, action_io):
+        action_io.began({})
+        for name in ("first", "second"):
+            await action_io.replace(str(folder / name), None, b"new")
+        return "written"
+
+    undo = AsyncMock(side_effect=NodeFailed("node2: connection lost"))
+    action = Action(STEP.action, "", lambda *_: (STEP,), write_both, undo)
+    diagnosis = (REPORT, healthy())
+    change = SimpleNamespace(session=FakeSession(folder, diagnosis, lambda: diagnosis))
+    return Executor(change, {action.name: action}, RepairAccess({}, {"node1": folder}), settle=0.0)
+
+
+@pytest.mark.parametrize(("changed_file", "is_partial"), [("first", False), ("second", True)])
+def test_a_refusal_after_a_replaced_file_is_a_failure(tmp_path, changed_file, is_partial):
+    (tmp_path / changed_file).write_text("written since the plan")
+    executor = executor_in(tmp_path)
+
+    (outcome,) = asyncio.run(executor.carry_out(PLAN))
+
+    (past,) = history(executor.session.journal.entries())
+    assert outcome.verdict is (Verdict.FAILED if is_partial else Verdict.REFUSED)
+    assert ("Nothing was changed" in outcome.words) is not is_partial
+    assert past.can_be_undone is is_partial
+
+
+def test_an_unreachable_host_fails_only_the_undo_of_its_step(tmp_path):
+    executor = executor_in(tmp_path)
+    asyncio.run(executor.carry_out(PLAN))
+    (past,) = history(executor.session.journal.entries())
+
+    (undone,) = asyncio.run(executor.undo([(past.last, past.before)]))
+
+    assert (undone.has_failed, undone.message) == (True, "p-1 was not undone: node2: connection lost")
