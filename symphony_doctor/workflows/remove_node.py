@@ -83,8 +83,9 @@ class NodeRemoval:
         self._advice: list[str] = []
         self._records: tuple[Record, ...] = ()
         self._is_peer_removed = False
-        self._accepted_losses: frozenset[OnlyCopy] | None = None
-        """the certain losses of the confirmed plan; ``None`` if it named neither a certain nor a possible one"""
+        self._accepted_losses: frozenset[OnlyCopy] = frozenset()
+        self._accepts_doubts = False
+        """the confirmed plan has warned that further data may be lost"""
 
     async def run(self) -> Result:
         """Plan, ask and remove. Raises ``UsageError`` for an unknown node, ``NoEvidenceError`` without access."""
@@ -313,9 +314,10 @@ class NodeRemoval:
         Return the yes/no question that must still be asked; empty if the typed name has confirmed the plan.
         """
         name = self._name
-        if removal.lost or removal.doubts:
-            self._accepted_losses = frozenset(removal.lost)
-        if self._accepted_losses is None or name in self._options.confirmed:
+        self._accepted_losses = frozenset(removal.lost)
+        self._accepts_doubts = bool(removal.doubts)
+        may_lose_data = removal.lost or removal.doubts
+        if not may_lose_data or name in self._options.confirmed:
             return APPLY
         if self._session.dialogue.agrees_to_loss(f"Remove {name} and lose this data", name):
             return ""
@@ -356,20 +358,23 @@ class NodeRemoval:
     async def _record_streams(self, removal: Removal) -> None:
         """Record the state of the streams for later comparisons, or load the records of an earlier call.
 
-        Raises ``RepairRefused`` if new records show that consumers can be deleted, and that loss is not confirmed.
+        Raises ``RepairRefused`` if consumers can be deleted, and that loss is not confirmed.
         """
         self._records = self._journal.records() if self._journal.progress.records else ()
-        if self._records:
+        if self._records and not deleted_consumers(self._cluster, removal, self._records):
             return
-        self._records = await self._stream_work(removal).record()
-        at_risk = deleted_consumers(self._cluster, removal, self._records)
+        # only present records show whether a consumer from after the earlier call has a durable name
+        present_records = await self._stream_work(removal).record()
+        at_risk = deleted_consumers(self._cluster, removal, present_records)
         if at_risk and self._name not in self._options.confirmed:
             raise RepairRefused(
                 f"These consumers have no durable name, so the removal can delete them: {first_few(at_risk, 3)}.\n"
                 f"Upgrade to nats-server 2.15 first, or accept the loss with {confirmation(self._name)}"
             )
-        records_path = self._journal.keep(self._records)
-        self._journal.update("streams recorded", records=records_path)
+        if not self._records:
+            self._records = present_records
+            records_path = self._journal.keep(self._records)
+            self._journal.update("streams recorded", records=records_path)
 
     async def _compare(self) -> Removal:
         """Compare all replicas with the records, and return the new plan. Raises ``RepairFailed`` on a difference."""
@@ -441,8 +446,8 @@ class NodeRemoval:
 
     def _has_unaccepted_loss(self, removal: Removal) -> bool:
         """Tell whether a plan may lose data beyond the losses that the operator has confirmed."""
-        if self._accepted_losses is None:
-            return bool(removal.doubts or removal.lost)
+        if removal.doubts and not self._accepts_doubts:
+            return True
         return not self._accepted_losses.issuperset(removal.lost)
 
     async def _retry_peer_removal(self, step: Step, client: JetStream) -> None:
