@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from itertools import chain
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -15,13 +16,17 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import Report, Status, UnfinishedCommand
+from symphony_doctor.model.steps import Restart, Start
 from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.actions.procedure import is_irreversible, is_repeatable
 from symphony_doctor.safety.node_store import is_store_empty
 from symphony_doctor.safety.recovery import still_runs
 from symphony_doctor.steps.containers import needs_second_pod, pod_of
+
+_FINISH_COPY = "First rename jetstream.new there to jetstream, or copy the store of a stopped node"
 
 
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
@@ -34,6 +39,8 @@ def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
             unfinished = _describe_restart(work, cluster)
         else:
             unfinished = _describe_fix(work, report, cluster, journal)
+            if empty := _nodes_awaiting_store(work, _left_down(work, cluster), cluster):
+                report = _without_start_of(empty, report)
         if unfinished is not None:
             newest_by_job.setdefault((work.command, work.job), unfinished)
     return replace(report, unfinished=tuple(newest_by_job.values()))
@@ -84,10 +91,7 @@ def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, j
         return _describe_half_done_step(work, step, down, cluster)
     empty = _nodes_awaiting_store(work, down, cluster)
     if empty:
-        state = (
-            f"do not start {join_names(empty)} without a store. First rename jetstream.new there to jetstream, "
-            "or copy the store of a stopped node"
-        )
+        state = f"do not start {join_names(empty)} without a store. {_FINISH_COPY}"
         return _unfinished_command(work, state, ())
     arguments = _with_debug_pods(_arguments_with_start(work), cluster)
     return _unfinished_command(work, _still_down_text(down), arguments)
@@ -105,6 +109,17 @@ def _nodes_awaiting_store(work: Work, down: Sequence[str], cluster: Cluster) -> 
     if cluster.size - len(empty) < cluster.majority:
         return []
     return [name for name in empty if name in down]
+
+
+def _without_start_of(empty_nodes: Sequence[str], report: Report) -> Report:
+    """Return the report with a warning in place of the remedies of each finding that would start one of these nodes."""
+    warning = Remedy(f"Do not start {join_names(empty_nodes)} without a store. {_FINISH_COPY}", ())
+    findings = []
+    for reported in report.findings:
+        steps = chain.from_iterable(remedy.procedure for remedy in reported.finding.remedies)
+        started = {step.node for step in steps if isinstance(step, Start | Restart)}
+        findings.append(reported if started.isdisjoint(empty_nodes) else reported.with_remedies([warning]))
+    return replace(report, findings=tuple(findings))
 
 
 def _codes(finding_ids: Sequence[str]) -> list[str]:

@@ -21,9 +21,10 @@ from symphony_doctor.errors import LockedError
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
-from symphony_doctor.model.finding import Finding, Severity, Subject
+from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.jetstream import Store
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
+from symphony_doctor.model.steps import Start
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.json_v1 import schema, to_json
 from symphony_doctor.safety.recovery import server_id
@@ -215,3 +216,7 @@ def test_a_node_that_lacks_its_copy_of_the_store_gets_no_start(tmp_path: Path, e
     ((text, command),) = notices(tmp_path, cluster)
     assert bool(command) == has_command
     assert ("do not start node3" in text) != has_command
+
+    start = Remedy("Start all nodes", (), procedure=tuple(Start(node=name) for name in names))
+    report = with_unfinished(replace(NO_FINDINGS, findings=(DRIFT.with_remedies([start]),)), cluster, tmp_path)
+    assert (start in report.findings[0].finding.remedies) == has_command
