@@ -234,8 +234,8 @@ def _finding(
         words.insert(0, f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
     words += (f"{name} is loading {list_loading(its)}." for name in down if (its := node_of(cluster, name).loading))
     if stopped:
-        logs = verb(len(stopped), f"log of {listing(stopped)} ends", f"logs of {listing(stopped)} end")
-        words.append(f"The {logs} with a clean shutdown.")
+        ending = verb(len(stopped), f"log of {listing(stopped)} ends", f"logs of {listing(stopped)} end")
+        words.append(f"The {ending} with a clean shutdown.")
     remedies = (*replace_machines(cluster), *bring_up(cluster, down), *further)
     # nodes that were neither read nor found may be up
     unread = {(name,) for name in down if node_of(cluster, name).directory is None}
