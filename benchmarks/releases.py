@@ -22,7 +22,7 @@ ACCOUNTS = 15
 STREAMS = 3
 """Streams of each account. With the lab's own, the cluster has 79."""
 
-MAX_RATIO_TO_OTHER = 1.2
+MAX_RATIO_TO_OTHER = 1.1
 
 
 def main(other: Path, rounds: int = ROUNDS, accounts: int = ACCOUNTS) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-SOURCES = ("symphony_doctor", "checks", "tools", "benchmarks")
+SOURCES = ("symphony_doctor", "checks", "tests", "tools", "benchmarks")
 STRICT_PATHS = (
     "checks/remedies/",
     "checks/streams/data_loss_",

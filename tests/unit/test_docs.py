@@ -110,3 +110,14 @@ def test_the_table_of_repairs_has_every_action() -> None:
     page = (ROOT / "docs" / "repairs.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\| ([a-z]+\.[a-z-]+) \|", page, re.MULTILINE)
     assert sorted(listed) == sorted(load_actions([BUILT_IN_ACTIONS]).actions)
+
+
+@pytest.mark.parametrize("page", ["walkthrough.md", "evidence.md"])
+def test_the_guides_to_the_code_name_files_and_definitions_that_exist(page: str) -> None:
+    text = (ROOT / "docs" / "development" / page).read_text(encoding="utf-8")
+    references = re.findall(r"`([\w/]+\.py)(?:::(\w+))?`", text)
+    assert references
+    for file, name in references:
+        top = ROOT if file.startswith(("checks/", "tests/", "tools/")) else ROOT / "symphony_doctor"
+        source = (top / file).read_text(encoding="utf-8")
+        assert not name or re.search(rf"^(async def |def |class )?{name}\b", source, re.MULTILINE), (file, name)
