@@ -17,7 +17,7 @@ from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import backup_manifest, pprof, symphony_config
 from symphony_doctor.formats.logs.digest import LogDigest
-from symphony_doctor.formats.logs.journal import journal_lines
+from symphony_doctor.formats.logs.journald import journal_lines
 from symphony_doctor.formats.logs.lines import Clock
 from symphony_doctor.formats.nats import block_index, jwt, raft_state, stream_archive
 from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums

@@ -86,7 +86,7 @@ async def _own_log(
         return await reading, outputs
     if not (unit := files.instance.value.unit) and since is None:
         return _as_original(await reading), outputs
-    from symphony_doctor.sources.logs.journal import collect_journal  # noqa: PLC0415 - only where there is a unit
+    from symphony_doctor.sources.logs.journald import collect_journal  # noqa: PLC0415 - only where there is a unit
 
     remote = hosts.remote(node, node.host) if node.host is not None else None
     journal = partial(

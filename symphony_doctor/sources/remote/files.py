@@ -16,7 +16,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, TypeVar
 
-from symphony_doctor.formats.logs.journal import RECENT, Selection
+from symphony_doctor.formats.logs.journald import RECENT, Selection
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread

@@ -48,7 +48,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from symphony_doctor.formats.logs import journal
+from symphony_doctor.formats.logs import journald as journal
 from symphony_doctor.formats.services.process_start import start_time
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory

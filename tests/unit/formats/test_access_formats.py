@@ -7,7 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.formats.logs.journal import journal_lines
+from symphony_doctor.formats.logs.journald import journal_lines
 from symphony_doctor.formats.nats import jwt, nkey
 from symphony_doctor.formats.nats.permissions import Subjects
 from symphony_doctor.formats.nats.seeds import derived_seed, make_user, signer_in

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
-from symphony_doctor.formats.logs import journal
+from symphony_doctor.formats.logs import journald as journal
 from symphony_doctor.model.evidence import Evidence, Missing, Reason
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.child_start import child_process
