@@ -232,7 +232,7 @@ def _with_cause(finding: Finding, complaint: _Complaint) -> Finding:
     known = exact_error(complaint.line.message)
     if known is None:
         return finding
-    symptoms = tuple(known.symptoms.split()) if complaint.is_ongoing else ()
+    symptoms = known.symptoms if complaint.is_ongoing else ()
     return replace(
         finding,
         detail=f"{known.cause}. The log of {complaint.node} contains this line {_frequency(complaint)}.",

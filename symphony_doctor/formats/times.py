@@ -1,7 +1,7 @@
 """The times and durations that people type or paste, and all that the doctor prints.
 
 A time without a zone is in UTC, as the doctor prints it. Only the forms of logs are local: ``2026/12/30 14:01:02`` of
-nats-server, and ``Dec 30 14:01:02`` of the journal. Forms such as ``01/02/2026`` have two meanings, and are refused.
+nats-server, and ``Dec 30 14:01:02`` of journald. Forms such as ``01/02/2026`` have two meanings, and are refused.
 """
 
 from __future__ import annotations

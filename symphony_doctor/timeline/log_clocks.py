@@ -80,7 +80,7 @@ def _history(node: Node, now: float) -> NodeHistory:
     skew = clock_offset(node)
     shifts = {log: _zone_shift(log, node) - (skew or 0.0) for log in logs}
     entries = (entry for log in logs if log.history for entry in _shifted(log.history.entries, shifts[log]))
-    # the journal can reach further back than the file with the server's own lines
+    # journald can reach further back than the file with the server's own lines
     main = max(
         logs, key=lambda log: sum(each.kind not in OF_HOST for each in log.history.entries) if log.history else 0
     )

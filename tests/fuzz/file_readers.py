@@ -17,7 +17,7 @@ from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import backup_manifest, pprof, symphony_config
 from symphony_doctor.formats.logs.digest import LogDigest
-from symphony_doctor.formats.logs.journald import journal_lines
+from symphony_doctor.formats.logs.journald import journald_lines
 from symphony_doctor.formats.logs.lines import Clock
 from symphony_doctor.formats.nats import block_index, jwt, raft_state, stream_archive
 from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums
@@ -216,7 +216,7 @@ READERS: Final = {
     "credentials": Reader(_credentials, (InputError,), lambda: (samples.credentials().encode(),)),
     "context": Reader(_context, (InputError,), _contexts),
     "log": Reader(_log, (), _sound("log")),
-    "journald": Reader(journal_lines, (), lambda: (b'{"__REALTIME_TIMESTAMP":"1","MESSAGE":[65],"_PID":"7"}\n' * 2,)),
+    "journald": Reader(journald_lines, (), lambda: (b'{"__REALTIME_TIMESTAMP":"1","MESSAGE":[65],"_PID":"7"}\n' * 2,)),
     "pprof": Reader(pprof.texts_of, (), lambda: (b"\x0a\x04\x08\x01\x10\x02\x32\x00\x32\x03cpu\x48\x96\x01",)),
     "nginx": Reader(_load_balancer, (), _below("proxies", "nginx")),
     "haproxy": Reader(_load_balancer, (), _below("proxies", "haproxy")),

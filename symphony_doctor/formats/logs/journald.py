@@ -55,7 +55,7 @@ class _Entry(msgspec.Struct, gc=False):
     process: str = msgspec.field(default="", name="_PID")
 
 
-def journal_lines(output: bytes) -> bytes:
+def journald_lines(output: bytes) -> bytes:
     """Return the valid entries as ``journalctl --output=short-iso`` prints them, the oldest first."""
     decoder = msgspec.json.Decoder(_Entry, strict=False)
     entries = []

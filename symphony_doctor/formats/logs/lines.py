@@ -130,12 +130,12 @@ _INNER_KEYS: Final = ("kubernetes", "labels", "resource", "host", "attrs", "stre
 
 
 def _json_entry(text: str, clock: Clock) -> Line | None:
-    """Read a line in JSON: of the journal, of Docker's json-file, of a logger or of a collector."""
+    """Read a line in JSON: of journald, of Docker's json-file, of a logger or of a collector."""
     entry: Any = json_or_none(text)
     key = next((key for key in _MESSAGE_KEYS if key in entry), None) if isinstance(entry, dict) else None
     if key is None:
         return None
-    message = _COLOUR.sub("", _journal_text(entry[key])).rstrip("\r\n")
+    message = _COLOUR.sub("", _journald_text(entry[key])).rstrip("\r\n")
     at = _json_time(entry, clock)
     if at is None and (stamp := _TIME.search(message, 0, _TIME_WITHIN)):
         at = _time(stamp, clock)
@@ -174,8 +174,8 @@ def _epoch(text: str) -> float:
     return float(text) / float(10 ** max(0, 3 * ((whole - 10 + 2) // 3)))
 
 
-def _journal_text(message: object) -> str:
-    """Return the text of MESSAGE. The journal writes invalid UTF-8 as numbers, and a repeated field as a list."""
+def _journald_text(message: object) -> str:
+    """Return the text of MESSAGE. journald writes invalid UTF-8 as numbers, and a repeated field as a list."""
     if isinstance(message, str):
         return message
     if isinstance(message, list):

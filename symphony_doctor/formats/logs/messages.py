@@ -505,7 +505,7 @@ MESSAGES: Final = (
 """All messages that are read. The first row that matches a line decides."""
 
 _AS_BYTES: Final = ('"MESSAGE":[', '"MESSAGE" : [')
-"""The journal writes a message with control characters as numbers, among which no fragment can be found."""
+"""journald writes a message with control characters as numbers, among which no fragment can be found."""
 
 
 def fragments_of(messages: Iterable[Message]) -> tuple[bytes, ...]:

@@ -49,7 +49,7 @@ class KnownError(Struct, frozen=True, forbid_unknown_fields=True):
     is_transient: bool = False
     is_exact: bool = False
     is_of_full_stream: bool = False
-    symptoms: str = ""
+    symptoms: tuple[str, ...] = ()
 
     @property
     def first_link(self) -> str:

@@ -125,7 +125,7 @@ class _UnitDirectories:
         return [found[file] for file in sorted(found)]
 
     def _own_name(self, name: str) -> str:
-        """Return the service that an alias links to. The journal and the cgroups know only that name."""
+        """Return the service that an alias links to. journald and the cgroups know only that name."""
         file = self._files.get(name)
         entry = self._machine.files.entry(file) if file is not None else None
         target = PurePosixPath(entry.target).name if entry is not None else ""

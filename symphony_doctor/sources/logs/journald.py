@@ -1,4 +1,4 @@
-"""The journal of a node's systemd unit, on this machine or on another host."""
+"""The log of a node's unit in journald, on this machine or on another host."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
-from symphony_doctor.formats.logs import journald as journal
+from symphony_doctor.formats.logs import journald
 from symphony_doctor.model.evidence import Evidence, Missing, Reason
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.child_start import child_process
@@ -22,7 +22,7 @@ _SHARE = 0.6
 """Share of the remaining time after which journalctl is stopped, and its output so far is used."""
 
 
-async def collect_journal(
+async def collect_journald(
     unit: str,
     remote: RemoteFiles | None,
     mask: Mask,
@@ -37,12 +37,12 @@ async def collect_journal(
     Without a unit, read those of the kernel. ``since`` is as in ``read``.
     """
     name = Path(f"journalctl --unit {unit}" if unit else "journalctl _TRANSPORT=kernel")
-    selection = journal.KERNEL if not unit else journal.RECENT if since is None else journal.LONG
+    selection = journald.KERNEL if not unit else journald.RECENT if since is None else journald.LONG
 
     def digest(output: bytes) -> Evidence[tuple[Log, ...]]:
-        outputs.contents[name] = journal.journal_lines(output)
+        outputs.contents[name] = journald.journald_lines(output)
         if not outputs.contents[name]:
-            why = f"{name} shows no entry of the last {journal.DAYS} days to this user"
+            why = f"{name} shows no entry of the last {journald.DAYS} days to this user"
             return Missing.of(Reason.NO_LOG, str(name), why)
         return read((name,), mask, deadline, mixed=False, utc=True, files=outputs, since=since)
 
@@ -50,7 +50,7 @@ async def collect_journal(
         if remote is None:
             output = await _local(unit, selection, environment, deadline.remaining * _SHARE)
         else:
-            output = await remote.settle(partial(remote.journal, unit, selection), deadline)
+            output = await remote.settle(partial(remote.journald, unit, selection), deadline)
         return await run_in_thread(partial(digest, output), deadline)
     except UnreachedError as error:
         return error.missing
@@ -58,7 +58,7 @@ async def collect_journal(
         return Missing.of(Reason.READ_TIMED_OUT, str(name))
 
 
-async def _local(unit: str, selection: journal.Selection, environment: Mapping[str, str], seconds: float) -> bytes:
+async def _local(unit: str, selection: journald.Selection, environment: Mapping[str, str], seconds: float) -> bytes:
     """Return what journalctl prints within some seconds. Raises ``TimeoutError`` if it has printed nothing by then."""
     program = shutil.which("journalctl", path=environment.get("PATH"))
     output = bytearray()

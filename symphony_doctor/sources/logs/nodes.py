@@ -68,7 +68,7 @@ async def _own_log(
     mask: Callable[[str], str],
     deadline: Deadline,
 ) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
-    """Return the logs of a node, and the text of those that are not files: the journal or a container's output."""
+    """Return the logs of a node, and the text of those that are not files: the log in journald or a container's output."""
     config = files.nats_config
     outputs = Outputs({})
     since = request.history_since
@@ -86,19 +86,19 @@ async def _own_log(
         return await reading, outputs
     if not (unit := files.instance.value.unit) and since is None:
         return _as_original(await reading), outputs
-    from symphony_doctor.sources.logs.journald import collect_journal  # noqa: PLC0415 - only where there is a unit
+    from symphony_doctor.sources.logs.journald import collect_journald  # noqa: PLC0415 - only where there is a unit
 
     remote = hosts.remote(node, node.host) if node.host is not None else None
-    journal = partial(
-        collect_journal, remote=remote, mask=mask, deadline=deadline, environment=request.environment, since=since
+    journald = partial(
+        collect_journald, remote=remote, mask=mask, deadline=deadline, environment=request.environment, since=since
     )
     if unit:
-        file, entries = await asyncio.gather(reading, journal(unit, outputs=outputs))
+        file, entries = await asyncio.gather(reading, journald(unit, outputs=outputs))
         logs = _joined(file, entries) if has_file else entries
     else:
         logs = await reading
     has_kernel = since is not None and not isinstance(node.host, ContainerHost)
-    if has_kernel and isinstance(logs, Seen) and isinstance(kernel := await journal("", outputs=outputs), Seen):
+    if has_kernel and isinstance(logs, Seen) and isinstance(kernel := await journald("", outputs=outputs), Seen):
         logs = replace(logs, value=(*logs.value, *map(_kills_of, kernel.value)))
     return _as_original(logs), outputs
 
@@ -109,16 +109,16 @@ def _kills_of(kernel: Log) -> Log:
     return replace(kernel, history=History(tuple(each for each in entries if each.kind is EntryKind.KERNEL_KILL)))
 
 
-def _joined(file: Evidence[tuple[Log, ...]], journal: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
-    """Return the ``logfile`` and the journal, which has the lines of Symphony itself and those of systemd."""
-    if isinstance(journal, Missing):
+def _joined(file: Evidence[tuple[Log, ...]], journald: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
+    """Return the ``logfile`` and the log in journald, which has the lines of Symphony itself and those of systemd."""
+    if isinstance(journald, Missing):
         return file
     if isinstance(file, Missing):
-        return replace(journal, lacking=file)
+        return replace(journald, lacking=file)
     # the start and the stop of the server are in its own file
     stopped = all(log.stopped for log in file.value)
-    entries = (log if log.started_at is not None else replace(log, stopped=stopped) for log in journal.value)
-    return Seen((*file.value, *entries), f"{file.where}, {journal.where}", read_at=file.read_at)
+    entries = (log if log.started_at is not None else replace(log, stopped=stopped) for log in journald.value)
+    return Seen((*file.value, *entries), f"{file.where}, {journald.where}", read_at=file.read_at)
 
 
 def _as_original(logs: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:

@@ -205,8 +205,8 @@ class RemoteFiles(FileSystem):
             self._want(Query("V"))
         return self.facts.processes or ()
 
-    def journal(self, unit: str, selection: Selection = RECENT) -> bytes:
-        """Return the newest entries of a unit, or of the kernel, in the journal of the host."""
+    def journald(self, unit: str, selection: Selection = RECENT) -> bytes:
+        """Return the newest entries of a unit, or of the kernel, from journald on the host."""
         return self._text(Query(selection.verb, unit))
 
     def lists_all_processes(self) -> bool:

@@ -20,7 +20,7 @@ queries ends with a line that has only a dot. The answers come in the same order
     E path      the strings of a file in /proc, on one line
     I path      its device and inode, which are the same under all its names
     U dir       the unit files and drop-ins in a directory that mention Symphony
-    J unit      the newest entries of the unit in the journal, a line of JSON each
+    J unit      the newest entries of the unit in journald, a line of JSON each
     T unit      the same, ten times as many
     K           the same for the errors of the kernel
     B bytes dir the lines of ls for the blocks of the streams in dir that follow, then the SHA-256 of those below bytes
@@ -48,7 +48,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from symphony_doctor.formats.logs import journald as journal
+from symphony_doctor.formats.logs import journald
 from symphony_doctor.formats.services.process_start import start_time
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
@@ -325,7 +325,7 @@ class AnswerError(ValueError):
 def script(mark: str) -> bytes:
     """Return the script, which writes a mark behind each answer."""
     text = _SCRIPT
-    for each in (journal.RECENT, journal.LONG, journal.KERNEL):
+    for each in (journald.RECENT, journald.LONG, journald.KERNEL):
         text = text.replace(f"JOURNAL_{each.verb}", " ".join((str(each.seconds), str(each.most_bytes), *each.options)))
     text = text.replace("MAX_IN_TREE", str(MAX_IN_TREE)).replace("MAX_PROCESSES", str(MAX_PROCESSES))
     return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()

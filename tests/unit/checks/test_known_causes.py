@@ -86,7 +86,7 @@ def test_each_exact_entry_is_reached_and_names_symptoms_that_exist() -> None:
     codes = {check.code for check in installed_checks()}
     for error in known_errors():
         assert (exact_error(error.example) is error) == error.is_exact, error.example
-        assert codes.issuperset(error.symptoms.split())
+        assert codes.issuperset(error.symptoms)
 
 
 @pytest.mark.parametrize(

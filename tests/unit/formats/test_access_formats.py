@@ -7,7 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.formats.logs.journald import journal_lines
+from symphony_doctor.formats.logs.journald import journald_lines
 from symphony_doctor.formats.nats import jwt, nkey
 from symphony_doctor.formats.nats.permissions import Subjects
 from symphony_doctor.formats.nats.seeds import derived_seed, make_user, signer_in
@@ -78,7 +78,7 @@ def test_a_made_user_expires_and_shows_no_key() -> None:
 def test_entries_of_the_journal_become_lines_with_the_oldest_first() -> None:
     entries = [(3, None), (2, list(b"bytes \xff")), (1, "one\ntwo")]
     texts = [json.dumps({"__REALTIME_TIMESTAMP": f"{at}000000", "MESSAGE": text, "_PID": "7"}) for at, text in entries]
-    lines = journal_lines("\n".join((*texts, '{"cut off')).encode()).decode().splitlines()
+    lines = journald_lines("\n".join((*texts, '{"cut off')).encode()).decode().splitlines()
     assert lines == [
         f"1970-01-01T00:00:0{at}.000+00:00 localhost unknown[7]: {text}"
         for at, text in ((1, "one"), (1, "two"), (2, "bytes \N{REPLACEMENT CHARACTER}"))
