@@ -46,7 +46,7 @@ _NAME_HELP = {
     "stream": "Stream.",
     "subject": "Subject that the client publishes or subscribes to.",
     "consumer": "Consumer.",
-    "key": "Key in the bucket: tell its story from metadata.",
+    "key": "Key in the bucket: show its revisions, without values.",
     "object": "Object in the object store.",
 }
 

@@ -74,7 +74,7 @@ def _why_unreached(entry: BucketEntry, followers: list[str]) -> Note:
         return unseen(reads.lacking)
     if any(read.server for read in reads.value):
         return unchecked(f"no direct get is known to have reached {join_names(followers)}")
-    return unchecked(f"{plural(len(reads.value), 'direct get')} agree, but they do not name their replica")
+    return unchecked(f"no difference in {plural(len(reads.value), 'direct get')}, but the replica is unknown")
 
 
 def _difference(context: RequestContext, entry: BucketEntry, differing: list[DirectRead], expected: int) -> Note:

@@ -180,7 +180,7 @@ def _oldest_sentence(context: RequestContext, state: StreamState) -> str:
     max_age = retention.max_age(state.config)
     expiry = f"max_age is {duration(max_age)}" if retention.number(state.config, "max_age") else "there is no max_age"
     if not state.first_at:
-        return f"{expiry.capitalize()}."
+        return f"For this stream, {expiry}."
     age = duration(max(0.0, context.cluster.observed_at - state.first_at))
     return f"The oldest message is {age} old, and {expiry}."
 
@@ -198,7 +198,7 @@ def _general_filling(context: RequestContext, state: StreamState, contents: Cont
     verb = "lower" if retention.number(state.config, "max_age") else "set"
     fix = (
         f"If old messages are not needed, {verb} max_age or purge their subjects. "
-        f"That deletes them for good, so save them first with {doctor_command('backup save')}"
+        f"That deletes them permanently, so save them first with {doctor_command('backup save')}"
     )
     return Filling(detail, fix)
 
@@ -269,7 +269,7 @@ def _bucket_filling(state: StreamState, contents: Contents, limit: str) -> Filli
         detail = (
             f"{earlier_count:,} of its {state.messages:,} messages are earlier revisions; the history is {history}."
         )
-        fix = "If clients do not read earlier revisions, lower the history. That deletes them for good"
+        fix = "If clients do not read earlier revisions, lower the history. That deletes them permanently"
         return Filling(f"{detail} {_subjects_sentence(contents)}", fix)
     return None
 
@@ -325,4 +325,4 @@ def _orphan_filling(state: StreamState, orphans: Counter[str], age: float | None
     detail += f" The largest of {plural(len(orphans), 'upload')} stopped {duration(age)} ago."
     largest_upload, _ = orphans.most_common(1)[0]
     purge = shell_line("nats", "stream", "purge", state.config.name, "--subject", largest_upload)
-    return Filling(detail, f"If its client has given up, delete its chunks for good with `{purge}`")
+    return Filling(detail, f"If its client has given up, delete its chunks permanently with `{purge}`")

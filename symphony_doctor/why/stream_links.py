@@ -84,7 +84,7 @@ def _absent_stream(context: RequestContext) -> Iterator[Note]:
     namesakes = [stream for stream in context.cluster.streams if stream.name == complaint.stream]
     other_accounts = first_few((context.account_name(stream.account) for stream in namesakes), 3)
     if other_accounts and not complaint.account:
-        yield unseen(f"account was named, and {other_accounts} have this stream")
+        yield unseen(f"account was named, and this stream exists in {other_accounts}")
         return
     names = listed_streams(context)
     if complaint.stream in names:

@@ -342,7 +342,7 @@ async def test_a_full_stream_names_its_subjects(tenant):
     assert_no_cause(await ask(tenant, "--stream", "ORDERS"))
     error = await fill(client, (f"orders.debug.{number}" for number in range(30)))
     answer = await ask(tenant, error, "--stream", "ORDERS", is_alone=True)
-    assert_cause(answer, "stream", "orders.debug.> (19)", "there is no max_age", "deletes them for good")
+    assert_cause(answer, "stream", "orders.debug.> (19)", "there is no max_age", "deletes them permanently")
     assert_cause(await tenant.why("--stream", "ORDERS"), "stream", "subjects were not seen", "there is no max_age")
 
 
