@@ -68,7 +68,7 @@ async def _own_log(
     mask: Callable[[str], str],
     deadline: Deadline,
 ) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
-    """Return the logs of a node, and the text of those that are not files: the log in journald or a container's output."""
+    """Return the logs of a node, and the text of those that are not files: from journald, or a container's output."""
     config = files.nats_config
     outputs = Outputs({})
     since = request.history_since
