@@ -13,10 +13,12 @@ from symphony_doctor.backup.restore.history import History
 from symphony_doctor.backup.restore.origins import OriginIndex
 from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, Selection, Situation
 from symphony_doctor.backup.restore.sources import with_equivalent_filters
+from symphony_doctor.changes.session import Outdated
 from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.testing import USER, healthy
 from symphony_doctor.testing.parts import SYMPHONY
+from symphony_doctor.workflows.backup.restore import _require_within_confirmed
 from tests.support.made_backups import CREATED, saved_stream
 
 SHARES = "KV_symphony_shares"
@@ -98,6 +100,15 @@ def test_the_most_advanced_view_of_a_lost_bucket_is_saved(last_sequences: tuple[
     views = (replace(mirror(name), last=last) for name, last in zip("ABC", last_sequences, strict=True))
     planned = actions(plan_of(*views))
     assert {name for name, action in planned.items() if action is RestoreAction.REPLACE} == set(saved)
+
+
+def test_a_view_that_advances_after_the_confirmation_is_saved_but_a_new_view_outdates_the_plan() -> None:
+    confirmed = plan_of(mirror("A"), mirror("B"))
+    advanced = plan_of(mirror("A"), replace(mirror("B"), last=21))
+    assert actions(advanced)["B"] is RestoreAction.REPLACE
+    _require_within_confirmed(confirmed, advanced, None)
+    with pytest.raises(Outdated, match="C was changed"):
+        _require_within_confirmed(confirmed, plan_of(mirror("A"), mirror("B"), mirror("C")), None)
 
 
 def test_a_mirror_on_disk_needs_its_own_word_and_its_mirror_waits_for_it() -> None:

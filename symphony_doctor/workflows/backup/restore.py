@@ -449,7 +449,9 @@ def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialog
         label = fresh.label(step.saved.key)
         is_new_replacement = step.action is RestoreAction.REPLACE and confirmed_action is not RestoreAction.REPLACE
         is_new_change = step.action.changes and not confirmed_action.changes
-        if is_new_replacement or is_new_change:
+        # which of the users' views are saved before their rebuild depends on their sequences at this moment
+        is_confirmed_rebuild = step.saved.key in confirmed.mirrors and step.saved.key in fresh.mirrors
+        if is_new_change or (is_new_replacement and not is_confirmed_rebuild):
             raise Outdated(f"stream {label} was changed")
         if confirmed_action.changes and not step.action.changes:
             dialogue.warn(f"Stream {label} was changed since the plan, and stays as it is")
