@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
@@ -32,18 +32,36 @@ _FINISH_COPY = "First rename jetstream.new there to jetstream, or copy the store
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
     """Return the report with the newest unfinished call of each job in the directory of a journal."""
     newest_by_job: dict[tuple[str, str], UnfinishedCommand] = {}
-    for _, work in abandoned_work(journal):
-        if work.identity != identity_of(cluster) or is_expired(work, cluster.observed_at):
-            continue
+    for work in _current_work(cluster, journal):
         if work.command == "restart":
             unfinished = _describe_restart(work, cluster)
         else:
             unfinished = _describe_fix(work, report, cluster, journal)
-            if empty := _nodes_awaiting_store(work, _left_down(work, cluster), cluster):
-                report = _without_start_of(empty, report)
         if unfinished is not None:
             newest_by_job.setdefault((work.command, work.job), unfinished)
+    if newest_by_job:
+        report = without_start_of(nodes_awaiting_store(cluster, journal), report)
     return replace(report, unfinished=tuple(newest_by_job.values()))
+
+
+def nodes_awaiting_store(cluster: Cluster, journal: Path) -> list[str]:
+    """Return the nodes that must not start, because an interrupted `fix` has not finished copying a store to them."""
+    names: set[str] = set()
+    for work in _current_work(cluster, journal):
+        names.update(_left_without_store(work, _left_down(work, cluster), cluster))
+    return sorted(names)
+
+
+def missing_store_warning(empty_nodes: Sequence[str]) -> str:
+    """Return the text that takes the place of a start of the ``nodes_awaiting_store``."""
+    return f"Do not start {join_names(empty_nodes)} without a store. First finish the interrupted copy"
+
+
+def _current_work(cluster: Cluster, journal: Path) -> Iterator[Work]:
+    """Yield the work of interrupted commands that concerns this cluster and has not expired, the newest first."""
+    for _, work in abandoned_work(journal):
+        if work.identity == identity_of(cluster) and not is_expired(work, cluster.observed_at):
+            yield work
 
 
 def _describe_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
@@ -89,7 +107,7 @@ def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, j
     step = _half_done_step(work, down, journal)
     if step:
         return _describe_half_done_step(work, step, down, cluster)
-    empty = _nodes_awaiting_store(work, down, cluster)
+    empty = _left_without_store(work, down, cluster)
     if empty:
         state = f"do not start {join_names(empty)} without a store. {_FINISH_COPY}"
         return _unfinished_command(work, state, ())
@@ -97,7 +115,7 @@ def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, j
     return _unfinished_command(work, _still_down_text(down), arguments)
 
 
-def _nodes_awaiting_store(work: Work, down: Sequence[str], cluster: Cluster) -> list[str]:
+def _left_without_store(work: Work, down: Sequence[str], cluster: Cluster) -> list[str]:
     """Return the stopped nodes that are still empty, although the repair of DL002 or DL008 copies a store to them.
 
     A node that starts empty can drop the messages of an interest stream. If no majority has a store, return none:
@@ -111,9 +129,9 @@ def _nodes_awaiting_store(work: Work, down: Sequence[str], cluster: Cluster) -> 
     return [name for name in empty if name in down]
 
 
-def _without_start_of(empty_nodes: Sequence[str], report: Report) -> Report:
+def without_start_of(empty_nodes: Sequence[str], report: Report) -> Report:
     """Return the report with a warning in place of the remedies of each finding that would start one of these nodes."""
-    warning = Remedy(f"Do not start {join_names(empty_nodes)} without a store. {_FINISH_COPY}", ())
+    warning = Remedy(missing_store_warning(empty_nodes), ())
     findings = []
     for reported in report.findings:
         steps = chain.from_iterable(remedy.procedure for remedy in reported.finding.remedies)

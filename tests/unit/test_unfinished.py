@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import jsonschema
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.restart_record import VALID
+from symphony_doctor.changes.restarter import RestartFailed
 from symphony_doctor.changes.unfinished_work import Work, WorkFile, abandoned_work, identity_of
 from symphony_doctor.errors import LockedError
 from symphony_doctor.model.action import PROCEDURE
@@ -30,6 +32,7 @@ from symphony_doctor.reports.json_v1 import schema, to_json
 from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.testing import NOW, changed, healthy, log
 from symphony_doctor.workflows.begun_work import FixWork, restart_work
+from symphony_doctor.workflows.fix.restarts import restart_nodes
 from symphony_doctor.workflows.unfinished import with_unfinished
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 
@@ -220,3 +223,9 @@ def test_a_node_that_lacks_its_copy_of_the_store_gets_no_start(tmp_path: Path, e
     start = Remedy("Start all nodes", (), procedure=tuple(Start(node=name) for name in names))
     report = with_unfinished(replace(NO_FINDINGS, findings=(DRIFT.with_remedies([start]),)), cluster, tmp_path)
     assert (start in report.findings[0].finding.remedies) == has_command
+
+    diagnosis = (replace(NO_FINDINGS, findings=(DRIFT.with_remedies([start]),)), cluster)
+    session = FakeSession(tmp_path, diagnosis, lambda: diagnosis)
+    session.journal = Journal(tmp_path, lambda _: ())
+    with nullcontext() if has_command else pytest.raises(RestartFailed, match="Do not start node3"):
+        asyncio.run(restart_nodes(session, ()))
