@@ -23,13 +23,15 @@ from symphony_doctor.api import (
     plural,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import keeping_settings, node_of
+from symphony_doctor.internal_api import by_key, keeping_settings, node_of
 
 from ..common.wording import listing, verb
 from .commands import PREPARED_START, STOP, WAIT, nats
 from .paths import storage_of, stream_directories
-from .procedures import MAX_STREAMS, account_label, step, stored_replicas
+from .procedures import account_label, per_command, step, stored_replicas
 from .scaling import config_of, scale_later
+
+_ConsumerNames = Mapping[StreamKey, Sequence[str]]
 
 _COUNT_CONSUMERS = (
     'cd "$1" && count=$2 && shift 2 && [ "$(find "$@" -mindepth 1 -maxdepth 1 2>/dev/null | wc -l)" -eq "$count" ] || '
@@ -50,16 +52,17 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     """
     all_nodes = tuple(node.name for node in cluster.nodes)
     holders = [node_of(cluster, name) for name in names]
-    covered_streams = streams[:MAX_STREAMS]
     replicated_configs = stored_replicas(holders)
-    sources = _stream_sources(holders, covered_streams)
-    consumer_sources = {key: _consumer_sources((source, *holders), key) for key, source in sources.items()}
+    sources = _stream_sources(holders, streams)
+    consumers = {node.name: _stored_consumers(node) for node in holders}
+    consumer_sources = {key: _consumer_sources((source, *holders), key, consumers) for key, source in sources.items()}
 
     stop_heading = "1. Stop all nodes, and copy each store"
     commands = [*step(stop_heading, *on_each(all_nodes, STOP))]
     for node in holders:
         copy = CopyFiles(storage_of(node), to=node.name, target=_saved_path(node))
-        commands += step(stop_heading, copy, _require_consumers(node, covered_streams), node=node.name)
+        counts = [_require_consumers(node, keys, consumers[node.name]) for keys in per_command(streams)]
+        commands += step(stop_heading, copy, *counts, node=node.name)
     commands += step("2. Start all nodes", *on_each(all_nodes, PREPARED_START))
     commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
     for key, source in sources.items():
@@ -74,10 +77,8 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     commands += step("6. Put the data back on all nodes", *_copy_back(cluster, sources, consumer_sources))
     commands += step("7. Start all nodes", *on_each(all_nodes, PREPARED_START))
     commands += step("8. Wait until the cluster is healthy", WAIT)
-    replica_counts = [(key, 1) for key in covered_streams if key in replicated_configs]
+    replica_counts = [(key, 1) for key in streams if key in replicated_configs]
     commands += scale_later("9. Add the replicas", replica_counts, replicas_wanted(cluster.size))
-    if len(streams) > MAX_STREAMS:
-        commands += step(f"Do the same with the other {len(streams) - MAX_STREAMS} streams")
     return Remedy(
         f"Save {plural(len(streams), 'stream')} of {listing(names)}, create {verb(len(streams), 'it', 'them')} again, "
         "and put the data back",
@@ -105,24 +106,26 @@ def _consumers_directory(key: StreamKey) -> str:
     return f"{stream_directories(key)[0]}/obs"
 
 
-def _consumers_on(node: Node, key: StreamKey) -> list[str]:
-    """Return the names of a stream's consumers in the store of a node."""
+def _stored_consumers(node: Node) -> _ConsumerNames:
+    """Return the names of the consumers in the store of a node, by stream."""
     stored = node.store.get().consumers
-    return [consumer.name for consumer in stored if (consumer.account, consumer.stream) == (key.account, key.name)]
+    return by_key((StreamKey(consumer.account, consumer.stream), consumer.name) for consumer in stored)
 
 
-def _consumer_sources(nodes: Sequence[Node], key: StreamKey) -> dict[str, Node]:
+def _consumer_sources(
+    nodes: Sequence[Node], key: StreamKey, consumers_by_node: Mapping[str, _ConsumerNames]
+) -> dict[str, Node]:
     """Return the first node that has each consumer of a stream. A consumer can have fewer replicas than its stream."""
     sources: dict[str, Node] = {}
     for node in nodes:
-        for consumer in _consumers_on(node, key):
+        for consumer in consumers_by_node[node.name].get(key, ()):
             sources.setdefault(consumer, node)
     return sources
 
 
-def _require_consumers(node: Node, streams: Sequence[StreamKey]) -> Run:
+def _require_consumers(node: Node, streams: Sequence[StreamKey], consumers: _ConsumerNames) -> Run:
     """Return a command that fails if a stopped node has more or fewer consumers than the report has seen."""
-    count = sum(len(_consumers_on(node, key)) for key in streams)
+    count = sum(len(consumers.get(key, ())) for key in streams)
     directories = map(_consumers_directory, streams)
     return Run(("sh", "-c", _COUNT_CONSUMERS, "sh", _saved_path(node), str(count), *directories), as_root=True)
 
@@ -158,6 +161,5 @@ def _copy_back(
     for name, directories in directories_by_source.items():
         saved_store = _saved_path(node_of(cluster, name))
         for target in cluster.nodes:
-            yield CopyFiles(
-                saved_store, to=target.name, target=storage_of(target), members=tuple(directories), node=name
-            )
+            for members in per_command(directories):
+                yield CopyFiles(saved_store, to=target.name, target=storage_of(target), members=members, node=name)

@@ -36,7 +36,7 @@ from .commands import (
     open_file,
 )
 from .paths import accounts_of, move_store_aside
-from .procedures import MAX_STREAMS, account_label, discard, discard_store, step
+from .procedures import account_label, discard, discard_store, per_command, step
 from .scaling import can_replicate, config_of, scale_later
 
 
@@ -159,9 +159,9 @@ def back_up_stream(cluster: Cluster, key: StreamKey, server: str | None = None) 
 
 
 def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
-    """Yield a command that fails unless each stream has a backup. Put it before the step that discards their data."""
-    files = [f"{_backup_directory(key)}/backup.json" for key in sorted(streams)[:MAX_STREAMS]]
-    if files:
+    """Yield commands that fail unless each stream has a backup. Put them before the step that discards their data."""
+    for keys in per_command(sorted(streams)):
+        files = [f"{_backup_directory(key)}/backup.json" for key in keys]
         yield Run(("ls", *files))
 
 
@@ -192,15 +192,13 @@ def replicate_restored(heading: str, cluster: Cluster, streams: Iterable[StreamK
 
 def _restore_on(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Iterator[AnyStep]:
     """Yield the commands that restore streams on the host that has the backup."""
-    for key in streams[:MAX_STREAMS]:
+    for key in streams:
         yield from step(
             f"7. Restore, with credentials of account {account_label(cluster, key.account)}",
             restore_stream(cluster, key),
             node=name,
             account=key.account,
         )
-    if len(streams) > MAX_STREAMS:
-        yield from step(f"Restore the other {len(streams) - MAX_STREAMS} streams of {name} in the same way")
 
 
 def _start_with_empty_stores(cluster: Cluster, backed_up: Mapping[str, tuple[StreamKey, ...]]) -> Iterator[AnyStep]:

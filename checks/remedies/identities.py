@@ -39,7 +39,7 @@ from ..common.wording import listing, verb
 from .backups import back_up_streams, replicate_restored, require_backups, restore_stream
 from .commands import PREPARED_START, STOP, WAIT, open_file
 from .paths import accounts_of, copy_accounts, copy_store, directory_argument, move_store_aside, storage_of
-from .procedures import MAX_STREAMS, account_label, discard, step
+from .procedures import account_label, discard, step
 
 _START_WITH_NEW_IDENTITY = replace(PREPARED_START, is_replaced=True)
 
@@ -363,8 +363,7 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
     """
     names_in_use = {(account_label(cluster, key.account), key.name) for key in held_by(cluster, source)}
     streams_by_node = {name: held_streams(node_of(cluster, name)) for name in targets}
-    keys = tuple(streams)
-    for key in keys[:MAX_STREAMS]:
+    for key in streams:
         holder = next(name for name, node_streams in streams_by_node.items() if key in node_streams)
         account = account_label(cluster, key.account)
         if (account, key.name) in names_in_use:
@@ -379,5 +378,3 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
             node=holder,
             account=key.account,
         )
-    if len(keys) > MAX_STREAMS:
-        yield from step(f"Restore the other {len(keys) - MAX_STREAMS} streams in the same way")

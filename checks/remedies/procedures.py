@@ -5,6 +5,9 @@ Each procedure was followed on real servers, with every message, sequence and ac
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from typing import TypeVar
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -28,8 +31,16 @@ from .commands import (
     WAIT,
 )
 
-MAX_STREAMS = 50
-"""The highest number of streams for which one procedure prints commands."""
+_PATHS_PER_COMMAND = 50
+"""Even with the longest names, so many paths fit into the 128 KiB that Linux allows for a command sent through SSH."""
+
+_T = TypeVar("_T")
+
+
+def per_command(items: Sequence[_T]) -> Iterator[tuple[_T, ...]]:
+    """Split streams or paths into groups that fit on one command line."""
+    for first in range(0, len(items), _PATHS_PER_COMMAND):
+        yield tuple(items[first : first + _PATHS_PER_COMMAND])
 
 
 def account_label(cluster: Cluster, key: str) -> str:

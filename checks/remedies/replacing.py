@@ -41,7 +41,7 @@ from .paths import (
     store_aside,
     stream_directories,
 )
-from .procedures import MAX_STREAMS, step, stored_replicas, while_stopped
+from .procedures import step, stored_replicas, while_stopped
 
 
 def has_all_replicated_streams(cluster: Cluster, name: str) -> bool:
@@ -116,15 +116,11 @@ def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep
     if source_node is None:
         return
     streams = sorted(held_streams(node) - held_streams(source_node))
-    for key in streams[:MAX_STREAMS]:
+    for key in streams:
         yield from step(
             f"3. Restore the streams of {node.name} that {source} does not have",
             CopyFiles(store_aside(node), to=node.name, target=storage, members=stream_directories(key)),
             node=node.name,
-        )
-    if len(streams) > MAX_STREAMS:
-        yield from step(
-            f"Restore the other {len(streams) - MAX_STREAMS} streams of {node.name} in the same way", node=node.name
         )
 
 

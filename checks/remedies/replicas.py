@@ -37,7 +37,7 @@ from .commands import (
     peer_removal,
 )
 from .paths import beside_store
-from .procedures import MAX_STREAMS, account_label, discard, step, while_stopped
+from .procedures import account_label, discard, step, while_stopped
 from .scaling import can_replicate, config_of, missing_tier, scale_down_and_back, scale_later
 
 _ALL_REPLICATED = Wait(f"{Goal.CURRENT.value},JS001", minutes=5)
@@ -116,7 +116,7 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
 
     The node then fetches these streams from their leaders. Its other streams stay, also those with a single copy.
     """
-    covered_streams = tuple(streams)[:MAX_STREAMS]
+    diverged_streams = tuple(streams)
     store = node.store.value.path if isinstance(node.store, Seen) else node.jetstream.get().store_dir
     destination = f"{beside_store(node, store)}/diverged"
     move_logs = MoveAside(
@@ -129,11 +129,11 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
             f"{store}/{stream.account}/streams/{stream.name}",
             Aside(destination, f"/{stream.name}-{stream.account[:8]}"),
         )
-        for stream in covered_streams
+        for stream in diverged_streams
     )
     return Remedy(
-        f"Move {verb(len(covered_streams), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
-        f"{listing(dict.fromkeys(stream.name for stream in covered_streams))} from the other nodes",
+        f"Move {verb(len(diverged_streams), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
+        f"{listing(dict.fromkeys(stream.name for stream in diverged_streams))} from the other nodes",
         while_stopped(
             (node.name,),
             *step("2. Move its copies and its Raft logs aside", move_logs, *move_copies, node=node.name),

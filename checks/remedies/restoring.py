@@ -8,10 +8,12 @@ from symphony_doctor.api import AnyStep, Cluster, Doctor, Remedy, Risk, Seen, St
 
 from ..common.wording import listing, time_words, verb
 from .commands import option
-from .procedures import MAX_STREAMS, step
+from .procedures import step
 
 _ANY_DIRECTORY = "DIR"
 _MAX_NAMES = 3
+_MAX_COMMANDS = 50
+"""Further streams are only counted. That is safe, because each command concerns one stream and keeps the backup."""
 
 
 def is_saved(cluster: Cluster, streams: Iterable[StreamKey]) -> bool:
@@ -36,9 +38,9 @@ def restore_from_backup(
 
     # without any known backup, the commands have a placeholder for the directory
     restored = list(backups) if backups else keys
-    commands: list[AnyStep] = [_restore_command(cluster, key, backups.get(key)) for key in restored[:MAX_STREAMS]]
-    if len(restored) > MAX_STREAMS:
-        commands += step(f"Restore the other {len(restored) - MAX_STREAMS} streams in the same way")
+    commands: list[AnyStep] = [_restore_command(cluster, key, backups.get(key)) for key in restored[:_MAX_COMMANDS]]
+    if len(restored) > _MAX_COMMANDS:
+        commands += step(f"Restore the other {len(restored) - _MAX_COMMANDS} streams in the same way")
     sentences = (lead, _title(cluster, keys, backups), then)
     title = ". ".join(sentence for sentence in sentences if sentence)
     return Remedy(title, tuple(commands), Risk.DESTRUCTIVE if replaces else Risk.SAFE)

@@ -39,7 +39,7 @@ from .commands import (
     open_file,
 )
 from .paths import parent, storage_of, store_aside
-from .procedures import MAX_STREAMS, discard, discard_store, name_or_count, step, while_stopped
+from .procedures import discard, discard_store, name_or_count, step, while_stopped
 
 
 class FormerStore(NamedTuple):
@@ -211,7 +211,7 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
         former = former_stores[name]
         node = node_of(cluster, name)
         changes: list[AnyStep] = []
-        for key in former.streams[:MAX_STREAMS]:
+        for key in former.streams:
             below = f"/{key.account}/streams/{key.name}"
             path_in_use = f"{storage_of(node)}/jetstream{below}"
             aside = replace(store_aside(node), below=below)

@@ -30,7 +30,7 @@ from ..common.wording import listing, verb
 from .backups import back_up_stream
 from .commands import PREPARED_START, STOP, WAIT
 from .paths import storage_of
-from .procedures import MAX_STREAMS, account_label, step, while_stopped
+from .procedures import account_label, step, while_stopped
 from .restoring import restore_from_backup
 
 _OPEN_FILES = Inspect(
@@ -134,7 +134,7 @@ def _find_store(vanished: VanishedStores) -> Remedy:
 def _try_backup(cluster: Cluster, streams: list[StreamKey]) -> Remedy:
     """Return the remedy that tries to back up streams whose files are gone, while their server still runs."""
     steps: list[AnyStep] = []
-    for key in streams[:MAX_STREAMS]:
+    for key in streams:
         heading = f"With credentials of account {account_label(cluster, key.account)}"
         steps += step(heading, back_up_stream(cluster, key), account=key.account)
     names = listing((key.name for key in streams), _MAX_NAMED)

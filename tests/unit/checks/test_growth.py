@@ -76,6 +76,15 @@ def standalone(folder: Path) -> Tree:
     return tree
 
 
+def without_meta_group(folder: Path) -> Cluster:
+    tree = standalone(folder)
+    write_stream(store(tree, "node2"), USER, "ORDERS", last=200)
+    for name in ("node1", "node2"):
+        for number in range(5):
+            (store(tree, name) / USER / "streams" / "ORDERS" / "obs" / f"{name}-{number}").mkdir(parents=True)
+    return tree.cluster()
+
+
 def separate_identities(folder: Path) -> Cluster:
     tree = standalone(folder)
     wizard_on_two(tree)
@@ -95,6 +104,7 @@ def renamed(_: Path) -> Cluster:
 
 FAULTS: dict[str, tuple[str, Callable[[Path], Cluster]]] = {
     "a single instance with a cluster block": ("DL001", lambda folder: standalone(folder).cluster()),
+    "consumers without a meta group": ("DL001", without_meta_group),
     "separate identities": ("ID004", separate_identities),
     "streams without leaders": ("DL002", without_leaders),
     "a renamed server": ("DL003", renamed),
