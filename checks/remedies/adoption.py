@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
-    AnyStep,
     Aside,
     Cluster,
+    Copies,
+    Copy,
     CopyFiles,
     Nats,
     Node,
@@ -28,7 +30,7 @@ from symphony_doctor.internal_api import by_key, keeping_settings, node_of
 from ..common.wording import listing, verb
 from .commands import PREPARED_START, STOP, WAIT, nats
 from .paths import storage_of, stream_directories
-from .procedures import account_label, per_command, step, stored_replicas
+from .procedures import account_label, discard, per_command, step, stored_replicas
 from .scaling import config_of, scale_later
 
 _ConsumerNames = Mapping[StreamKey, Sequence[str]]
@@ -53,7 +55,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     all_nodes = tuple(node.name for node in cluster.nodes)
     holders = [node_of(cluster, name) for name in names]
     replicated_configs = stored_replicas(holders)
-    sources = _stream_sources(holders, streams)
+    sources = _stream_sources(cluster, holders, streams)
     consumers = {node.name: _stored_consumers(node) for node in holders}
     consumer_sources = {key: _consumer_sources((source, *holders), key, consumers) for key, source in sources.items()}
 
@@ -74,7 +76,11 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
             *(_create_consumer(node, key, consumer) for consumer, node in consumer_sources[key].items()),
         )
     commands += step("5. Stop all nodes", *on_each(all_nodes, STOP))
-    commands += step("6. Put the data back on all nodes", *_copy_back(cluster, sources, consumer_sources))
+    commands += step(
+        "6. Put the data back on all nodes",
+        *_copy_streams(cluster, sources),
+        *_copy_consumers(cluster, sources, consumer_sources),
+    )
     commands += step("7. Start all nodes", *on_each(all_nodes, PREPARED_START))
     commands += step("8. Wait until the cluster is healthy", WAIT)
     replica_counts = [(key, 1) for key in streams if key in replicated_configs]
@@ -87,13 +93,38 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     )
 
 
-def _stream_sources(holders: Sequence[Node], streams: Sequence[StreamKey]) -> dict[StreamKey, Node]:
-    """Return the first of the ``holders`` that has each stream on its disk. One of them must have it."""
+def _stream_sources(cluster: Cluster, holders: Sequence[Node], streams: Sequence[StreamKey]) -> dict[StreamKey, Node]:
+    """Return the holder with the most complete copy of each stream. One of the ``holders`` must have it on its disk.
+
+    The doctor reads only a sample of the streams from the disks. Among equal or unread copies, the node that is behind
+    in the fewest streams wins.
+    """
+    copies = Copies(cluster)
+    known_copies = {StreamKey(stream.account, stream.name): copies.of(stream) for stream in cluster.streams}
+    times_behind: Counter[str] = Counter()
+    for copies_by_node in known_copies.values():
+        last_sequence = max((copy.last for copy in copies_by_node.values()), default=0)
+        times_behind.update(name for name, copy in copies_by_node.items() if copy.last < last_sequence)
+    least_behind_first = sorted(holders, key=lambda node: times_behind[node.name])
+
     streams_by_node = {node.name: held_streams(node) for node in holders}
     sources = {}
     for key in streams:
-        sources[key] = next(node for node in holders if key in streams_by_node[node.name])
+        candidates = [node for node in least_behind_first if key in streams_by_node[node.name]]
+        sources[key] = _most_complete(candidates, known_copies.get(key, {}))
     return sources
+
+
+def _most_complete(nodes: Sequence[Node], copies_by_node: Mapping[str, Copy]) -> Node:
+    """Return the first node whose copy of a stream has the highest last sequence, and then the most messages."""
+
+    def extent(node: Node) -> tuple[int, int]:
+        copy = copies_by_node.get(node.name)
+        if copy is None:
+            return 0, 1  # an unread copy ranks just above one that never had a message
+        return copy.last, copy.messages or 0
+
+    return max(nodes, key=extent)
 
 
 def _saved_path(node: Node, below: str = "") -> Aside:
@@ -147,19 +178,40 @@ def _create_consumer(source: Node, key: StreamKey, consumer: str) -> Nats:
     )
 
 
-def _copy_back(
+def _copy_streams(cluster: Cluster, sources: Mapping[StreamKey, Node]) -> Iterator[CopyFiles]:
+    """Yield the steps that copy each saved stream from its source to all nodes, since any node may have the replica.
+
+    The steps declare the copies that they replace. So the title of the remedy gets a warning if one of these has other
+    messages, or cannot be compared.
+    """
+    for name, streams in by_key((source.name, key) for key, source in sources.items()).items():
+        source = node_of(cluster, name)
+        for target in cluster.nodes:
+            on_target = held_streams(target)
+            for keys in per_command(streams):
+                copy = _copy_saved(source, target, stream_directories(*keys))
+                if target is not source:
+                    copy = replace(copy, discards=discard(target, on_target.intersection(keys), source))
+                yield copy
+
+
+def _copy_consumers(
     cluster: Cluster, sources: Mapping[StreamKey, Node], consumer_sources: Mapping[StreamKey, Mapping[str, Node]]
-) -> Iterator[AnyStep]:
-    """Yield the steps that copy the saved streams and consumers to all nodes, since any node may have the replica."""
-    directories_by_source: dict[str, list[str]] = {}
+) -> Iterator[CopyFiles]:
+    """Yield the steps that copy the saved consumers which the source of their stream lacks to all nodes."""
+    directories_by_node: dict[str, list[str]] = {}
     for key, source in sources.items():
-        directories_by_source.setdefault(source.name, []).append(stream_directories(key)[0])
         for consumer, node in consumer_sources[key].items():
-            # the directory of the stream already contains the consumers that its source has
             if node is not source:
-                directories_by_source.setdefault(node.name, []).append(f"{_consumers_directory(key)}/{consumer}")
-    for name, directories in directories_by_source.items():
-        saved_store = _saved_path(node_of(cluster, name))
+                directories_by_node.setdefault(node.name, []).append(f"{_consumers_directory(key)}/{consumer}")
+    for name, directories in directories_by_node.items():
         for target in cluster.nodes:
             for members in per_command(directories):
-                yield CopyFiles(saved_store, to=target.name, target=storage_of(target), members=members, node=name)
+                yield _copy_saved(node_of(cluster, name), target, members)
+
+
+def _copy_saved(source: Node, target: Node, directories: tuple[str, ...]) -> CopyFiles:
+    """Return the step that copies some directories of the saved store of ``source`` into the store of ``target``."""
+    return CopyFiles(
+        _saved_path(source), to=target.name, target=storage_of(target), members=directories, node=source.name
+    )

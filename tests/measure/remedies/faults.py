@@ -209,6 +209,21 @@ async def with_own_consumers(lab: Lab) -> None:
             await contents.acknowledge(client, contents.ORDERS, 10, consumer=name, replicas=replicas)
 
 
+async def first_node_behind_in_many(lab: Lab) -> None:
+    """Let the first node miss messages of more streams than the doctor compares, or puts on one command line."""
+    names = [f"MANY-{number}" for number in range(52)]
+    async with lab.client("alice") as client:
+        await buckets.create_streams(client, [contents.configuration(name, _REPLICAS) for name in names])
+        for name in names:
+            await contents.publish(client, name, 5)
+    first_node = common.names(lab)[0]
+    await lab.stop_node(first_node)
+    await common.settle_without(lab, first_node)
+    async with lab.client("alice") as client:
+        for name in names:
+            await contents.publish(client, name, 5, first=5)
+
+
 async def meta_group_lost(lab: Lab) -> None:
     """Delete the state of the meta group on all nodes, as people do who want to begin anew; nobody has started them."""
     everyone = common.names(lab)

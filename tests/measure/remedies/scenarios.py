@@ -207,6 +207,13 @@ _FURTHER = (
     Scenario("system-account-changed", (faults.system_account_changed,)),
     Scenario("meta-group-lost", (faults.meta_group_lost,), gone=_MIRRORS),
     Scenario(
+        "meta-group-lost-with-a-node-behind",
+        (faults.meta_group_lost,),
+        prepare=faults.first_node_behind_in_many,
+        gone=_MIRRORS,
+        single_copies=False,
+    ),
+    Scenario(
         "meta-group-lost-with-own-consumers",
         (faults.meta_group_lost,),
         prepare=faults.with_own_consumers,

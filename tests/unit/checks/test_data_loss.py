@@ -15,6 +15,7 @@ from symphony_doctor.api import Cluster, Command, Missing, Operation, Prediction
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.lasting import unconfirmed
 from symphony_doctor.model.cluster import ONE_SAMPLE
+from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import (
     Assignment,
@@ -27,6 +28,7 @@ from symphony_doctor.model.jetstream import (
 )
 from symphony_doctor.model.log import NEW_META_GROUP, LogEvent, LogKind
 from symphony_doctor.model.server import Health, Running
+from symphony_doctor.model.steps import CopyFiles
 from symphony_doctor.testing import (
     NOW,
     SYMPHONY,
@@ -239,6 +241,55 @@ def test_dl001_fault_a_bucket_that_no_server_knows_is_scaled_by_the_doctor(tree:
     lines = only("DL001", replace(tree.cluster(), streams=())).remedies[0].lines
     assert not any(" edit " in line for line in lines)
     assert lines[-1].startswith("symphony-doctor fix --select JS001 ")
+
+
+def reported_adoption(cluster: Cluster) -> Remedy:
+    """Return the remedy of DL001 with the warnings that a report adds."""
+    (reported,) = diagnose([check for check in installed_checks() if check.code == "DL001"], cluster).findings
+    return reported.finding.remedies[0]
+
+
+def copied_from(remedy: Remedy) -> set[str | None]:
+    return {step.node for step in remedy.procedure if isinstance(step, CopyFiles) and step.members}
+
+
+@pytest.mark.parametrize(
+    ("last", "source"), [((100, 500, 200), "node2"), ((0, 0, 7), "node3"), ((100, 100, 100), "node1")]
+)
+def test_dl001_fault_the_longest_copy_is_put_back(tree: Tree, last: tuple[int, ...], source: str) -> None:
+    lose_meta_group(tree, *NODES)
+    remedy = reported_adoption(at_positions(tree, *last))
+    assert copied_from(remedy) == {source}
+    assert remedy.title.startswith("Save 1 stream")
+    assert remedy.risk is Risk.DISRUPTIVE
+
+
+def test_dl001_fault_a_shorter_copy_with_newer_messages_needs_a_decision(tree: Tree) -> None:
+    lose_meta_group(tree, *NODES)
+    remedy = reported_adoption(at_positions(tree, 100, 500, 500, hours=(9, 1, 1)))
+    assert remedy.title.startswith("First decide whether to give up messages of node1.")
+    assert remedy.risk is Risk.DESTRUCTIVE
+
+
+@pytest.mark.parametrize(("last", "source"), [(100, "node1"), (0, "node2")])
+def test_dl001_fault_an_unreadable_copy_is_preferred_only_to_an_empty_one(tree: Tree, last: int, source: str) -> None:
+    lose_meta_group(tree, *NODES)
+    at_positions(tree, last, 100, 100)
+    for name in NODES[1:]:
+        (store(tree, name) / USER / "streams" / "ORDERS" / "msgs" / "1.blk").write_bytes(bytes(range(256)) * 4)
+    remedy = reported_adoption(tree.cluster())
+    assert copied_from(remedy) == {source}
+    assert "all messages of ORDERS. The doctor could not compare them" in remedy.title
+
+
+def test_dl001_fault_streams_beyond_the_sample_come_from_a_node_that_is_not_behind(tree: Tree) -> None:
+    lose_meta_group(tree, *NODES)
+    for name, last in zip(NODES, (5, 9, 9), strict=True):
+        for number in range(60):
+            write_stream(store(tree, name), USER, f"MANY-{number}", last=last)
+    remedy = reported_adoption(tree.cluster())
+    assert copied_from(remedy) == {"node2"}
+    assert "The doctor could not compare them" in remedy.title
 
 
 def test_dl001_absent_in_a_running_cluster() -> None:
