@@ -31,6 +31,9 @@ _DANGER_TEXTS: Final = {
 }
 _DEFAULT_DANGER_TEXT: Final = "The next start of {node} would delete {streams}"
 
+_DAMAGE: Final = frozenset({Danger.STORE_GONE, Danger.FILES_GONE, Danger.OTHER_HISTORY})
+"""The dangers that come from the data of a running node, and not from its configuration."""
+
 
 class Ground(Enum):
     """The kind of an objection."""
@@ -59,6 +62,8 @@ class Objection(Struct, frozen=True):
     text: str
     items: tuple[str, ...] = ()
     advice: str = ""
+    danger: Danger | None = None
+    """why the start after this stop would do harm"""
 
     @property
     def sentence(self) -> str:
@@ -81,15 +86,17 @@ class Consent(Struct, frozen=True):
     """the objections that a confirmed plan has named or deals with itself; nothing else covers the quorum or a disk"""
     down: bool = False
     """nodes that are down may be stopped, because they do not start again with their present files"""
+    excluded_dangers: frozenset[Danger] = frozenset()
+    """the dangers of the next start that ``planned`` does not cover"""
 
     @property
     def is_outage(self) -> bool:
         """Tell whether every kind of objection is accepted, as for a planned outage."""
-        return self.planned == frozenset(Ground)
+        return self.planned == frozenset(Ground) and not self.excluded_dangers
 
     def covers(self, objection: Objection, effects: Stopping) -> bool:
         """Tell whether this consent accepts an objection to a stop with these predicted ``effects``."""
-        if objection.ground in self.planned:
+        if objection.ground in self.planned and objection.danger not in self.excluded_dangers:
             return True
         are_all_down = set(effects.down) == set(effects.nodes)
         if self.down and are_all_down:
@@ -174,7 +181,11 @@ class Gate:
     def consent_to_step(self, names: Sequence[str], *, is_gated: bool) -> Consent:
         """Return what a person accepts with a step of `fix` that is planned now, and that has these nodes down at once.
 
-        That is every pause, but no loss that arises later. If the step ``is_gated``, its plan has judged the quorum.
+        That is every pause. A lost quorum, data in memory, an unusable configuration and damaged data block the stop if
+        they arise later. If the step ``is_gated``, its plan has judged the quorum. An outage accepts everything.
+
+        Changed settings are accepted, because a step can edit them before its stop. The volumes of a pod are left to
+        the plan, because they do not change while the pod runs.
         """
         if len(names) >= self.cluster.majority or not self.has_quorum:
             return OUTAGE
@@ -183,7 +194,8 @@ class Gate:
             foreseen.discard(Ground.QUORUM)
         # these still block the step if they arise only after it was planned
         not_accepted = {Ground.QUORUM, Ground.MEMORY, Ground.CONFIGURATION} - foreseen
-        return Consent(planned=frozenset(Ground) - not_accepted, down=True)
+        foreseen_dangers = {loss.danger for loss in self.stopping(names).dangers}
+        return Consent(planned=frozenset(Ground) - not_accepted, down=True, excluded_dangers=_DAMAGE - foreseen_dangers)
 
 
 def objections(effects: Stopping) -> Iterator[Objection]:
@@ -229,7 +241,7 @@ def _losses(effects: Stopping) -> Iterator[Objection]:
     for loss in effects.dangers:
         template = _DANGER_TEXTS.get(loss.danger, _DEFAULT_DANGER_TEXT)
         text = template.format(node=loss.node, streams=plural(len(loss.streams), "stream"))
-        yield Objection(Ground.NEXT_START, text, advice=repair_advice())
+        yield Objection(Ground.NEXT_START, text, advice=repair_advice(), danger=loss.danger)
 
 
 def _outages(effects: Stopping) -> Iterator[Objection]:

@@ -16,8 +16,11 @@ from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session import Change
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, Step
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.identity import Located
 from symphony_doctor.model.plan import Plan, PlannedStep
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
@@ -27,7 +30,7 @@ from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.reports.plan import plan_text
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps.earlier_commands import with_procedure
-from symphony_doctor.testing import healthy
+from symphony_doctor.testing import changed, healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 
 NAMES = ("node1", "node2")
@@ -58,7 +61,7 @@ MOVE_STORE = (
 class Nodes:
     """Two directories, and a service that writes down what it is told."""
 
-    def __init__(self, root: Path, service: str, mark: str = "s-1") -> None:
+    def __init__(self, root: Path, service: str, mark: str = "s-1", cluster: Cluster | None = None) -> None:
         self.root = root
         for name in NAMES if mark == "s-1" else ():
             (root / name / "storage").mkdir(parents=True)
@@ -69,8 +72,8 @@ class Nodes:
         shells = {
             name: NodeShell(name, NodeDirectory(root / name), {"PATH": "/usr/bin:/bin"}, service) for name in NAMES
         }
-        self.cluster = healthy()
-        self.session = FakeSession(root, look=lambda: (NO_FINDINGS, self.cluster))
+        self.cluster = cluster or healthy()
+        self.session = FakeSession(root, (NO_FINDINGS, self.cluster), look=lambda: (NO_FINDINGS, self.cluster))
         record = self.session.journal.step(mark, procedure.name, "")
         access = RepairAccess({}, {}, shells=shells)
         self.step_io = StepIO(None, Change(self.session), access, record, stops_are_gated=procedure.stops_are_gated)
@@ -323,3 +326,44 @@ def test_only_a_complete_copy_to_another_host_gets_its_name(tmp_path: Path, monk
     nodes = Nodes(tmp_path, "true", "s-2")
     run(procedure.apply(step, nodes.step_io))
     assert {path: text for path, text in nodes.files().items() if "copy" in path} == {"node2/copy/data": "node1"}
+
+
+def without_files(name: str) -> Cluster:
+    """Return a cluster in which a node leads a stream whose directory is gone."""
+    cluster = healthy()
+    led = next(stream for stream in cluster.streams if stream.state.leader == name)
+    directories = cluster.node(name).stream_directories
+    remaining = tuple(directory for directory in directories.get() if directory.name != led.name)
+    return changed(cluster, name, stream_directories=replace(directories, value=remaining))
+
+
+def with_new_store_dir(name: str) -> Cluster:
+    config = healthy().node(name).nats_config.get()
+    jetstream = replace(config.jetstream, store_dir=Located("/data/nats", "nats.config:1:1"))
+    return changed(healthy(), name, nats_config=Seen(replace(config, jetstream=jetstream), "nats.config"))
+
+
+@pytest.mark.parametrize("at_start", [healthy(), with_new_store_dir("node2")], ids=["no danger", "another danger"])
+def test_a_node_whose_data_is_damaged_during_a_procedure_is_not_restarted(at_start: Cluster, tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path, f"echo {{action}} {{node}} >> {tmp_path / 'services'}", cluster=at_start)
+    step = planned(stop("node1"), start("node1"), stop("node2"), start("node2"))
+    nodes.cluster = without_files("node2")
+    with pytest.raises(RepairFailed, match="next start of node2"):
+        run(procedure.apply(step, nodes.step_io))
+    assert (tmp_path / "services").read_text().splitlines() == ["stop node1", "start node1"]
+
+
+@pytest.mark.parametrize(
+    ("at_start", "at_stop"),
+    [
+        pytest.param(without_files("node2"), without_files("node2"), id="damage that the plan knows"),
+        pytest.param(healthy(), with_new_store_dir("node2"), id="an edit before the stop"),
+    ],
+)
+def test_a_procedure_stops_a_node_whose_danger_it_deals_with(
+    at_start: Cluster, at_stop: Cluster, tmp_path: Path
+) -> None:
+    nodes = Nodes(tmp_path, f"echo {{action}} {{node}} >> {tmp_path / 'services'}", cluster=at_start)
+    nodes.cluster = at_stop
+    run(procedure.apply(planned(*MOVE_STORE), nodes.step_io))
+    assert (tmp_path / "services").read_text().splitlines() == ["stop node2", "start node2"]
