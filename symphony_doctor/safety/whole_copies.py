@@ -30,7 +30,7 @@ _PAIR: Final = 2
 class _ReplicaAhead(Struct, frozen=True):
     """A replica that has more messages than its leader. With ``is_certain``, that is known to last."""
 
-    server: str
+    node: str
     stream: StreamKey
     is_certain: bool
 
@@ -47,7 +47,7 @@ class WholeCopies(Assignments):
                 continue
             if holder := self._only_holder(stream):
                 at_risk.append((holder, StreamKey(stream.account, stream.name)))
-        at_risk.extend((replica.server, replica.stream) for replica in self._replicas_ahead if replica.is_certain)
+        at_risk.extend((replica.node, replica.stream) for replica in self._replicas_ahead if replica.is_certain)
         return {name: tuple(sorted(streams)) for name, streams in by_key(at_risk).items()}
 
     @cached_property
@@ -83,7 +83,7 @@ class WholeCopies(Assignments):
             is_unchanged = earlier_copy is not None and earlier_copy.last == copy.last
             has_stopped_growing = copy.last_at < self._samples.quiet_since or is_unchanged
             if has_stopped_growing or earlier_copy is None:
-                yield _ReplicaAhead(server, StreamKey(stream.account, stream.name), is_certain=has_stopped_growing)
+                yield _ReplicaAhead(copy.node, StreamKey(stream.account, stream.name), is_certain=has_stopped_growing)
 
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:

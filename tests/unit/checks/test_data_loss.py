@@ -419,6 +419,16 @@ def test_dl002_fault_the_leader_has_less_than_a_replica() -> None:
     assert finding.title == "node3 has the only complete copy of 1 stream"
 
 
+@pytest.mark.parametrize("node_name", ["node3", "third-host"])
+def test_dl002_fault_names_the_node_and_not_its_server(node_name: str) -> None:
+    name = next(stream.name for stream in healthy().streams if stream.state and stream.state.leader == "node1")
+    cluster = with_last(healthy(), name, {"node1": 0, "node2": 0, "node3": 50}, behind="node3")
+    cluster = rebuilt(cluster, (*cluster.nodes[:2], replace(cluster.nodes[2], name=node_name)))
+    finding = only("DL002", cluster)
+    assert finding.nodes == (node_name,)
+    assert f"Copy the storage of {node_name} to node1 and node2" in finding.remedies[0].title
+
+
 def test_dl002_near_miss_a_replica_is_ahead_for_a_moment() -> None:
     """Servers are asked one after the other: a current replica may have newer messages than the leader had."""
     name = next(each.name for each in healthy().streams if each.state and each.state.leader == "node1")
