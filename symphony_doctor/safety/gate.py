@@ -26,6 +26,7 @@ _DANGER_TEXTS: Final = {
     Danger.UNASSIGNED: "The meta group does not know {streams} on {node}: the server deletes them after its next start",
     Danger.EMPTY_MAJORITY: "{node} has no data and would outvote the only copy of {streams}",
     Danger.LAST_COPY: "{node} has the only copy of {streams}",
+    Danger.STORE_CHANGE: "{node} would start with a different store, because its store_dir was changed or replaced",
     Danger.STORE_GONE: "The store of {node} has vanished, and a plain restart can lose messages",
     Danger.SEPARATION: "{node} would leave the cluster at its next start, because its nats.config was changed",
 }

@@ -29,6 +29,7 @@ from symphony_doctor.model.jetstream import (
 from symphony_doctor.model.log import NEW_META_GROUP, LogEvent, LogKind
 from symphony_doctor.model.server import Health, Running
 from symphony_doctor.model.steps import CopyFiles
+from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import (
     NOW,
     SYMPHONY,
@@ -587,6 +588,13 @@ def test_dl004_fault_the_file_names_another_directory() -> None:
     finding = only("DL004", cluster)
     assert finding.title == "node1 and node2 will start with a different store: store_dir was changed or replaced"
     assert "sudo mv -T /node1/storage/jetstream /data/nats/jetstream" in finding.remedies[0].lines
+
+
+def test_the_gate_names_a_changed_store_as_its_reason() -> None:
+    gate = Gate(configured_store(healthy(), "node1", "/data/nats"))
+    (objection,) = gate.objections(["node1"])
+    assert objection.text == "node1 would start with a different store, because its store_dir was changed or replaced"
+    assert gate.objections(["node2"]) == ()
 
 
 def test_dl004_fault_changed_while_the_server_is_stopped(tree: Tree) -> None:
