@@ -132,7 +132,7 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
             former_stores[name] = FormerStore(store.path, streams)
     # only nats.config or the server shows which store is in use
     with_unknown_store = set(unread(cluster, Kind.NATS_CONFIG)) & set(unread(cluster, Kind.JETSTREAM))
-    for name in with_unknown_store & former_stores.keys():
+    for name in sorted(with_unknown_store & former_stores.keys()):
         yield from gaps_in(name, node_of(cluster, name).nats_config)
         del former_stores[name]
     if former_stores:

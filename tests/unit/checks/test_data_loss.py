@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Command, Missing, Operation, Prediction, Reason, Seen, State, StreamKey
+from symphony_doctor.api import Cluster, Command, Gap, Missing, Operation, Prediction, Reason, Seen, State, StreamKey
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.lasting import unconfirmed
 from symphony_doctor.model.cluster import ONE_SAMPLE
@@ -744,6 +744,20 @@ def test_js013_near_miss_a_copy_of_what_is_there(tree: Tree) -> None:
     """A backup in the node's directory holds nothing that the store lacks."""
     shutil.copytree(tree.directory("node1") / "storage", tree.directory("node1") / "storage.before")
     assert judge("JS013", tree.cluster()).findings == ()
+
+
+@pytest.mark.parametrize("unread_count", [0, 7])
+def test_js013_lists_the_nodes_with_an_unknown_store_by_name(unread_count: int) -> None:
+    cluster = healthy(7)
+    former = UnusedStore("/old/jetstream", (Position(USER, "OLD", 50, NOW),))
+    unread = Missing.of(Reason.READ_TIMED_OUT)
+    names = [node.name for node in cluster.nodes[:unread_count]]
+    for node in cluster.nodes:
+        cluster = changed(cluster, node.name, store=Seen(replace(node.store.get(), unused=(former,)), "storage"))
+    for name in names:
+        cluster = changed(cluster, name, nats_config=unread, jetstream=unread)
+    check = next(check for check in installed_checks() if check.code == "JS013")
+    assert [result.node for result in check(cluster) if isinstance(result, Gap)] == names
 
 
 def test_js013_absent_in_a_running_cluster() -> None:
