@@ -219,12 +219,38 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
             changes.append(CopyFiles(former.path + below, to=name, target=path_in_use))
         commands += _change_one_node(f"Put the streams of {name} back while it is stopped", name, *changes)
     order = ", one node at a time" if len(names) > 1 else ""
-    return Remedy(
+    title = (
         f"Copy these streams from the former store of {listing(names)}{order}. "
-        "Data written since then is kept beside the store",
-        tuple(commands),
-        Risk.DISRUPTIVE,
+        "Data written since then is kept beside the store"
     )
+    uncompared = _uncompared_single_copies(cluster, former_stores)
+    if uncompared:
+        title += (
+            f". The doctor could not compare {listing(key.name for key in uncompared)}. "
+            "Keep the former store, and also copy each stream that lacks messages"
+        )
+    return Remedy(title, tuple(commands), Risk.DISRUPTIVE)
+
+
+def _uncompared_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> list[StreamKey]:
+    """Return the further streams with one replica that may have more messages in a former store than in the cluster.
+
+    The doctor reads the last message only of a sample of the streams in such a store.
+    """
+    prediction = Prediction(cluster)
+    assignments = prediction.assignments or {}
+    uncompared: list[StreamKey] = []
+    for name, (store, known_to_differ) in prediction.unused.items():
+        if name not in former_stores:
+            continue
+        unread = {
+            StreamKey(position.account, position.stream) for position in store.streams if position.last_sequence < 0
+        }
+        for key in sorted(unread.difference(known_to_differ)):
+            is_only_here = key in assignments and assignments[key].peers == (prediction.peer(name),)
+            if is_only_here:
+                uncompared.append(key)
+    return uncompared
 
 
 def _change_one_node(heading: str, name: str, *changes: AnyStep) -> tuple[AnyStep, ...]:

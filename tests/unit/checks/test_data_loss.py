@@ -728,6 +728,20 @@ def test_js013_fault_single_copies_on_most_nodes(tree: Tree) -> None:
         assert f"{tree.directory(each.node)}/former/jetstream/{USER}/streams/OF-{each.node}" in each.arguments
 
 
+@pytest.mark.parametrize(("last_sequence", "warns"), [(-1, True), (0, False)], ids=["unread", "read"])
+def test_js013_fault_names_the_single_copies_that_it_did_not_compare(last_sequence: int, *, warns: bool) -> None:
+    """The server has created ORDERS again, and the doctor reads only a sample of the former store."""
+    assigned = [replace(single(name), stream=f"OF-{name}") for name in NODES[:2]]
+    cluster = holding(known_streams(healthy(), single("node1"), *assigned), "node1", "ORDERS")
+    for name in NODES[:2]:
+        positions = (Position(USER, f"OF-{name}", 50, NOW), Position(USER, "ORDERS", last_sequence, 0.0))
+        used = replace(node_of(cluster, name).store.get(), unused=(UnusedStore("/old/jetstream", positions),))
+        cluster = changed(cluster, name, store=Seen(used, used.path))
+    (remedy,) = only("JS013", cluster).remedies
+    assert remedy.title.startswith("Copy these streams")
+    assert ("could not compare ORDERS." in remedy.title) == warns
+
+
 def test_js013_fault_a_server_that_catches_up_is_waited_for() -> None:
     """It does not list its streams yet, so it is unknown whether the meta group still has this one."""
     used = node_of(healthy(), "node1").store.get()
