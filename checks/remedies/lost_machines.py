@@ -93,7 +93,7 @@ def follow_moved_node(cluster: Cluster) -> tuple[Remedy, ...]:
     else:
         destination = _NEW_HOST
         directories.append(_directory_on_host(_NEW_HOST, node))
-    title = f"If {node.name} has moved to {destination}, let the routes follow"
+    title = f"If {node.name} has moved to {destination}, update the routes"
     return (Remedy(title, (_join_command(cluster, directories, [node.peer_name]),), Risk.DISRUPTIVE),)
 
 
@@ -153,12 +153,13 @@ def _title(lost: list[str], successors: list[str], placeholders: list[str], *, i
         if successors == lost:
             disks_are = verb(len(lost), "disk is", "disks are")
             return f"If the old {disks_are} lost, fill {listing(successors)} from the other nodes"
-        return f"If {listing(lost)} {verb(len(lost), 'is', 'are')} lost for good, let {listing(successors)} take over"
+        condition = f"If {listing(lost)} {verb(len(lost), 'is', 'are')} permanently lost"
+        return f"{condition}, replace {verb(len(lost), 'it', 'them')} with {listing(successors)}"
     # a blank machine at its old address needs no start and no installation
     absent = [name for name in lost if name not in successors]
     machines = verb(len(absent), f"the machine of {absent[0]}", f"the machines of {listing(absent)}")
     if is_any_unreachable:
         opening = f"Start {machines}. If {verb(len(absent), 'it is', 'they are')}"
     else:
-        opening = f"If {listing(absent)} is"
+        opening = f"If {listing(absent)} {verb(len(absent), 'is', 'are')}"
     return f"{opening} lost, install Symphony on {listing(placeholders)} and run"

@@ -59,7 +59,7 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     for name in names:
         commands += _give_identity(node_of(cluster, name), names[0])
     for name in names[:-1]:
-        commands += step(f"3. Start {name}. Go on when its streams have a leader", PREPARED_START, node=name)
+        commands += step(f"3. Start {name}. Continue when its streams have a leader", PREPARED_START, node=name)
         commands += step("3. Wait for elections; large stores need longer", Pause(30))
     commands += step(f"4. Start {names[-1]} last", PREPARED_START, node=names[-1])
     commands += step("5. Wait until the cluster is healthy", WAIT)

@@ -162,7 +162,7 @@ def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Servic
         Risk.DISRUPTIVE,
     )
     change_subjects = Remedy(
-        f"Otherwise change the subjects of the stream, so that they leave out those of the service. {login_hint}",
+        f"Change the subjects of the stream, so that they exclude those of the service. {login_hint}",
         (show("stream", "info", name=stream.name),),
     )
     return node_finding(

@@ -17,6 +17,7 @@ from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import Group, Shortfall
+from symphony_doctor.model.words import plural
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_store import denied_data
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
@@ -172,7 +173,7 @@ def _doubts(
         if isinstance(risk, PossibleLoss) and risk.node not in reason_by_node:
             yield risk.node, risk.missing.why
     if streams.doubtful:
-        yield "", f"whether the replicas of {streams.doubtful} streams are in sync. Use --samples 2"
+        yield "", f"whether the replicas of {plural(streams.doubtful, 'stream')} are in sync. Use --samples 2"
     for node in running:
         if doubt := route_certificate_doubt(cluster, node):
             yield node.name, doubt

@@ -131,6 +131,7 @@ def test_one_sample_does_not_tell_a_busy_replica_from_one_that_loads() -> None:
     cluster = cache(1500, node2=300)
     found = stopping(cluster, ["node3"])
     assert (stopping_document(found)["ok"], found.needs_second_sample) == (None, True)
+    assert ("", "whether the replicas of 1 stream are in sync. Use --samples 2") in found.unknown
     assert obstacle(Gate(cluster, is_preview=True), "node3", Operation.RESTART) == ""
     assert (answer(cluster, "node2"), stopping(cluster, ["node2"]).needs_second_sample) == (True, False)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
+from symphony_doctor.checks.remedies import lost_machines
 
 from symphony_doctor.api import Health, OperatorIdentity, Seen
 from symphony_doctor.testing import changed, healthy, judge, token
@@ -73,3 +74,18 @@ def test_a_store_without_room_explains_an_unhealthy_server() -> None:
     ):
         sample = changed(cluster, "node2", health=ill)
         assert causes(replace(sample, earlier=Seen(sample, "earlier")), "SV004", "JS009") == {"node2": cause}
+
+
+@pytest.mark.parametrize(
+    ("lost", "successors", "placeholders", "title"),
+    [
+        (["a"], [], ["X"], "If a is lost, install Symphony on X and run"),
+        (["a", "b"], [], ["X", "Y"], "If a and b are lost, install Symphony on X and Y and run"),
+        (["a"], ["c"], [], "If a is permanently lost, replace it with c"),
+        (["a", "b"], ["c", "d"], [], "If a and b are permanently lost, replace them with c and d"),
+    ],
+)
+def test_lost_machines_in_singular_and_plural(
+    lost: list[str], successors: list[str], placeholders: list[str], title: str
+) -> None:
+    assert lost_machines._title(lost, successors, placeholders, is_any_unreachable=False) == title
