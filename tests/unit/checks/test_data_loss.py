@@ -258,6 +258,7 @@ def copied_from(remedy: Remedy) -> set[str | None]:
     ("last", "source"), [((100, 500, 200), "node2"), ((0, 0, 7), "node3"), ((100, 100, 100), "node1")]
 )
 def test_dl001_fault_the_longest_copy_is_put_back(tree: Tree, last: tuple[int, ...], source: str) -> None:
+    """A node that was down has missed messages. Of equal copies, the first one is taken."""
     lose_meta_group(tree, *NODES)
     remedy = reported_adoption(at_positions(tree, *last))
     assert copied_from(remedy) == {source}
@@ -266,6 +267,7 @@ def test_dl001_fault_the_longest_copy_is_put_back(tree: Tree, last: tuple[int, .
 
 
 def test_dl001_fault_a_shorter_copy_with_newer_messages_needs_a_decision(tree: Tree) -> None:
+    """Each copy has messages that the other lacks."""
     lose_meta_group(tree, *NODES)
     remedy = reported_adoption(at_positions(tree, 100, 500, 500, hours=(9, 1, 1)))
     assert remedy.title.startswith("First decide whether to give up messages of node1.")
@@ -274,6 +276,7 @@ def test_dl001_fault_a_shorter_copy_with_newer_messages_needs_a_decision(tree: T
 
 @pytest.mark.parametrize(("last", "source"), [(100, "node1"), (0, "node2")])
 def test_dl001_fault_an_unreadable_copy_is_preferred_only_to_an_empty_one(tree: Tree, last: int, source: str) -> None:
+    """The remedy warns that the copies were not compared."""
     lose_meta_group(tree, *NODES)
     at_positions(tree, last, 100, 100)
     for name in NODES[1:]:
@@ -284,6 +287,7 @@ def test_dl001_fault_an_unreadable_copy_is_preferred_only_to_an_empty_one(tree: 
 
 
 def test_dl001_fault_streams_beyond_the_sample_come_from_a_node_that_is_not_behind(tree: Tree) -> None:
+    """A node that is behind in the sample is probably behind in the other streams too."""
     lose_meta_group(tree, *NODES)
     for name, last in zip(NODES, (5, 9, 9), strict=True):
         for number in range(60):
@@ -422,6 +426,7 @@ def test_dl002_fault_the_leader_has_less_than_a_replica() -> None:
 
 @pytest.mark.parametrize("node_name", ["node3", "third-host"])
 def test_dl002_fault_names_the_node_and_not_its_server(node_name: str) -> None:
+    """A node can have another name than its server."""
     name = next(stream.name for stream in healthy().streams if stream.state and stream.state.leader == "node1")
     cluster = with_last(healthy(), name, {"node1": 0, "node2": 0, "node3": 50}, behind="node3")
     cluster = rebuilt(cluster, (*cluster.nodes[:2], replace(cluster.nodes[2], name=node_name)))
