@@ -58,7 +58,7 @@ from symphony_doctor.safety.node_store import assignments_in, denied_data, has_v
 from symphony_doctor.safety.only_copies import OnlyCopy
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
-from symphony_doctor.safety.vanished_stores import CATCH_UP, VanishedStores
+from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores
 from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
 from symphony_doctor.steps.rebuild import rebuild
 from symphony_doctor.steps.rebuild_data import owner_repair
@@ -124,7 +124,7 @@ def one_sample(reason: str) -> Callable[[Check], Check]:
 
 __all__ = [
     "ALL_INTERFACES",
-    "CATCH_UP",
+    "CATCH_UP_SECONDS",
     "DEFAULT_UI_PORT",
     "INTERNAL_CLIENT_CLOSED",
     "NEW_CREDENTIALS",

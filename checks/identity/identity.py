@@ -30,7 +30,14 @@ from symphony_doctor.internal_api import doctor_command, items_of, node_finding,
 from ..common.causes import anywhere, on_same_node
 from ..common.unread import find_out, if_outvoted, unread
 from ..common.wording import differing, listing, related_nodes, short_key, side_by_side, token_words, usual, verb
-from ..remedies.identities import group_to_keep, has_unknown_data, join_arguments, share_identity, source_of, weight
+from ..remedies.identities import (
+    group_to_keep,
+    join_arguments,
+    nodes_with_unknown_data,
+    share_identity,
+    source_of,
+    weight,
+)
 
 _WIZARD = Because("ID004", Same.NODES)
 _UNSAVED = Because("DL001", Same.CLUSTER)
@@ -264,7 +271,7 @@ def _join(cluster: Cluster, primary: str) -> tuple[Remedy, ...]:
 
 
 def _why_kept(cluster: Cluster, kept: tuple[str, ...], odd: tuple[str, ...], model: str) -> str:
-    unknown = has_unknown_data(cluster, (*kept, *odd))
+    unknown = nodes_with_unknown_data(cluster, (*kept, *odd))
     if not unknown and len(kept) < cluster.majority:
         unknown = unread(cluster, Kind.OPERATOR)
     if unknown:

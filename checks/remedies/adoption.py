@@ -30,7 +30,7 @@ from symphony_doctor.internal_api import by_key, keeping_settings, node_of
 from ..common.wording import listing, verb
 from .commands import PREPARED_START, STOP, WAIT, nats
 from .paths import storage_of, stream_directories
-from .procedures import account_label, discard, per_command, step, stored_replicas
+from .procedures import account_label, discard, per_command, step, stored_replicated_streams
 from .scaling import config_of, scale_later
 
 _ConsumerNames = Mapping[StreamKey, Sequence[str]]
@@ -54,7 +54,7 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     """
     all_nodes = tuple(node.name for node in cluster.nodes)
     holders = [node_of(cluster, name) for name in names]
-    replicated_configs = stored_replicas(holders)
+    replicated_configs = stored_replicated_streams(holders)
     sources = _stream_sources(cluster, holders, streams)
     consumers = {node.name: _stored_consumers(node) for node in holders}
     consumer_sources = {key: _consumer_sources((source, *holders), key, consumers) for key, source in sources.items()}

@@ -33,7 +33,7 @@ from .commands import (
     PREPARED_START,
     STOP,
     WAIT,
-    open_file,
+    edit_file,
 )
 from .paths import accounts_of, move_store_aside
 from .procedures import account_label, discard, discard_store, per_command, step
@@ -114,10 +114,10 @@ def _longest_copies(cluster: Cluster, streams_by_node: Mapping[str, tuple[Stream
 def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, is_new: bool) -> Iterator[AnyStep]:
     """Yield the commands that save the streams of one node while it runs alone, and stop it."""
     config = "nats.config"
-    yield from step("1. Stop the server and remove the cluster block", STOP, open_file(config), node=name)
+    yield from step("1. Stop the server and remove the cluster block", STOP, edit_file(config), node=name)
     yield from step("2. Start it alone", PREPARED_START, Pause(10), node=name)
     yield from back_up_streams("3. ", cluster, node_of(cluster, name), streams, whole_accounts=is_new)
-    yield from step("4. Stop it and restore the cluster block", STOP, open_file(config), node=name)
+    yield from step("4. Stop it and restore the cluster block", STOP, edit_file(config), node=name)
 
 
 def back_up_streams(

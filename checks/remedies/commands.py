@@ -88,7 +88,7 @@ def probe_address(address: str) -> AnyStep:
     return Inspect(("nc", "-vz", *host_arguments, port), is_inside=True)
 
 
-def open_file(path: str, change: SettingChange | None = None) -> AnyStep:
+def edit_file(path: str, change: SettingChange | None = None) -> AnyStep:
     """Return the instruction to edit a file. Pass ``change`` unless the title of the remedy describes the edit."""
     return Edit((path,), change)
 

@@ -37,7 +37,7 @@ from symphony_doctor.internal_api import gaps_in, held_by, is_absent, meta_leade
 
 from ..common.wording import listing, verb
 from .backups import back_up_streams, replicate_restored, require_backups, restore_stream
-from .commands import PREPARED_START, STOP, WAIT, open_file
+from .commands import PREPARED_START, STOP, WAIT, edit_file
 from .paths import accounts_of, copy_accounts, copy_store, directory_argument, move_store_aside, storage_of
 from .procedures import account_label, discard, step
 
@@ -104,7 +104,7 @@ def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
     directories = {
         node.name: directory_argument(node) for node in cluster.nodes if node.directory and pod_of(node) is None
     }
-    unread_nodes = has_unknown_data(cluster, directories)
+    unread_nodes = nodes_with_unknown_data(cluster, directories)
     if len(directories) < cluster.size or cluster.foreign_servers:
         return None
     if Prediction(cluster).assignments or unread_nodes:
@@ -173,7 +173,7 @@ def user_streams_on(cluster: Cluster, names: Iterable[str]) -> frozenset[StreamK
     return frozenset(key for key in held_by(cluster, *names) if key.name not in SYSTEM_BUCKETS)
 
 
-def has_unknown_data(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
+def nodes_with_unknown_data(cluster: Cluster, names: Iterable[str]) -> tuple[str, ...]:
     """Return the nodes that have neither a complete list of streams nor readable stream directories."""
     unknown = []
     for name in names:
@@ -200,7 +200,7 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     """
     source = source_of(cluster, kept)
     targets = tuple(others)
-    unread_nodes = has_unknown_data(cluster, (*kept, *targets))
+    unread_nodes = nodes_with_unknown_data(cluster, (*kept, *targets))
     if unread_nodes:
         return _read_stores(cluster, unread_nodes)
     to_save = _streams_to_save(cluster, kept, targets)
@@ -348,7 +348,7 @@ def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[Strea
             yield from step(
                 f"Remove the cluster block of {name} and start it alone",
                 STOP,
-                open_file("nats.config"),
+                edit_file("nats.config"),
                 PREPARED_START,
                 Pause(10),
                 node=name,

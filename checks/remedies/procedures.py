@@ -98,7 +98,7 @@ def while_stopped(
     )
 
 
-def stored_replicas(nodes: Iterable[Node]) -> dict[StreamKey, StreamConfig]:
+def stored_replicated_streams(nodes: Iterable[Node]) -> dict[StreamKey, StreamConfig]:
     """Return the streams with several replicas on the disks of some nodes, each with its configuration."""
     configs = {}
     for node in nodes:

@@ -27,7 +27,7 @@ from .commands import (
     PREPARED_START,
     STOP,
     WAIT,
-    open_file,
+    edit_file,
 )
 from .paths import (
     account_keys,
@@ -41,12 +41,12 @@ from .paths import (
     store_aside,
     stream_directories,
 )
-from .procedures import step, stored_replicas, while_stopped
+from .procedures import step, stored_replicated_streams, while_stopped
 
 
 def has_all_replicated_streams(cluster: Cluster, name: str) -> bool:
     """Return whether a node holds every stream with several replicas: then its store can replace all others."""
-    return held_by(cluster, name).issuperset(stored_replicas(cluster.nodes))
+    return held_by(cluster, name).issuperset(stored_replicated_streams(cluster.nodes))
 
 
 def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
@@ -179,7 +179,7 @@ def form_again(nodes: Iterable[Node]) -> Remedy:
         kept = f"{beside_store(node, store)}/former-meta-group"
         commands += step(
             "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
-            open_file("nats.config"),
+            edit_file("nats.config"),
             MoveAside(raft_directory, Aside(kept)),
             node=node.name,
         )

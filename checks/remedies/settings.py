@@ -28,7 +28,7 @@ from ..common.former_names import former_name
 from ..common.wording import listing, size_setting, verb
 from .commands import (
     edit,
-    open_file,
+    edit_file,
     with_action,
 )
 from .paths import storage_of
@@ -46,7 +46,7 @@ def restore_named_storage(cluster: Cluster, former_names: Mapping[str, str]) -> 
         change = SettingChange("server_name", "set", former_names[name])
         changes += step(
             "2. Restore the former server_name, and the storage from a backup",
-            open_file("nats.config", change=change),
+            edit_file("nats.config", change=change),
             Inspect(("ls", "-ld", NodePath(storage_of(node)))),
             node=name,
         )
@@ -130,7 +130,7 @@ def restore_in_file(node: Node, keys: str, former: str, change: SettingChange | 
     ``change``, `fix` can make the edit.
     """
     title = f"Set {keys} back to {former} in nats.config on {node.name} before the next start"
-    return with_action(Remedy(title, on_each((node.name,), open_file("nats.config", change=change))))
+    return with_action(Remedy(title, on_each((node.name,), edit_file("nats.config", change=change))))
 
 
 def raise_limit(cluster: Cluster, name: str, limit: str, used_bytes: int, advice: str) -> Remedy:
@@ -168,5 +168,5 @@ def rejoin(node: Node) -> Remedy:
     return Remedy(
         f"Restore the cluster block in nats.config on {node.name}. Do not restart it yet. Run symphony-doctor again "
         "with the directories of all nodes: it names the streams that you must save first",
-        on_each((node.name,), open_file("nats.config")),
+        on_each((node.name,), edit_file("nats.config")),
     )

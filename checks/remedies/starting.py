@@ -29,7 +29,7 @@ from symphony_doctor.internal_api import StoreDamages, denied_data, items_of, re
 
 from ..common.failure_causes import fatal_line
 from ..common.wording import listing, verb
-from .commands import CHECK_CONFIGURATION, START, open_file, read_log, restart, together
+from .commands import CHECK_CONFIGURATION, START, edit_file, read_log, restart, together
 from .replacing import copy_meta_state
 
 _CONFIGURATION = "nats.config"
@@ -161,7 +161,7 @@ def preparation(node: Node, fatal: FatalLine) -> _Preparation:
         case FatalReason.FOREIGN_ADDRESS:
             return (
                 f"Set a listen address in {_CONFIGURATION} on {name} that belongs to this host",
-                (Inspect(("ip", "-brief", "address")), open_file(_CONFIGURATION)),
+                (Inspect(("ip", "-brief", "address")), edit_file(_CONFIGURATION)),
             )
         case FatalReason.OPEN_FILES:
             return (
@@ -171,12 +171,12 @@ def preparation(node: Node, fatal: FatalLine) -> _Preparation:
         case FatalReason.MEMORY:
             return (
                 f"Give {name} more memory, or lower jetstream.max_mem in {_CONFIGURATION}",
-                (Inspect(("free", "-m")), open_file(_CONFIGURATION)),
+                (Inspect(("free", "-m")), edit_file(_CONFIGURATION)),
             )
         case FatalReason.CONFIGURATION:
             return (
                 f"Correct the reported error in {_CONFIGURATION} on {name}",
-                (open_file(_CONFIGURATION), CHECK_CONFIGURATION),
+                (edit_file(_CONFIGURATION), CHECK_CONFIGURATION),
             )
         case _:
             return _store_preparation(node, fatal)
@@ -212,7 +212,7 @@ def _store_preparation(node: Node, fatal: FatalLine) -> _Preparation:
         case FatalReason.ENCRYPTION:
             return (
                 f"Set jetstream.key in {_CONFIGURATION} on {name} to the key that encrypted its store",
-                (Inspect(("grep", "-nE", "key|cipher", NodePath(_CONFIGURATION))), open_file(_CONFIGURATION)),
+                (Inspect(("grep", "-nE", "key|cipher", NodePath(_CONFIGURATION))), edit_file(_CONFIGURATION)),
             )
         case _:
             return f"Check the log of {name} and correct the reported error", read_log((name,), 200)
@@ -223,7 +223,7 @@ def _permission_preparation(node: Node, fatal: FatalLine) -> _Preparation:
     if fatal.is_about_listening:
         return (
             f"Set a port above 1023 in {_CONFIGURATION} on {node.name}, or permit the service to use the port",
-            (open_file(_CONFIGURATION),),
+            (edit_file(_CONFIGURATION),),
         )
     store = _store_path(node)
     store_dir = store.removesuffix("/jetstream")

@@ -36,7 +36,7 @@ from .commands import (
     PREPARED_START,
     STOP,
     WAIT,
-    open_file,
+    edit_file,
 )
 from .paths import parent, storage_of, store_aside
 from .procedures import discard, discard_store, name_or_count, step, while_stopped
@@ -91,7 +91,7 @@ def _store_dir(node: Node) -> str:
 
 def replace_former_store(name: str, used_store: str, former_store: str, store_dir: str) -> Remedy:
     """Return the remedy that moves the outdated ``former_store`` aside, and the store in use into its place."""
-    edit = open_file("nats.config", change=SettingChange("jetstream.store_dir", "set", store_dir))
+    edit = edit_file("nats.config", change=SettingChange("jetstream.store_dir", "set", store_dir))
     return Remedy(
         f"Move the store of {name} to {store_dir}, and set store_dir to it. The former store is kept",
         _change_one_node(
@@ -261,7 +261,7 @@ def _change_one_node(heading: str, name: str, *changes: AnyStep) -> tuple[AnySte
 
 def _set_store_dir(heading_prefix: str, name: str, path: str, discards: Discard | None = None) -> AnyStep:
     """Return the step that sets jetstream.store_dir to ``path`` in the nats.config of a node."""
-    edit = open_file("nats.config", change=SettingChange("jetstream.store_dir", "set", path))
+    edit = edit_file("nats.config", change=SettingChange("jetstream.store_dir", "set", path))
     return replace(edit, heading=f"{heading_prefix}Set jetstream.store_dir to {path}", node=name, discards=discards)
 
 

@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     StreamKey,
     on_each,
 )
-from symphony_doctor.internal_api import CATCH_UP, ChangeOwner, MoveTorn, OnlyCopy, VanishedStores, timing
+from symphony_doctor.internal_api import CATCH_UP_SECONDS, ChangeOwner, MoveTorn, OnlyCopy, VanishedStores, timing
 
 from ..common.unread import read_first
 from ..common.wording import listing, verb
@@ -161,7 +161,7 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     if first_nodes:
         # from then on, no write is acknowledged without the source
         steps += step(f"1. Stop {listing(first_nodes)}", *on_each(first_nodes, STOP))
-        steps += step(f"1. Wait until {source.name} has the newest messages", Pause(CATCH_UP))
+        steps += step(f"1. Wait until {source.name} has the newest messages", Pause(CATCH_UP_SECONDS))
     steps += step(f"1. Stop {last_node}, and then {source.name}", *on_each((last_node, source.name), STOP))
     for node in vanished.nodes:
         steps += step(f"2. Copy the store to {node.name}", *_copy_store(source, node))

@@ -24,7 +24,7 @@ from symphony_doctor.internal_api import by_key, gaps_of, items_of, node_finding
 
 from ..common.unread import find_out, unread
 from ..common.wording import listing, verb
-from ..remedies.commands import PREPARED_START, STOP, WAIT, open_file
+from ..remedies.commands import PREPARED_START, STOP, WAIT, edit_file
 from ..remedies.procedures import step
 
 
@@ -116,4 +116,4 @@ def _edits(cluster: Cluster, name: str, addresses: list[str]) -> Iterator[AnySte
     config = node_of(cluster, name).nats_config
     path = config.value.path if isinstance(config, Seen) else "nats.config"
     for address in addresses:
-        yield open_file(path, change=SettingChange("cluster.routes", "remove", address))
+        yield edit_file(path, change=SettingChange("cluster.routes", "remove", address))

@@ -46,7 +46,7 @@ from ..common.wording import listing, verb
 from ..remedies.adoption import adopt
 from ..remedies.backups import back_up_and_restore
 from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
-from ..remedies.procedures import stored_replicas
+from ..remedies.procedures import stored_replicated_streams
 from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import keep_system_account, rejoin
 from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, stream_names
@@ -156,7 +156,7 @@ def _nodes_to_read(cluster: Cluster, names: tuple[str, ...], streams: tuple[Stre
 
 def _is_any_replicated(cluster: Cluster, streams: tuple[StreamKey, ...]) -> bool:
     """Tell whether any of these streams has several replicas, according to its configuration on a disk."""
-    replicated = stored_replicas(cluster.nodes)
+    replicated = stored_replicated_streams(cluster.nodes)
     return any(key in replicated for key in streams)
 
 
@@ -352,7 +352,7 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not is_standalone or will_be_clustered(node, cluster):
             continue
         served = {StreamKey(state.account, state.config.name) for state in jetstream.value.streams}
-        unserved = tuple(sorted(stored_replicas((node,)).keys() - served))
+        unserved = tuple(sorted(stored_replicated_streams((node,)).keys() - served))
         if unserved:
             yield node_finding(
                 title=f"{node.name} runs without its cluster, and does not serve "

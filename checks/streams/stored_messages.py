@@ -36,7 +36,7 @@ from symphony_doctor.internal_api import doctor_command, items_of, node_finding,
 from ..common.causes import DIVIDED, FULL_DISK, anywhere
 from ..common.unread import unread
 from ..common.wording import by_server_name, listing, verb
-from ..remedies.procedures import stored_replicas
+from ..remedies.procedures import stored_replicated_streams
 from ..remedies.replicas import rebuild
 from ..remedies.restoring import restore_from_backup
 
@@ -230,7 +230,7 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
             "nodes with a replica. If none is intact, write the affected messages again or restore a backup",
             (),
         )
-    if lost and not (unread(cluster, Kind.STORE) and stored_replicas(cluster.nodes).keys() & lost):
+    if lost and not (unread(cluster, Kind.STORE) and stored_replicated_streams(cluster.nodes).keys() & lost):
         yield restore_from_backup(
             cluster,
             lost,

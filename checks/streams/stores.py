@@ -50,7 +50,7 @@ from ..common.ongoing_complaints import events_of
 from ..common.streams import logged_stream
 from ..common.unread import read_first
 from ..common.wording import listing, verb
-from ..remedies.commands import LIST_SERVERS, RESTART, open_file, restart, together
+from ..remedies.commands import LIST_SERVERS, RESTART, edit_file, restart, together
 from ..remedies.starting import preparation
 from ..remedies.stores import mount_volume, move_store, use_own_store
 
@@ -334,7 +334,7 @@ def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
                 for command in on_each(
                     (name,),
                     Inspect(("findmnt", "--output", "TARGET,UUID,FSTYPE,FSROOT", NodePath(mount))),
-                    open_file("/etc/fstab"),
+                    edit_file("/etc/fstab"),
                     Inspect(("findmnt", "--verify")),
                 )
             ),

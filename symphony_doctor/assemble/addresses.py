@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
 
-from symphony_doctor.assemble.aliases import Listener, further_names, own_names
+from symphony_doctor.assemble.aliases import Listener, alias_candidates, self_route_candidates
 from symphony_doctor.assemble.node_draft import NodeDraft
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.cluster import Node
@@ -70,11 +70,11 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
         if target is not None:
             targets[address] = target
     _eliminate(addresses, targets, own, listeners)
-    shared = further_names(addresses, targets, own, listeners, probes)
+    shared = alias_candidates(addresses, targets, own, listeners, probes)
     single = [each for each in addresses if each not in {*shared, *balancers}]
     expected = tuple(_expected(single, targets, own, probes, _absent_peers(everyone)))
     placed = {*targets, *shared, *dict(expected)}
-    shared |= own_names([each for each in addresses if each not in placed], targets, own, listeners, probes)
+    shared |= self_route_candidates([each for each in addresses if each not in placed], targets, own, listeners, probes)
     return RouteMap(listed, targets, expected, shared)
 
 

@@ -39,7 +39,7 @@ class Listener(Struct, frozen=True):
         return host.partition(".")[0].lower() in self.names
 
 
-def further_names(
+def alias_candidates(
     addresses: Iterable[str],
     targets: Mapping[str, str],
     routes_by_node: RoutesByNode,
@@ -62,7 +62,7 @@ def further_names(
     return candidates
 
 
-def own_names(
+def self_route_candidates(
     unresolved: Iterable[str],
     targets: Mapping[str, str],
     routes_by_node: RoutesByNode,

@@ -22,7 +22,7 @@ from symphony_doctor.backup import live_messages
 from symphony_doctor.backup.message_catalog import MessageCatalog, Selection
 from symphony_doctor.formats.nats.archive_writing import TarWriter, write_entries
 from symphony_doctor.formats.nats.buckets import Bucket, chunks_of_object
-from symphony_doctor.formats.nats.stream_archive import Archive, Entry, Span
+from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry, Span
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import RequestFailed
@@ -174,7 +174,7 @@ class CatchUp:
         if await live_messages.last_message(client, name, subject) == message:
             self._catalog.note_damaged(message)
 
-    def _spool_message(self, message: Entry) -> None:
+    def _spool_message(self, message: ArchiveEntry) -> None:
         """Append a live message to the spool file and add it to the catalog, unless the catalog has it.
 
         Raises ``RequestFailed`` if the snapshot should have had the message.
@@ -224,11 +224,11 @@ class CatchUp:
             )
         return state
 
-    def _read_spooled(self, rows: list[int]) -> Iterator[Entry]:
+    def _read_spooled(self, rows: list[int]) -> Iterator[ArchiveEntry]:
         """Yield the messages of some rows of the catalog from the spool file."""
         for span in map(self._catalog.span, rows):
             self._spool.seek(span.start)
-            yield msgspec.msgpack.decode(self._spool.read(span.end - span.start), type=Entry)
+            yield msgspec.msgpack.decode(self._spool.read(span.end - span.start), type=ArchiveEntry)
 
     def _state_of(self, selection: Selection) -> dict[str, Any]:
         """Return the state that STREAM.INFO would report for a stream with only the selected messages."""

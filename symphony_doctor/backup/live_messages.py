@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.formats.nats.stream_archive import Entry
+from symphony_doctor.formats.nats.stream_archive import ArchiveEntry
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.responses import Message, Replicated, State
@@ -77,17 +77,17 @@ async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> L
     return listing
 
 
-async def last_message(client: JetStream, stream: str, subject: str) -> Entry | None:
+async def last_message(client: JetStream, stream: str, subject: str) -> ArchiveEntry | None:
     """Return the newest message of a subject."""
     return _as_entry(await client.message(stream, subject))
 
 
-async def next_message(client: JetStream, stream: str, sequence: int, subject: str = ">") -> Entry | None:
+async def next_message(client: JetStream, stream: str, sequence: int, subject: str = ">") -> ArchiveEntry | None:
     """Return the first message of a subject that has this sequence or a higher one."""
     return _as_entry(await client.message(stream, sequence, next_of=subject))
 
 
-async def read_in_order(client: JetStream, stream: str, first: int, last: int) -> AsyncIterator[list[Entry]]:
+async def read_in_order(client: JetStream, stream: str, first: int, last: int) -> AsyncIterator[list[ArchiveEntry]]:
     """Yield batches of the messages from the sequence ``first`` to ``last``, in order.
 
     The messages of a batch are requested concurrently. Batches grow while the messages are small and have few gaps.
@@ -111,7 +111,7 @@ async def read_in_order(client: JetStream, stream: str, first: int, last: int) -
 
 
 async def read_unordered(
-    client: JetStream, stream: str, sequences: range, receive: Callable[[Entry], None], subject: str = ">"
+    client: JetStream, stream: str, sequences: range, receive: Callable[[ArchiveEntry], None], subject: str = ">"
 ) -> None:
     """Pass the messages of a range to ``receive``. Unlike ``read_in_order``, this stays fast among many gaps."""
     slice_length = max(_MIN_SLICE_LENGTH, math.ceil(len(sequences) / _MAX_SLICES))
@@ -130,11 +130,11 @@ async def read_unordered(
     await for_each(read_slice, slice_starts, requests_at_once(client))
 
 
-def _as_entry(message: Message | None) -> Entry | None:
+def _as_entry(message: Message | None) -> ArchiveEntry | None:
     """Convert a message from the JetStream API to an entry of an archive."""
     if message is None:
         return None
-    return Entry(
+    return ArchiveEntry(
         name=message.subject.encode(),
         time=_nanoseconds(message.time),
         sequence=message.seq,

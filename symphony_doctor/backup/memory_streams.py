@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.backup.live_stream import LiveStream
-from symphony_doctor.formats.nats.stream_archive import Archive, Entry
+from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import is_trial
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain, failing_as
@@ -52,7 +52,7 @@ class _Predecessors(Struct, frozen=True):
     """a header block with the expected ``Nats-Msg-Id``"""
 
 
-def state_entries(stream: LiveStream) -> Iterator[Entry]:
+def state_entries(stream: LiveStream) -> Iterator[ArchiveEntry]:
     """Yield the archive entries that precede the messages: the state of the stream, and of each consumer."""
     state = stream.info.state
     counts = {
@@ -74,9 +74,11 @@ def state_entries(stream: LiveStream) -> Iterator[Entry]:
         yield _json_entry(f"consumers/{consumer.name}", {"config": config, "state": positions})
 
 
-def _json_entry(name: str, content: object) -> Entry:
+def _json_entry(name: str, content: object) -> ArchiveEntry:
     """Return an archive entry that holds a JSON document instead of a message."""
-    return Entry(name=name.encode(), time=time.time_ns(), sequence=0, headers=b"", data=json.dumps(content).encode())
+    return ArchiveEntry(
+        name=name.encode(), time=time.time_ns(), sequence=0, headers=b"", data=json.dumps(content).encode()
+    )
 
 
 def _position_document(position: Sequences, last_seq: int) -> dict[str, int]:
@@ -185,7 +187,7 @@ class _Fillers:
             if ends_batch:
                 await self._client.change(f"$JS.API.STREAM.PURGE.{self._stream}", object, {"filter": _FILLER_SUBJECT})
 
-    async def delete_predecessor_of(self, message: Entry) -> None:
+    async def delete_predecessor_of(self, message: ArchiveEntry) -> None:
         """Delete the filler that a published message expected before it on its subject, if the stream still has it."""
         expected = message.header(_EXPECTED_SEQUENCE_HEADER)
         if not expected.isdigit():
@@ -223,7 +225,7 @@ async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, 
         raise RequestFailed("the server has not stored it with this sequence")
 
 
-def _expected_predecessors(messages: Iterable[Entry]) -> _Predecessors:
+def _expected_predecessors(messages: Iterable[ArchiveEntry]) -> _Predecessors:
     """Collect the deleted messages and the message IDs that the ``Nats-Expected-`` headers of ``messages`` name."""
     subjects = {}
     id_headers = {}
@@ -241,7 +243,9 @@ def _expected_predecessors(messages: Iterable[Entry]) -> _Predecessors:
     return _Predecessors(subjects, id_headers)
 
 
-def as_published(config: Mapping[str, Any], archive: Archive, now: datetime) -> Iterator[tuple[Entry, bytes, bytes]]:
+def as_published(
+    config: Mapping[str, Any], archive: Archive, now: datetime
+) -> Iterator[tuple[ArchiveEntry, bytes, bytes]]:
     """Yield each unexpired message, with the headers and the payload that make a server store it and do no more."""
     disabled_names = b"Batch-|Schedule"
     if not config.get("allow_msg_ttl"):

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from symphony_doctor.backup.live_messages import Listing
 from symphony_doctor.formats.nats.buckets import Chunks, chunks_of_object, is_chunk_subject
-from symphony_doctor.formats.nats.stream_archive import Entry, Span
+from symphony_doctor.formats.nats.stream_archive import ArchiveEntry, Span
 
 
 class Selection(Struct, frozen=True):
@@ -46,13 +46,13 @@ class MessageCatalog:
         self._first_of_subject: dict[bytes, int] = {}
         self._last_full_rollup = 0
 
-    def has(self, message: Entry) -> bool:
+    def has(self, message: ArchiveEntry) -> bool:
         """Tell whether a message has a row."""
         rows = self._rows.get(message.name, ())
         position = self._position(rows, message.sequence)
         return position < len(rows) and self.sequences[rows[position]] == message.sequence
 
-    def add(self, message: Entry, span: Span) -> None:
+    def add(self, message: ArchiveEntry, span: Span) -> None:
         """Add a row for a new message, whose content is stored at ``span``. Note which older ones it rolls up."""
         rows = self._rows.setdefault(message.name, array("I"))
         new_row = len(self.sequences)
@@ -79,11 +79,11 @@ class MessageCatalog:
         """Return the number of rows of a subject."""
         return len(self._rows.get(subject, ()))
 
-    def note_first(self, message: Entry) -> None:
+    def note_first(self, message: ArchiveEntry) -> None:
         """Note that the stream has removed all older messages of this one's subject."""
         self._first_of_subject[message.name] = max(self._first_of_subject.get(message.name, 0), message.sequence)
 
-    def note_damaged(self, description: Entry) -> None:
+    def note_damaged(self, description: ArchiveEntry) -> None:
         """Accept an object with the chunks that were read, because the live stream lacks the others too."""
         versions = self._objects[description.name]
         subject = versions[description.sequence].subject

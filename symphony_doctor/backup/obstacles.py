@@ -17,7 +17,7 @@ from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.formats.nats.stream_archive import ENTRIES, Archive, Entry
+from symphony_doctor.formats.nats.stream_archive import ENTRIES, Archive, ArchiveEntry
 from symphony_doctor.model.command import doctor_command, with_doctor_commands
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.safety.room import UNLIMITED, AccountRoom, NodeRoom, Room, Space
@@ -66,7 +66,7 @@ def obstacle(backup: Backup, saved: SavedStream, max_payload: float, deadline: f
     return f"its archive cannot be read. Run {doctor_command('backup verify --restore-test')}", ""
 
 
-def _message_refusal(saved: SavedStream, message: Entry, max_payload: float, *, has_valid_ttl: bool) -> str:
+def _message_refusal(saved: SavedStream, message: ArchiveEntry, max_payload: float, *, has_valid_ttl: bool) -> str:
     """Return why a server would refuse a message in a restore; empty if it would accept it."""
     is_replayed = saved.method == "messages"
     size = len(message.headers) + len(message.data)
@@ -81,7 +81,7 @@ def _message_refusal(saved: SavedStream, message: Entry, max_payload: float, *, 
     return ""
 
 
-def examined(backup: Backup, earlier: list[Backup], room: Room) -> Manifest:
+def add_restore_warnings(backup: Backup, earlier: list[Backup], room: Room) -> Manifest:
     """Return the manifest of a new backup, with a warning for each stream that a restore would refuse or change."""
     manifest = backup.manifest
     account_names = {account.id: account.name or account.id for account in manifest.accounts}

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.permissions import Subjects
-from symphony_doctor.formats.nats.stream_archive import Archive, Entry
+from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.sources.backups import Backup
@@ -134,14 +134,14 @@ def _consumer_progress(saved: SavedStream, archive: Archive) -> list[_ConsumerPr
     return progress
 
 
-def _is_consumed(message: Entry, consumers: list[_ConsumerProgress], retention: str) -> bool:
+def _is_consumed(message: ArchiveEntry, consumers: list[_ConsumerProgress], retention: str) -> bool:
     """Tell whether a message was delivered: in a work queue to any consumer of its subject, otherwise to all."""
     subject = message.name.decode(errors="replace")
     deliveries = (message.sequence <= delivered for subjects, delivered in consumers if subjects.permits(subject))
     return any(deliveries) if retention == "workqueue" else all(deliveries)
 
 
-def _would_overflow(state: State, message: Entry, max_bytes: int) -> bool:
+def _would_overflow(state: State, message: ArchiveEntry, max_bytes: int) -> bool:
     """Tell whether a stream would exceed its ``max_bytes`` if it had this message too."""
     size = _RECORD_OVERHEAD_BYTES + len(message.name) + len(message.headers) + len(message.data)
     return 0 < max_bytes < state.bytes + size

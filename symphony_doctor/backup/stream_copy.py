@@ -63,7 +63,7 @@ def _head_of(info: StreamInfo) -> Head:
     return Head(info.config, asdict(info.state))
 
 
-def entry_of(account: str, stream: LiveStream, head: Head | None = None) -> SavedStream:
+def manifest_entry_of(account: str, stream: LiveStream, head: Head | None = None) -> SavedStream:
     """Return a stream's entry for the manifest, without files. The counts are from its snapshot's ``head``, if any."""
     head = head or _head_of(stream.info)
     state = head.state
@@ -129,7 +129,7 @@ async def _save_once(
     size = archive_path.stat().st_size
     meta = write_file(root, f"{relative}/{META}", json.dumps(asdict(draft.head), indent=2).encode())
     return replace(
-        entry_of(account, before, draft.head),
+        manifest_entry_of(account, before, draft.head),
         method=draft.method,
         meta=meta,
         archive=SavedFile(f"{relative}/{draft.kind}", size, digest),

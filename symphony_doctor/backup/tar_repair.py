@@ -16,7 +16,7 @@ from symphony_doctor.backup.live_messages import read_unordered
 from symphony_doctor.formats.nats.archive_writing import TarWriter
 from symphony_doctor.formats.nats.block_index import IndexedBlock
 from symphony_doctor.formats.nats.s2 import S2Error
-from symphony_doctor.formats.nats.stream_archive import Archive, Entry
+from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
 from symphony_doctor.jetstream.client import JetStream
 
 
@@ -39,7 +39,7 @@ async def repair_tar(
         if block.number in archive.blocks:
             last_in_block = await asyncio.to_thread(_copy_block, archive, writer, block, last)
         else:
-            messages: list[Entry] = []
+            messages: list[ArchiveEntry] = []
             sequences = range(block.first, min(block.last, last) + 1)
             await read_unordered(client, stream, sequences, messages.append)
             messages.sort(key=lambda message: message.sequence)

@@ -34,7 +34,7 @@ from symphony_doctor.sources.files.confined_files import local_files
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
-LIFETIME = 180
+USER_LIFETIME_SECONDS = 180
 """Seconds for which a temporary user is valid."""
 
 _MAX_CONFIG_BYTES = 4 * 1024 * 1024
@@ -63,7 +63,7 @@ class RepairAccess(Struct, frozen=True):
         """Tell whether the files of a node can be changed."""
         return node in self.directories or node in self.remote
 
-    def can(self, account: str, cluster: Cluster) -> bool:
+    def can_log_in(self, account: str, cluster: Cluster) -> bool:
         """Tell whether the repair can log in to the account, if necessary with a temporary signing key."""
         return self.has_key(account, cluster) or self.can_make_key(account, cluster)
 
@@ -150,7 +150,7 @@ def _account_jwt_paths(account: str, node: Node) -> list[str]:
 
 
 async def log_in(
-    access: Access, repair_access: RepairAccess, cluster: Cluster, now: float, lifetime: float = LIFETIME
+    access: Access, repair_access: RepairAccess, cluster: Cluster, now: float, lifetime: float = USER_LIFETIME_SECONDS
 ) -> Credentials:
     """Return the supplied credentials, else a temporary user. Raises ``RepairRefused`` if neither is available."""
     if access.account in repair_access.given:
@@ -178,7 +178,7 @@ def missing_credentials(account: str, cluster: Cluster) -> str:
     )
 
 
-def temporary_user(access: Access, signer: str, now: float, lifetime: float = LIFETIME) -> Credentials:
+def temporary_user(access: Access, signer: str, now: float, lifetime: float = USER_LIFETIME_SECONDS) -> Credentials:
     """Make a temporary user of an account, signed by the seed of the account or of one of its signing keys."""
     inbox = new_inbox()
     subscribe = [f"{inbox}.>"]

@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
-from symphony_doctor.changes.access import LIFETIME, temporary_user
+from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, temporary_user
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import (
@@ -61,7 +61,7 @@ class AccountLogins:
         makes_keys: bool,
         note: Callable[[str, str], None],
         files: Callable[[str], Awaitable[Iterable[bytes]]] | None = None,
-        lifetime: float = LIFETIME,
+        lifetime: float = USER_LIFETIME_SECONDS,
         ended_edits: EndedEdits | None = None,
     ) -> None:
         self._ended_edits = ended_edits

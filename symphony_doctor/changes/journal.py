@@ -49,7 +49,7 @@ REMOVED = "removed"
 _MAX_BYTES = 256 * 1024 * 1024
 
 
-class Entry(Struct, frozen=True):
+class JournalEntry(Struct, frozen=True):
     """One line of the journal.
 
     ``at`` is RFC 3339, ``before`` the state that the step replaces, ``words`` its result.
@@ -115,14 +115,14 @@ class Journal:
 
     def step(self, number: str, action: str, title: str, where: str = "", /, **parameters: str) -> StepRecord:
         """Return the record of a step. It writes nothing yet."""
-        template = Entry(
+        template = JournalEntry(
             at="", step=number, phase="", action=action, title=title, where=where, finding="", parameters=parameters
         )
         return StepRecord(self, template)
 
     def step_of_action(self, number: str, step: Step, finding: str = "") -> StepRecord:
         """Return the record of a step that an action has planned, with all that its undo needs."""
-        template = Entry(
+        template = JournalEntry(
             at="",
             step=number,
             phase="",
@@ -135,7 +135,7 @@ class Journal:
         )
         return StepRecord(self, template)
 
-    def append(self, *entries: Entry) -> None:
+    def append(self, *entries: JournalEntry) -> None:
         """Add lines and wait until they are on the disk; raise ``JournalError``, or ``LeakError`` for a secret."""
         if not entries:
             return
@@ -145,7 +145,7 @@ class Journal:
         except OSError as error:
             raise _write_error(self.path, error) from None
 
-    def _encode(self, entry: Entry) -> str:
+    def _encode(self, entry: JournalEntry) -> str:
         """Return an entry as a line of JSON with its secrets masked. Raises ``LeakError`` if they cannot be masked."""
         line = json.dumps({**msgspec.to_builtins(entry), "version": VERSION}, separators=(",", ":"))
         leaks = self._find_secrets(line)
@@ -173,7 +173,7 @@ class Journal:
         if is_new_file:
             synchronise(self.directory)
 
-    def entries(self) -> tuple[Entry, ...]:
+    def entries(self) -> tuple[JournalEntry, ...]:
         """Read all complete entries, oldest first. Raises ``InputError`` if the journal cannot be read."""
         content = read_file(self.path, _MAX_BYTES)
         if isinstance(content, Missing):
@@ -186,7 +186,7 @@ class Journal:
                 # a newer line cannot be skipped: an undo could then restore a state that this line has replaced
                 if msgspec.json.decode(line, type=_Versioned).version > VERSION:
                     raise InputError(f"{self.path} is from a newer symphony-doctor. Use that version for this journal")
-                entries.append(msgspec.json.decode(line, type=Entry))
+                entries.append(msgspec.json.decode(line, type=JournalEntry))
             except NOT_JSON:
                 continue
         return tuple(entries)
@@ -211,9 +211,9 @@ class StepRecord(Struct, frozen=True):
     """The entries of one step. They differ from ``template`` in their phase, their result and the replaced state."""
 
     journal: Journal
-    template: Entry
+    template: JournalEntry
 
-    def entry(self, phase: str, words: str = "", before: Mapping[str, Any] | None = None) -> Entry:
+    def entry(self, phase: str, words: str = "", before: Mapping[str, Any] | None = None) -> JournalEntry:
         """Return the entry of a phase at the current time. ``words`` is the result, ``before`` the replaced state."""
         cluster = self.journal.cluster or self.template.cluster
         return replace(self.template, at=now(), phase=str(phase), words=words, before=before or {}, cluster=cluster)
@@ -237,9 +237,9 @@ def open_journal(directory: Path, secrets: Secrets) -> Journal:
     return Journal(directory.absolute(), leaks=partial(secrets.leaks, words=False), mask=mask)
 
 
-def last_of_each(entries: tuple[Entry, ...]) -> dict[str, Entry]:
+def last_entry_by_step(entries: tuple[JournalEntry, ...]) -> dict[str, JournalEntry]:
     """Return the last line of each step, in the order in which the steps began."""
-    last: dict[str, Entry] = {}
+    last: dict[str, JournalEntry] = {}
     for entry in entries:
         last[entry.step] = entry
     return last

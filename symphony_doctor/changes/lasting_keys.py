@@ -18,7 +18,7 @@ ACTION: Final = "account.lasting-keys"
 def record(session: ChangeSession) -> str:
     """Return the ID of the step whose undo removes the keys. Write it if the journal lacks it, as on a new host."""
     system = system_account(session.cluster) or ""
-    for entry in journals.last_of_each(session.journal.entries()).values():
+    for entry in journals.last_entry_by_step(session.journal.entries()).values():
         is_key_step_of_cluster = entry.action == ACTION and entry.parameters["system"] == system
         if is_key_step_of_cluster and entry.phase != journals.UNDONE:
             return entry.step
@@ -28,7 +28,7 @@ def record(session: ChangeSession) -> str:
     return step.template.step
 
 
-async def remove(entry: journals.Entry, session: ChangeSession) -> str:
+async def remove(entry: journals.JournalEntry, session: ChangeSession) -> str:
     """Remove the keys from all accounts, and return a message. Raises ``RepairRefused`` or ``RepairFailed``."""
     cluster = session.cluster
     system = system_account(cluster)

@@ -187,7 +187,7 @@ def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> It
 async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Lead]) -> Moved:
     """Move the leaders in the accounts that ``keys`` can log in to, the meta leader last. Wait for the new leaders."""
     leads_by_account = by_key((lead.account, lead) for lead in leads)
-    batches = [batch for account, batch in leads_by_account.items() if keys.repair_access.can(account, cluster)]
+    batches = [batch for account, batch in leads_by_account.items() if keys.repair_access.can_log_in(account, cluster)]
     stream_batches = [batch for batch in batches if not _ends_with_meta_group(batch)]
     meta_batches = [batch for batch in batches if _ends_with_meta_group(batch)]
     leader_counts = Counter(stream.state.leader for stream in cluster.streams if stream.state is not None)

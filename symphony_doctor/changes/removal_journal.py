@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Journal, StepRecord, last_of_each
+from symphony_doctor.changes.journal import Journal, StepRecord, last_entry_by_step
 from symphony_doctor.model.action import Step
 from symphony_doctor.safety.ledger import Record
 
@@ -80,16 +80,16 @@ class RemovalJournal:
         return self._journal.step_of_action(f"{self._plan_id}-{self._step_count}", step)
 
 
-def _unfinished_removal(journal: Journal, parameters: dict[str, str]) -> journals.Entry | None:
+def _unfinished_removal(journal: Journal, parameters: dict[str, str]) -> journals.JournalEntry | None:
     """Return the last entry of an unfinished removal with these parameters, or ``None``."""
-    for entry in last_of_each(journal.entries()).values():
+    for entry in last_entry_by_step(journal.entries()).values():
         is_same_removal = entry.action == ACTION and entry.parameters == parameters
         if is_same_removal and entry.phase == journals.PLANNED:
             return entry
     return None
 
 
-def _progress_in(entry: journals.Entry) -> Progress:
+def _progress_in(entry: journals.JournalEntry) -> Progress:
     """Return the progress that an entry stores; the initial state if it is invalid."""
     try:
         return msgspec.convert(entry.before, Progress)

@@ -66,7 +66,7 @@ class RepairOptions(Struct, frozen=True):
             arguments.extend(("--service", value))
         return tuple(arguments)
 
-    def others(self, report: Report) -> frozenset[str]:
+    def unselected_findings(self, report: Report) -> frozenset[str]:
         """Return the IDs of the findings that were not selected, although another finding of their check was."""
         selected_codes = {finding_id.partition("-")[0] for finding_id in self.findings}
         ids_of_same_checks = frozenset(finding.id for finding in report.findings if finding.code in selected_codes)

@@ -13,14 +13,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Entry, Journal, last_of_each
+from symphony_doctor.changes.journal import Journal, JournalEntry, last_entry_by_step
 
 ACTION: Final = "node.rolling-restart"
 
 STARTING: Final = "starting"
 """The phase of a node that was stopped, and on which the command has succeeded."""
 
-VALID: Final = 12 * 3600.0
+RESUMABLE_SECONDS: Final = 12 * 3600.0
 """Seconds for which an unfinished restart can be continued. A later call has another reason, and needs every node."""
 
 
@@ -37,7 +37,7 @@ class RestartRecord(Struct, frozen=True):
     """what distinguishes the cluster from others in the same journal"""
     job: str
     """digest of the nodes and the command; the command itself can contain a secret"""
-    last: Mapping[str, Entry] = {}
+    last: Mapping[str, JournalEntry] = {}
 
     def begin(self, order: Iterable[str]) -> None:
         """Write the nodes that no earlier call has planned, in the order of their restarts."""
@@ -50,10 +50,10 @@ class RestartRecord(Struct, frozen=True):
 
     def fail(self, name: str, why: str) -> None:
         """Add the reason of a failure to the last phase of a node."""
-        last_entry = last_of_each(self.journal.entries())[self._step_id(name)]
+        last_entry = last_entry_by_step(self.journal.entries())[self._step_id(name)]
         self.journal.append(replace(last_entry, at=journals.now(), words=why))
 
-    def _entry(self, name: str, phase: str, server: str = "") -> Entry:
+    def _entry(self, name: str, phase: str, server: str = "") -> JournalEntry:
         """Return the journal entry for a phase of a node, without writing it."""
         parameters = {"node": name, "identity": self.identity, "job": self.job, "server": server}
         step = self.journal.step(self._step_id(name), ACTION, f"Restart {name}", name, **parameters)
@@ -84,9 +84,11 @@ def open_record(
     return RestartRecord(journal=journal, plan=secrets.token_hex(3), names=nodes, identity=identity, job=job)
 
 
-def _last_entry_by_node(plan_entries: tuple[Entry, ...], cluster_entries: Sequence[Entry]) -> dict[str, Entry]:
+def _last_entry_by_node(
+    plan_entries: tuple[JournalEntry, ...], cluster_entries: Sequence[JournalEntry]
+) -> dict[str, JournalEntry]:
     """Return each node's last entry in a plan. A node that did not start is done if a later job has restarted it."""
-    last_entries = {entry.where: entry for entry in last_of_each(plan_entries).values()}
+    last_entries = {entry.where: entry for entry in last_entry_by_step(plan_entries).values()}
     end_of_plan = cluster_entries.index(plan_entries[-1])
     for entry in cluster_entries[end_of_plan:]:
         node = entry.where
@@ -96,7 +98,7 @@ def _last_entry_by_node(plan_entries: tuple[Entry, ...], cluster_entries: Sequen
     return last_entries
 
 
-def _is_recent(entries: Sequence[Entry], now: float) -> bool:
+def _is_recent(entries: Sequence[JournalEntry], now: float) -> bool:
     """Tell whether a restart has finished a node, or else has begun, recently enough to be continued.
 
     Other entries do not count, because a job that fails every hour must expire too.
@@ -107,4 +109,4 @@ def _is_recent(entries: Sequence[Entry], now: float) -> bool:
         progress_time = datetime.fromisoformat(last_progress.at).timestamp()
     except ValueError:
         return False
-    return abs(now - progress_time) < VALID
+    return abs(now - progress_time) < RESUMABLE_SECONDS

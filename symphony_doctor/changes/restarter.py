@@ -30,7 +30,7 @@ from symphony_doctor.safety.gate import Consent, Gate
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, server_id, still_runs
 from symphony_doctor.steps.containers import pod_of
 
-WITHIN: Final = 180.0
+RECOVERY_SECONDS: Final = 180.0
 """Seconds in which a node must be healthy again. They begin again whenever it loads or fetches more data."""
 
 _GIVE_UP_SECONDS: Final = 10.0
@@ -72,7 +72,7 @@ class Restarter:
         self,
         change: Change,
         consent: Consent,
-        within: float = WITHIN,
+        within: float = RECOVERY_SECONDS,
         note: Callable[[str, Phase], None] = lambda *_: None,
     ) -> None:
         self._change = change

@@ -256,7 +256,7 @@ class ChangeSession:
         if self.options.dry_run:
             return False
         keys = self.keys
-        if not keys.left(self.cluster):
+        if not keys.leftovers(self.cluster):
             return False
         async with self.locks.held():
             await keys.remove_left(self.cluster)

@@ -214,7 +214,7 @@ def _refusal_advice(
     gate: Gate, access: RepairAccess, candidates: Mapping[str, _Candidate], lost: Collection[str]
 ) -> str:
     """Return the user's best next step if none of the ``candidates`` can restart for the key."""
-    alternatives = [name for name in unread_takers(gate.cluster, access) if name not in lost]
+    alternatives = [name for name in unread_key_candidates(gate.cluster, access) if name not in lost]
     if alternatives:
         return f"With --ssh or --node, the doctor could use {join_names(alternatives)}"
     if not candidates:
@@ -225,7 +225,7 @@ def _refusal_advice(
     return "Repair that first"
 
 
-def unread_takers(cluster: Cluster, access: RepairAccess) -> list[str]:
+def unread_key_candidates(cluster: Cluster, access: RepairAccess) -> list[str]:
     """Return the nodes whose files were not read, but which could probably restart for the system account's key."""
     gate = Gate(cluster, is_preview=True)
     nodes_with_operator_seed = access.holders(trusted_signers(cluster), cluster)

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from symphony_doctor import atomic_files as files
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import RepairAccess, endpoints_of, temporary_user
-from symphony_doctor.changes.journal import Entry, Journal
+from symphony_doctor.changes.journal import Journal, JournalEntry
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.jwt_change import (
@@ -165,7 +165,7 @@ class SystemKey(Struct, frozen=True):
             add_key = partial(with_lasting_key, operator=self.operator, salt=self.jwt.key_salt)
             await edit.push(add_key(latest.jwt), servers, add_key, self._operator_seeds)
 
-    async def remove(self, entry: Entry, journal: Journal) -> str:
+    async def remove(self, entry: JournalEntry, journal: Journal) -> str:
         """Remove the key that a journal entry added from all servers, and return a message."""
         if self.jwt.subject != entry.parameters["account"]:
             raise RepairRefused("this cluster has another system account")
@@ -179,7 +179,7 @@ class SystemKey(Struct, frozen=True):
         journal.append(replace(entry, at=journals.now(), phase=journals.UNDONE, before={}, words=message))
         return message
 
-    async def _remove_from_file(self, entry: Entry) -> None:
+    async def _remove_from_file(self, entry: JournalEntry) -> None:
         """Remove a key that no running server has read from the node's file. Refuse if another node may have it."""
         if entry.phase != journals.DONE:
             written_on = entry.parameters["node"]

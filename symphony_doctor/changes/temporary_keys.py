@@ -13,9 +13,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.access import LIFETIME, RepairAccess, endpoints_of, log_in, temporary_user
+from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, RepairAccess, endpoints_of, log_in, temporary_user
 from symphony_doctor.changes.account_logins import AccountLogins
-from symphony_doctor.changes.journal import Journal, last_of_each
+from symphony_doctor.changes.journal import Journal, last_entry_by_step
 from symphony_doctor.cleanup import needing_cleanup, uninterrupted
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.jetstream.account_edit import EndedEdits
@@ -45,9 +45,9 @@ class KeyRecord(Struct, frozen=True):
         """Record that no server has a key any more."""
         self._write(journals.REMOVED, account, public)
 
-    def left(self) -> list[tuple[str, str]]:
+    def leftovers(self) -> list[tuple[str, str]]:
         """Return the account and public key of each key, in any cluster, whose removal is unconfirmed."""
-        last_entries = last_of_each(self.journal.entries()).values()
+        last_entries = last_entry_by_step(self.journal.entries()).values()
         unremoved = [entry for entry in last_entries if entry.phase == journals.ADDED]
         return [(entry.parameters["account"], entry.parameters["key"]) for entry in unremoved]
 
@@ -67,7 +67,9 @@ class TemporaryKeys(Struct, frozen=True):
     seconds: float
     are_lasting: bool = False
 
-    def clients(self, cluster: Cluster, lifetime: float = LIFETIME, nodes: Collection[str] = ()) -> AccountClients:
+    def clients(
+        self, cluster: Cluster, lifetime: float = USER_LIFETIME_SECONDS, nodes: Collection[str] = ()
+    ) -> AccountClients:
         """Return the means to log in to many accounts, at one of ``nodes`` or else at any node."""
         usable_nodes = cluster.nodes
         if nodes:
@@ -75,14 +77,14 @@ class TemporaryKeys(Struct, frozen=True):
         endpoints = endpoints_of(replace(cluster, nodes=usable_nodes), self.repair_access)
         return AccountClients(self, cluster, endpoints, lifetime)
 
-    def left(self, cluster: Cluster) -> list[tuple[str, str]]:
+    def leftovers(self, cluster: Cluster) -> list[tuple[str, str]]:
         """Return the account and public key of each key that an interrupted command has left in this cluster."""
-        leftover_keys = KeyRecord(self.journal).left()
+        leftover_keys = KeyRecord(self.journal).leftovers()
         return [(account, public) for account, public in leftover_keys if cluster.account(account) is not None]
 
     async def remove_left(self, cluster: Cluster) -> None:
         """Remove the keys that an interrupted repair has left. No other repair may be running."""
-        leftover_keys = self.left(cluster)
+        leftover_keys = self.leftovers(cluster)
         if not self._can_edit_accounts(cluster):
             for account, public in leftover_keys:
                 self.tell(

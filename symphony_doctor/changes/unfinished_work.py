@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from symphony_doctor.atomic_files import write_all
 from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.restart_record import VALID
+from symphony_doctor.changes.restart_record import RESUMABLE_SECONDS
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.cluster import Cluster
@@ -76,7 +76,7 @@ def abandoned_work(directory: Path) -> list[tuple[Path, Work]]:
 
 def is_expired(work: Work, now: float) -> bool:
     """Tell whether work is too old to be continued."""
-    return abs(now - work.at) >= VALID
+    return abs(now - work.at) >= RESUMABLE_SECONDS
 
 
 def _read_unlocked(directory: Path) -> Iterator[tuple[Path, Work]]:

@@ -142,10 +142,10 @@ def list_(directory: Path | None, accounts: tuple[str, ...], streams: tuple[str,
       symphony-doctor backup list /var/backups/symphony
       symphony-doctor backup list /var/backups/symphony --account alice --stream ORDERS
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.save.text import list_lines, row_of
+    from symphony_doctor.backup.save.text import list_lines, list_row
     from symphony_doctor.sources.backups import list_backups
 
-    rows = [row_of(each, accounts, streams) for each in list_backups(directory or _of_inventory())][::-1]
+    rows = [list_row(each, accounts, streams) for each in list_backups(directory or _of_inventory())][::-1]
     _print({"backups": rows} if is_json else list_lines(rows))
     return 0 if any(each["streams"] for each in rows) else 1
 

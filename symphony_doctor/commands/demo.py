@@ -101,7 +101,7 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
     session = open_session(request, repair_options, checks)
     session.dialogue = replace(session.dialogue, err=click.echo)
     repair = Repair(session)
-    await repair.once((await session.diagnose())[0])
+    await repair.run_round((await session.diagnose())[0])
     for outcome in repair.outcomes:
         if outcome.planned.step.waits:
             await lab.restart_node(outcome.planned.step["node"])

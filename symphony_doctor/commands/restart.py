@@ -72,7 +72,7 @@ def command(
     """  # noqa: D301 - \b keeps click from joining lines
     import msgspec
 
-    from symphony_doctor.changes.restarter import WITHIN
+    from symphony_doctor.changes.restarter import RECOVERY_SECONDS
     from symphony_doctor.safety.gate import Consent
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
@@ -83,7 +83,9 @@ def command(
     request = request_of(target, is_for_change=True)
     consent = Consent(allow_pause, allow_unknown, options.confirmed)
     session = open_session(request, options, load_checks(None, request.judging).checks, is_json=is_json)
-    wanted = RestartOptions(names, while_down or "", consent, WITHIN if wait is None else wait, resumes=not no_resume)
+    wanted = RestartOptions(
+        names, while_down or "", consent, RECOVERY_SECONDS if wait is None else wait, resumes=not no_resume
+    )
     result = run_interruptible(RollingRestart(session, wanted).run())
     session.dialogue.tell(result.message)
     if is_json:

@@ -26,7 +26,7 @@ from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.reports.text.timeline import timeline_screen
 from symphony_doctor.reports.timeline_json import timeline_document
 from symphony_doctor.workflows.diagnose import new_secrets
-from symphony_doctor.workflows.timeline import past_of
+from symphony_doctor.workflows.timeline import read_timeline
 
 
 @click.command("timeline", cls=GroupedCommand)
@@ -69,7 +69,7 @@ def command(
     secrets = new_secrets()
     # the repairs of this machine are not those of somebody else's bundle
     repairs = journal or (None if request.bundles else default_directory(request.environment))
-    timeline, cluster = run_interruptible(past_of(request, since, until, repairs, secrets))
+    timeline, cluster = run_interruptible(read_timeline(request, since, until, repairs, secrets))
     (timeline, name), masked = secrets.clean_value((timeline, cluster.name))
     if is_json:
         document = json.dumps(timeline_document(timeline, name), indent=2) + "\n"

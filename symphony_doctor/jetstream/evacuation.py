@@ -26,7 +26,7 @@ from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import Mark, mark_of, with_mark
 from symphony_doctor.safety.ledger import followed
-from symphony_doctor.safety.removal import TOLERANT
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.scaling import is_staged, needs_hold, obstacle, stages
 
 MOVE: Final = "$JS.API.ACCOUNT.STREAM.MOVE"
@@ -91,12 +91,12 @@ async def replicate_consumers(account: JetStream, stream: str, names: Collection
     replicas = info.replicas
     version = info.version
     # from 2.15 on, a change of peers waits for all of them, and the removal of a peer leaves these consumers alone
-    if replicas < TOLERANT or (dead and is_staged(version)):
+    if replicas < MIN_FAULT_TOLERANT or (dead and is_staged(version)):
         return
     for name in names:
         # CONSUMER.LIST is incomplete while the server of any consumer is down
         each = await account.find_consumer(stream, name, scaling.SETTLE)
-        if each is None or min(each.members, each.config.get("num_replicas") or each.members) >= TOLERANT:
+        if each is None or min(each.members, each.config.get("num_replicas") or each.members) >= MIN_FAULT_TOLERANT:
             continue
         if not each.cluster.leader:
             raise RepairFailed(f"consumer {name} of stream {stream} has no leader")

@@ -446,7 +446,7 @@ class JoinContext:
     async def left_keys(self) -> list[tuple[str, str]]:
         """Return the temporary signing keys in the primary's accounts. The journal also has those of other clusters."""
         files = {*await self.primary.shell.names(self.primary.before.accounts)}
-        return [(it, key) for it, key in self._keys.left() if it in self._accounts or f"{it}.jwt" in files]
+        return [(it, key) for it, key in self._keys.leftovers() if it in self._accounts or f"{it}.jwt" in files]
 
     async def remove_keys(self, system: JetStream, servers: int) -> None:
         """Remove the temporary signing keys from all accounts. The journal keeps those that may be left."""

@@ -15,8 +15,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.access import LIFETIME, RepairAccess
-from symphony_doctor.changes.journal import Entry, StepRecord
+from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, RepairAccess
+from symphony_doctor.changes.journal import JournalEntry, StepRecord
 from symphony_doctor.changes.node_shell import NodeFailed
 from symphony_doctor.changes.session import Change, ChangeSession
 from symphony_doctor.errors import DoctorError, JournalError
@@ -369,7 +369,7 @@ class Executor(Struct, frozen=True):
                 audited.append(result)
         return audited
 
-    async def undo(self, entries: Sequence[tuple[Entry, Entry]]) -> list[Undone]:
+    async def undo(self, entries: Sequence[tuple[JournalEntry, JournalEntry]]) -> list[Undone]:
         """Undo steps of one action and one account. Each is a pair of its last journal entry and its ``began`` entry.
 
         Raises ``RepairRefused`` if none can be undone.
@@ -408,8 +408,8 @@ class Executor(Struct, frozen=True):
 
     async def _undo_step(
         self,
-        last: Entry,
-        began: Entry,
+        last: JournalEntry,
+        began: JournalEntry,
         undo_function: UndoFunction,
         client: JetStream | None,
         guard: ScalingGuard | None,
@@ -446,7 +446,7 @@ class Executor(Struct, frozen=True):
         accesses = [step.access for step in steps if step.access]
         if not accesses:
             return None, None
-        client = await self._log_in(stack, merge_access(accesses), cluster, LIFETIME)
+        client = await self._log_in(stack, merge_access(accesses), cluster, USER_LIFETIME_SECONDS)
         return client, None
 
     async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster) -> ledger.Ledger:
@@ -502,7 +502,7 @@ class Executor(Struct, frozen=True):
             self.session.dialogue.warn(str(error))
 
 
-def step_of(entry: Entry) -> Step:
+def step_of(entry: JournalEntry) -> Step:
     """Rebuild a step from a journal entry, with the fields that an undo needs."""
     access = Access(entry.access["account"], tuple(entry.access["publish"])) if entry.access else None
     return Step(

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.atomic_files import digest, read
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Entry, last_of_each
+from symphony_doctor.changes.journal import JournalEntry, last_entry_by_step
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.command import doctor_command
@@ -26,8 +26,8 @@ class PastStep(Struct, frozen=True):
     With ``is_unchanged``, the step failed and its file still has the old content.
     """
 
-    last: Entry
-    before: Entry | None
+    last: JournalEntry
+    before: JournalEntry | None
     state: str
     is_unchanged: bool = False
     position: int = 0
@@ -40,11 +40,11 @@ class PastStep(Struct, frozen=True):
         return self.before is not None and has_begun and not self.is_unchanged
 
 
-def history(entries: tuple[Entry, ...]) -> tuple[PastStep, ...]:
+def history(entries: tuple[JournalEntry, ...]) -> tuple[PastStep, ...]:
     """Return every planned step, oldest first. An undo is not listed separately from the step that it undoes."""
     began_lines = {entry.step: line for line, entry in enumerate(entries) if entry.phase == journals.BEGAN}
     steps = []
-    for step_id, last in last_of_each(entries).items():
+    for step_id, last in last_entry_by_step(entries).items():
         if is_undo(step_id):
             continue
         began = entries[began_lines[step_id]] if step_id in began_lines else None
@@ -104,7 +104,7 @@ def _why_nothing_to_undo(steps: Sequence[PastStep], wanted: str | None) -> str:
     return f"{reason}; see {doctor_command('fix log')}"
 
 
-def folders_of(began: Entry) -> tuple[Path, ...]:
+def folders_of(began: JournalEntry) -> tuple[Path, ...]:
     """Return the directories on this machine of the files that a step replaced."""
     folders = []
     for location in _replaced_files(began):
@@ -114,7 +114,7 @@ def folders_of(began: Entry) -> tuple[Path, ...]:
     return tuple(dict.fromkeys(folders))
 
 
-def remote_folders_of(began: Entry) -> tuple[NodeDirectory, ...]:
+def remote_folders_of(began: JournalEntry) -> tuple[NodeDirectory, ...]:
     """Return the remote directories of the files that a step replaced, with the same SSH or container access."""
     directories: dict[str, NodeDirectory] = {}
     for location in _replaced_files(began):
@@ -131,7 +131,7 @@ def remote_folders_of(began: Entry) -> tuple[NodeDirectory, ...]:
     return tuple(directories.values())
 
 
-def _ssh_host(url: str, began: Entry) -> SshHost:
+def _ssh_host(url: str, began: JournalEntry) -> SshHost:
     """Return a host with the sudo and the jump host by which a step has reached it."""
     sudo_urls = began.before.get("sudo") or ()
     jumps = began.before.get("jump") or {}
@@ -143,7 +143,7 @@ def _ssh_host(url: str, began: Entry) -> SshHost:
     return replace(host, jump=jump_host.address)
 
 
-def _replaced_files(began: Entry) -> list[str]:
+def _replaced_files(began: JournalEntry) -> list[str]:
     """Return the locations that a journal entry has under ``file``, and as the keys of ``files``."""
     locations = [began.before.get("file")]
     files = began.before.get("files")
@@ -152,7 +152,7 @@ def _replaced_files(began: Entry) -> list[str]:
     return [location for location in locations if isinstance(location, str)]
 
 
-def _describe_state(last: Entry, began: Entry | None) -> str:
+def _describe_state(last: JournalEntry, began: JournalEntry | None) -> str:
     """Return the state of a step for display: its last phase, or that it was interrupted if it only began."""
     if last.phase != journals.BEGAN:
         return last.phase
@@ -161,7 +161,7 @@ def _describe_state(last: Entry, began: Entry | None) -> str:
     return "interrupted"
 
 
-def _has_old_content(began: Entry | None) -> bool:
+def _has_old_content(began: JournalEntry | None) -> bool:
     """Tell whether the file that a step was replacing is unchanged. False if it has no file, or that is unreadable."""
     if began is None or not began.before.get("file"):
         return False
@@ -172,7 +172,7 @@ def _has_old_content(began: Entry | None) -> bool:
         return False
 
 
-def _describe_interrupted_file(began: Entry) -> str:
+def _describe_interrupted_file(began: JournalEntry) -> str:
     """Describe which content an interrupted step has left in its file, and the effect of an undo on the backup."""
     path = str(began.before.get("file"))
     old_digest = str(began.before.get("digest"))

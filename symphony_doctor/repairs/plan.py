@@ -338,7 +338,7 @@ def _access_obstacle(step: Step, remedy: Remedy, cluster: Cluster, repair_access
                 return _why_files_unreachable(name, cluster)
         if reason := _why_file_unchangeable(step, cluster):
             return reason
-    elif not repair_access.can(step.access.account, cluster):
+    elif not repair_access.can_log_in(step.access.account, cluster):
         return missing_credentials(step.access.account, cluster)
 
     uncontrolled = [name for name in step.stops if name not in repair_access.shells]

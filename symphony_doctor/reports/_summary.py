@@ -66,23 +66,23 @@ def _causes(by_id: dict[str, ReportedFinding], item: ReportedFinding) -> set[str
     return causes
 
 
-def mute_lines(report: Report) -> Iterator[Line]:
+def mute_lines(report: Report) -> Iterator[Notice]:
     """Yield what is muted and why, then the mutes that are over, then those that mute nothing."""
     for item, muting, count in muted_by(report):
         folded = f", with {plural(count, 'related finding')}" if count else ""
         words = f"{item.severity.word.upper()} {one_line(item.code)} {one_line(item.finding.title)}{folded}"
-        yield Line("Muted", f"{words}: {one_line(muting.mute.reason)} (until {muting.mute.until})")
+        yield Notice("Muted", f"{words}: {one_line(muting.mute.reason)} (until {muting.mute.until})")
     for muting in report.mutes:
         about = f"{one_line(muting.mute.code)} on {one_line(muting.mute.object)}"
         where = one_line(muting.mute.where)
         if muting.state is MuteState.WORSE:
             text = f"{about} was muted as {muting.limit.word}, but it or a related finding is worse now ({where})"
-            yield Line("Mute ended", text, loud=True)
+            yield Notice("Mute ended", text, loud=True)
         elif muting.state is MuteState.EXPIRED:
             text = f"{about} was muted until {muting.mute.until}: {one_line(muting.mute.reason)} ({where})"
-            yield Line("Mute ended", text, loud=bool(muting.over))
+            yield Notice("Mute ended", text, loud=bool(muting.over))
         elif muting.state is MuteState.UNUSED:
-            yield Line("Mute unused", f"{about}: no such finding ({where})")
+            yield Notice("Mute unused", f"{about}: no such finding ({where})")
 
 
 def threshold_words(report: Report) -> Iterator[str]:
@@ -107,7 +107,7 @@ _OUTCOMES: Final = {
 }
 
 
-class Line(Struct, frozen=True):
+class Notice(Struct, frozen=True):
     """A line under a label; ``loud`` is one that takes something from the verdict's worth."""
 
     label: str
@@ -316,30 +316,30 @@ def one_line_verdict(report: Report) -> str:
     return f"{name} ({plural(len(report.nodes), 'node')}): {judged.text}{about}{more}"
 
 
-def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
+def footer(report: Report, *, verbose: bool) -> tuple[Notice, ...]:
     """Return what was looked at, what was not and why, and what failed by itself."""
     crashed = [
-        Line("CRASHED", f"{_check_label(result)}: {one_line(result.reason)}", loud=True)
+        Notice("CRASHED", f"{_check_label(result)}: {one_line(result.reason)}", loud=True)
         for result in report.results_of(Status.CRASHED)
     ]
-    broken = [Line("Unusable", one_line(problem), loud=True) for problem in report.problems]
+    broken = [Notice("Unusable", one_line(problem), loud=True) for problem in report.problems]
     skipped = _needed(report)
     partly = tuple(result for result in report.results_of(Status.FAILED) if result.reason)
     return (
         *crashed,
-        *([Line("Interrupted", "the report is incomplete", loud=True)] if report.is_interrupted else ()),
+        *([Notice("Interrupted", "the report is incomplete", loud=True)] if report.is_interrupted else ()),
         *broken,
         *_became(report),
         *mute_lines(report),
-        *(Line("Threshold", text) for text in threshold_words(report)),
-        *([Line("Access", words)] if (words := access_words(report)) else ()),
-        Line("Read", _evidence_summary(report)),
-        *(Line(label, text) for label, text in verified_lines(report.overview.verified)),
-        *(Line(label, text) for label, text in probe_lines(report.overview.probe)),
-        *([Line("Not read", lacking)] if (lacking := _sources(report, _SOURCES, given=False)) else ()),
-        *(Line("Unavailable", one_line(why), loud=True) for why in report.unseen),
-        *(Line("Unfinished", one_line(earlier.text), loud=True) for earlier in report.unfinished),
-        *(Line("Differs", one_line(text), loud=True) for text in report.differences),
+        *(Notice("Threshold", text) for text in threshold_words(report)),
+        *([Notice("Access", words)] if (words := access_words(report)) else ()),
+        Notice("Read", _evidence_summary(report)),
+        *(Notice(label, text) for label, text in verified_lines(report.overview.verified)),
+        *(Notice(label, text) for label, text in probe_lines(report.overview.probe)),
+        *([Notice("Not read", lacking)] if (lacking := _sources(report, _SOURCES, given=False)) else ()),
+        *(Notice("Unavailable", one_line(why), loud=True) for why in report.unseen),
+        *(Notice("Unfinished", one_line(earlier.text), loud=True) for earlier in report.unfinished),
+        *(Notice("Differs", one_line(text), loud=True) for text in report.differences),
         *_by_reason("Skipped", skipped),
         *_by_reason("Incomplete", partly),
         *_by_reason("Optional", _not_given(report)),
@@ -348,7 +348,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Line, ...]:
     )
 
 
-def notices(report: Report) -> tuple[Line, ...]:
+def notices(report: Report) -> tuple[Notice, ...]:
     """Return what an operator must know besides the findings: crashes, unusable input, changes, ended mutes."""
     skipped = {"Access", "Read", "Not read", "Skipped", "Incomplete", "Optional", "Muted", "Mute unused", "Masked"}
     # these stand below the matrix
@@ -361,11 +361,11 @@ def notices(report: Report) -> tuple[Line, ...]:
     )
 
 
-def _masked(report: Report) -> Iterator[Line]:
+def _masked(report: Report) -> Iterator[Notice]:
     entries = (entry for reported in report.findings for entry in reported.finding.evidence)
     how = fingerprint_help((entry.source, entry.where, f"{entry.actual} {entry.expected}") for entry in entries)
     if how is not None:
-        yield Line("Masked", one_line(how))
+        yield Notice("Masked", one_line(how))
 
 
 def _remaining(count: int) -> str:
@@ -376,7 +376,7 @@ def _since(report: Report) -> str:
     return f" since {one_line(report.since.at)}" if report.since else ""
 
 
-def _became(report: Report) -> Iterator[Line]:
+def _became(report: Report) -> Iterator[Notice]:
     """Tell what became of the findings of the report that this one was narrowed by."""
     if report.since is None:
         return
@@ -386,9 +386,9 @@ def _became(report: Report) -> Iterator[Line]:
         ("Unknown", report.since.unknown),
     ):
         for item in items:
-            yield Line(label, f"{item.severity.word.upper()} {one_line(item.code)} {one_line(item.title)}")
+            yield Notice(label, f"{item.severity.word.upper()} {one_line(item.code)} {one_line(item.title)}")
     if not (report.since.gone or report.since.still or report.since.unknown):
-        yield Line("Baseline", "no finding existed before")
+        yield Notice("Baseline", "no finding existed before")
 
 
 def _needed(report: Report) -> tuple[CheckResult, ...]:
@@ -502,12 +502,12 @@ def _check_label(result: CheckResult) -> str:
     return f"{one_line(result.code)} {one_line(result.name)}{f' ({origin})' if origin else ''}"
 
 
-def _by_reason(label: str, results: Iterable[CheckResult]) -> list[Line]:
+def _by_reason(label: str, results: Iterable[CheckResult]) -> list[Notice]:
     codes = by_key(((it.unproven, one_line(it.reason) or "unknown reason"), one_line(it.code)) for it in results)
-    return [Line(label, f"{' '.join(found)}: {reason}", loud) for (loud, reason), found in codes.items()]
+    return [Notice(label, f"{' '.join(found)}: {reason}", loud) for (loud, reason), found in codes.items()]
 
 
-def missing_lines(every: Iterable[NodeCoverage], said: str) -> list[Line]:
+def missing_lines(every: Iterable[NodeCoverage], said: str) -> list[Notice]:
     """Return what could not be had of nodes, but for what the reasons of checks already say."""
     nodes: dict[str, list[str]] = {}
     for node in every:
@@ -515,7 +515,7 @@ def missing_lines(every: Iterable[NodeCoverage], said: str) -> list[Line]:
             why = missing.partition(": ")[2] or missing
             if not any(node.name in line and why in line for line in said.split("\n")):
                 nodes.setdefault(one_line(missing), []).append(node.name)
-    return [Line("Unavailable", f"{listing(names)}: {why}", loud=True) for why, names in nodes.items()]
+    return [Notice("Unavailable", f"{listing(names)}: {why}", loud=True) for why, names in nodes.items()]
 
 
 def lacking_lines(nodes: Iterable[NodeCoverage], unseen: Iterable[str]) -> Iterator[str]:

@@ -15,7 +15,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import cut_middle, first_few, join_names, plural, wrap
-from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatment
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, Removal, StreamPlan, Treatment
 
 _WIDTH: Final = 79
 _NAMED: Final = 4
@@ -97,7 +97,7 @@ def _streams(what: str, streams: Sequence[StreamPlan]) -> list[str]:
 
 
 def _few(removal: Removal) -> Iterator[str]:
-    few = [each for each in removal.streams if each.why_few and each.replicas < TOLERANT]
+    few = [each for each in removal.streams if each.why_few and each.replicas < MIN_FAULT_TOLERANT]
     if few:
         yield "These streams get no more replicas. Each pauses while its node restarts:"
     for each in few[:_NAMED]:

@@ -43,7 +43,7 @@ def operators_of(node: Node) -> frozenset[str]:
     return frozenset(token.subject for token in valid_tokens if token.kind == "operator")
 
 
-def is_stranger(cluster: Cluster, node: Node) -> bool:
+def has_identity_conflict(cluster: Cluster, node: Node) -> bool:
     """Tell whether the files of the nodes have different operators, or this node's store is of another identity."""
     operators_by_node = [operators_of(member) for member in cluster.nodes]
     identities = {operators for operators in operators_by_node if operators}

@@ -24,7 +24,7 @@ _MIN_MISSING_STREAMS: Final = 2
 _MAX_READ_DELAY_SECONDS: Final = 10.0
 """Seconds of messages that a busy stream can get between the reading of its disk and the response of its server."""
 
-YOUNG: Final = timing.NEW_STREAM + timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
+NEW_STREAM_SECONDS: Final = timing.NEW_STREAM + timing.ELECTION_TIMEOUT_MAX + timing.HEARTBEAT
 """Seconds after which a new stream has its leader, and its directories on all nodes."""
 
 
@@ -41,7 +41,7 @@ def held_streams(node: Node) -> frozenset[StreamKey]:
     The directories are ignored if the server uses another store than the one in nats.config.
     """
     are_directories_in_use = (
-        isinstance(node.stream_directories, Seen) and store_change(node) is None and not is_elsewhere(node)
+        isinstance(node.stream_directories, Seen) and store_change(node) is None and not runs_with_other_store(node)
     )
     if are_directories_in_use:
         return stream_directories(node)
@@ -77,7 +77,7 @@ def unused_stores(node: Node) -> tuple[UnusedStore, ...]:
     return node.store.value.unused if isinstance(node.store, Seen) else ()
 
 
-def is_elsewhere(node: Node) -> bool:
+def runs_with_other_store(node: Node) -> bool:
     """Tell whether a running server has none of the streams that the store of its nats.config holds.
 
     At its start, a server loads all stored streams of known accounts. So this one started with another directory: a

@@ -28,15 +28,15 @@ from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.next_start import separating_settings
 from symphony_doctor.safety.node_store import (
-    YOUNG,
+    NEW_STREAM_SECONDS,
     StreamKey,
     has_vanished_store,
     held_by,
     held_streams,
-    is_elsewhere,
     is_missing_from_peers,
     is_renamed,
     meta_store,
+    runs_with_other_store,
     stopped_beside_vanished,
     store_change,
     stream_directories,
@@ -289,7 +289,7 @@ class Prediction(WholeCopies):
 
     def _configured_and_unused(self, node: Node) -> Iterator[UnusedStore]:
         """Yield the store in nats.config if the running server uses another directory."""
-        if isinstance(node.store, Seen) and is_elsewhere(node):
+        if isinstance(node.store, Seen) and runs_with_other_store(node):
             streams = sorted(key for key in stream_directories(node) if not self._is_unknown_account(key.account))
             # only the directories were read, so the last messages are unknown
             positions = tuple(Position(key.account, key.name, last_sequence=-1, written_at=0.0) for key in streams)
@@ -363,7 +363,7 @@ class Prediction(WholeCopies):
                 continue
             key = StreamKey(state.account, state.config.name)
             age = self._cluster.observed_at - state.created_at
-            if age > YOUNG and key not in on_disk:
+            if age > NEW_STREAM_SECONDS and key not in on_disk:
                 streams.append(key)
         return tuple(sorted(streams))
 

@@ -46,7 +46,7 @@ from symphony_doctor.safety.room import UNLIMITED, AccountRoom, NodeRoom, Room, 
 HEADROOM_PERCENT: Final = 10
 """The part of a limit that stays free for clients. If less is free already, changes may use this part of the rest."""
 
-SMALL: Final = 16 * 1024 * 1024
+MAX_UNCHECKED_BYTES: Final = 16 * 1024 * 1024
 """Bytes that all changes together may add to a node whose room is unknown, as it is without the system account."""
 
 _ASSUMED_SIZES_IN_BYTES: Final = (100 * 2**30, 10 * 2**30, 2**30, 100 * 2**20)
@@ -433,7 +433,7 @@ class _Judge:
         key = _Key(_Measure.STORED, node.name, is_file=stream.is_file)
         # this change and those that were accepted before it
         added_bytes = self._accepted[key] + stream.size - self._before[key]
-        if limit is None and added_bytes > SMALL:
+        if limit is None and added_bytes > MAX_UNCHECKED_BYTES:
             yield _unknown_room(stream, node)
         if limit is not None and limit >= 0:
             is_full = self._accepted[key] >= limit

@@ -30,7 +30,7 @@ from symphony_doctor.safety.preflight import Change, Shortage, Verdict, prefligh
 from symphony_doctor.safety.room import Room, StreamUse
 from symphony_doctor.safety.scaling import is_staged, stream_obstacle
 
-TOLERANT: Final = 3
+MIN_FAULT_TOLERANT: Final = 3
 """The fewest nodes or replicas that keep a quorum when one of them stops."""
 
 _ONLY_AT_CREATION: Final = frozenset({Shortage.ACCOUNT_STREAMS, Shortage.ACCOUNT_CONSUMERS, Shortage.MAX_BYTES})
@@ -242,7 +242,7 @@ def _remainder_obstacle(name: str, others: tuple[Node, ...], peers: frozenset[st
             f"The meta group has {plural(len(stale_peers), 'peer')} without a running node "
             f"({first_few(sorted(stale_peers), 3)}). Specify the server name or the id of the peer to remove"
         )
-    if shrinks and len(others) < TOLERANT:
+    if shrinks and len(others) < MIN_FAULT_TOLERANT:
         return Refusal(
             f"{plural(len(others), 'node')} would remain, and the cluster would stop when one of them fails. Add a "
             f"node first with {doctor_command('join')}. To replace a node that is down, use its option --replace {name}"
@@ -418,7 +418,7 @@ class _StreamPlanner:
         streams.sort(key=lambda stream: stream.account != self._cluster.symphony_account)
         plans = {(stream.account, stream.name): self._initial_plan(stream) for stream in streams}
         # try the replica count of the policy first, and then the smallest one that tolerates a failure
-        for wanted in dict.fromkeys((replicas_wanted(self._remaining_count), TOLERANT)):
+        for wanted in dict.fromkeys((replicas_wanted(self._remaining_count), MIN_FAULT_TOLERANT)):
             to_raise = [stream for stream in streams if self._may_raise(stream, plans)]
             plans.update(self._raised(to_raise, plans, wanted))
         if problems := list(self._problems(plans)):
@@ -441,7 +441,7 @@ class _StreamPlanner:
             treatment = Treatment.LOWER
             final_replicas = replicas_wanted(self._remaining_count)
         elif self._is_on_node(stream):
-            must_move_first = present_replicas < TOLERANT and self._is_up
+            must_move_first = present_replicas < MIN_FAULT_TOLERANT and self._is_up
             treatment = Treatment.MOVE if must_move_first else Treatment.REPLACE
         elif stream.unplaced:
             treatment = Treatment.REPLACE
@@ -465,7 +465,7 @@ class _StreamPlanner:
     def _may_raise(self, stream: Stream, plans: dict[Key, StreamPlan]) -> bool:
         """Tell whether the plan leaves a stream too few replicas to tolerate a failure. System views are exempt."""
         is_view = is_system_view(stream.config.mirror or "", stream.config.storage)
-        return plans[stream.account, stream.name].replicas < TOLERANT and not is_view
+        return plans[stream.account, stream.name].replicas < MIN_FAULT_TOLERANT and not is_view
 
     def _raised(self, streams: list[Stream], plans: dict[Key, StreamPlan], wanted: int) -> dict[Key, StreamPlan]:
         """Return the plans of streams with few replicas: raised to ``wanted``, or with the reason against it."""
@@ -535,7 +535,7 @@ class _StreamPlanner:
 
     def _consumers_to_raise(self, plan: StreamPlan) -> tuple[str, ...]:
         """Return the durable consumers that would have one or two replicas on a stream with more."""
-        if plan.replicas < TOLERANT:
+        if plan.replicas < MIN_FAULT_TOLERANT:
             return ()
         if not plan.changes and not self._has_access(plan.account):
             return ()
@@ -543,10 +543,10 @@ class _StreamPlanner:
         for consumer in self._consumers.get((plan.account, plan.name), ()):
             if consumer.num_replicas:
                 replicas = consumer.num_replicas
-            elif plan.had >= TOLERANT:
+            elif plan.had >= MIN_FAULT_TOLERANT:
                 replicas = 1 + len(consumer.followers)
             else:
                 continue  # it inherits the replica count of its stream, and is raised with it
-            if 0 < replicas < TOLERANT:
+            if 0 < replicas < MIN_FAULT_TOLERANT:
                 names.append(consumer.name)
         return tuple(sorted(names))

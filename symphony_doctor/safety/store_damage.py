@@ -31,7 +31,7 @@ from symphony_doctor.safety.node_store import (
     has_vanished_store,
     have_same_ending,
     held_streams,
-    is_elsewhere,
+    runs_with_other_store,
     stream_directories,
     unused_stores,
     will_be_clustered,
@@ -121,7 +121,7 @@ class StoreDamages:
             return ""
         if self._system_account is None or self._is_outside_meta_group(node):
             return ""
-        if not will_be_clustered(node, self._cluster) or is_elsewhere(node):
+        if not will_be_clustered(node, self._cluster) or runs_with_other_store(node):
             return ""
         has_data_in_other_store = bool(unused_stores(node)) and not stream_directories(node)
         if has_data_in_other_store and not has_vanished_store(node):

@@ -19,7 +19,7 @@ from symphony_doctor.safety.only_copies import Content, Holdings, OnlyCopy
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.store_damage import StoreDamages
 
-CATCH_UP: Final = 15
+CATCH_UP_SECONDS: Final = 15
 """Seconds in which the remaining nodes elect their leaders, and a follower receives the last messages."""
 
 
@@ -104,7 +104,7 @@ class VanishedStores:
         if stream is not None and stream.by_leader and stream.state is not None:
             # a follower of a busy stream is always a moment behind, and catches up while the nodes stop in turn
             is_older = state.last_sequence < stream.state.last_sequence
-            return is_older and stream.state.last_at - state.last_at > CATCH_UP / 2
+            return is_older and stream.state.last_at - state.last_at > CATCH_UP_SECONDS / 2
         contents = self._prediction.contents(key.account, key.name)
         return any(last_sequence > state.last_sequence for _, last_sequence in contents.values())
 

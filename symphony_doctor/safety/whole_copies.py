@@ -17,7 +17,7 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.retention import led_state
 from symphony_doctor.safety.assignments import Assignments
 from symphony_doctor.safety.node_store import (
-    YOUNG,
+    NEW_STREAM_SECONDS,
     StreamKey,
     are_stored_streams_known,
     held_streams,
@@ -110,7 +110,7 @@ class WholeCopies(Assignments):
 
         ``None`` if the stream is new, if it has other copies or may have, or if the copy cannot be outvoted.
         """
-        is_new = stream.state is None or self._cluster.observed_at - stream.state.created_at < YOUNG
+        is_new = stream.state is None or self._cluster.observed_at - stream.state.created_at < NEW_STREAM_SECONDS
         if is_new or stream.leaders:
             return None
         if not stream.config.is_file or stream.config.num_replicas == 1:

@@ -13,7 +13,7 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.safety.file_damage import NATS, damage_of
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_identity import (
-    is_stranger,
+    has_identity_conflict,
     known_store,
     made_alone,
     own_name,
@@ -29,7 +29,7 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
     damage = damage_of(cluster, node)
     if not damage:
         return Part()
-    if is_stranger(cluster, node):
+    if has_identity_conflict(cluster, node):
         return Part(obstacle=f"{node.name} has another identity")
     if unknown_streams(cluster, node):
         return Part(obstacle=f"{node.name} has streams that the cluster does not know, and would delete them")

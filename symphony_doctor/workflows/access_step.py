@@ -14,7 +14,7 @@ from symphony_doctor.changes.system_access import (
     adding_key,
     lacks_system_account,
     plan_key,
-    unread_takers,
+    unread_key_candidates,
 )
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.join.text import wrapped
@@ -65,21 +65,21 @@ def diagnosis(session: ChangeSession) -> str:
     return shell_line("symphony-doctor", "run", *session.request.options, *ssh_option(session))
 
 
-def with_ssh(session: ChangeSession, refusal: Refusal, options: Iterable[str] = ()) -> str:
+def refusal_with_next_command(session: ChangeSession, refusal: Refusal, options: Iterable[str] = ()) -> str:
     """Return why no node can take the system account's new signing key, with a command that helps, if any.
 
     That is the typed command with ``--ssh`` and the ``options`` if it reaches a suitable node, or else a diagnosis.
     """
     cluster = session.cluster
     ssh = ssh_option(session)
-    if ssh and unread_takers(cluster, session.access):
+    if ssh and unread_key_candidates(cluster, session.access):
         return f"{refusal.reason}. {offer(session, (*ssh, *options))}"
     if any(node.is_down or is_cut_off(cluster, node) for node in cluster.nodes):
         return f"{refusal.reason}. To find the cause, run:\n  {diagnosis(session)}"
     return refusal.reason
 
 
-def needing_keys(session: ChangeSession, accounts: Iterable[str]) -> set[str]:
+def accounts_needing_keys(session: ChangeSession, accounts: Iterable[str]) -> set[str]:
     """Return the accounts that allow a login only with a temporary signing key, if the seeds can make one."""
     access = session.access
     cluster = session.cluster
@@ -94,7 +94,7 @@ def keys_lines(session: ChangeSession, accounts: Iterable[str], pushed: Iterable
 
     ``pushed`` are further accounts whose JWTs the plan pushes.
     """
-    keyless = needing_keys(session, accounts) if session.options.temporary_keys else set()
+    keyless = accounts_needing_keys(session, accounts) if session.options.temporary_keys else set()
     lines = []
     if keyless:
         count = plural(len(keyless), "account")
@@ -141,7 +141,7 @@ async def get_system_account(
     if plan is PUSH_ONLY and (missing_options or options.dry_run):
         return
     if isinstance(plan, Refusal):
-        raise RepairRefused(plan.reason if is_alone else with_ssh(session, plan, missing_options))
+        raise RepairRefused(plan.reason if is_alone else refusal_with_next_command(session, plan, missing_options))
 
     may_lose_data = not is_alone and _has_unconfirmed_loss(session, plan)
     if not dialogue.can_ask:
@@ -169,7 +169,7 @@ def _missing_key_options(session: ChangeSession, accounts: Sequence[str]) -> lis
     missing = []
     if not session.options.system_key and not session.dialogue.can_ask:
         missing.append("--system-key")
-    if not session.options.temporary_keys and needing_keys(session, accounts):
+    if not session.options.temporary_keys and accounts_needing_keys(session, accounts):
         missing.append("--temporary-keys")
     return missing
 

@@ -17,7 +17,7 @@ from symphony_doctor.changes.unfinished_work import Work, WorkFile, identity_of
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.workflows.fix.planner import WholePlan
-from symphony_doctor.workflows.fix.restarts import with_new_files
+from symphony_doctor.workflows.fix.restarts import nodes_with_new_files
 
 _FOR_ONE_CALL: Final = frozenset({"--yes", "--yes-destructive", "--no-resume", "--json"})
 """Options that the next call does not repeat."""
@@ -75,7 +75,7 @@ def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | Non
     if earlier is None:
         earlier = Work(command="fix", identity=identity_of(cluster), at=0.0)
 
-    servers_to_restart = {name: server_id(cluster, name) for name in with_new_files(steps)}
+    servers_to_restart = {name: server_id(cluster, name) for name in nodes_with_new_files(steps)}
     controlled_nodes = {restart.node for restart in whole_plan.restarts if restart.command}
     for planned in steps:
         controlled_nodes.update(planned.step.stops)

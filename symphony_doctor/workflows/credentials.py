@@ -14,7 +14,7 @@ from symphony_doctor.model.action import Access, Refusal, RepairRefused
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
-from symphony_doctor.workflows.access_step import with_ssh
+from symphony_doctor.workflows.access_step import refusal_with_next_command
 
 
 async def find_signer(session: ChangeSession) -> Signer | None:
@@ -69,7 +69,7 @@ async def _add_key(session: ChangeSession, account: str) -> str | None:
     servers_with_key = await key.accepting()
     plan = PUSH_ONLY if servers_with_key else plan_key(session.cluster, session.access, session.shells)
     if isinstance(plan, Refusal):
-        raise RepairRefused(with_ssh(session, plan))
+        raise RepairRefused(refusal_with_next_command(session, plan))
     lines = ["symphony.config has no seed of the system account. Plan, once for the cluster:"]
     for sentence in plan.lines:
         lines.extend(wrapped(sentence, "  "))

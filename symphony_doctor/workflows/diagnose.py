@@ -67,10 +67,10 @@ async def diagnose_cluster(
     report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
     if journal is not None and request.network and not request.bundles:
         report = with_unfinished(report, cluster, journal)
-    return for_people(report, cluster, request)
+    return with_offered_commands(report, cluster, request)
 
 
-def for_people(
+def with_offered_commands(
     report: Report,
     cluster: Cluster,
     request: Request,

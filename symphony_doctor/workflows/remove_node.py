@@ -48,9 +48,9 @@ from symphony_doctor.safety.removal import (
     plan_removal,
 )
 from symphony_doctor.workflows.access_step import (
+    accounts_needing_keys,
     get_system_account,
     keys_lines,
-    needing_keys,
     offer,
     propose_keys,
     ssh_option,
@@ -201,7 +201,7 @@ class NodeRemoval:
         unready_reason = ""
         async for attempt in poll(_SETTLE_SECONDS, every=1):
             cluster = await self._session.observe() if attempt.count > 1 else self._cluster
-            can_log_in = partial(self._session.access.can, cluster=cluster)
+            can_log_in = partial(self._session.access.can_log_in, cluster=cluster)
             plan = plan_removal(cluster, self._name, can_log_in, self._addresses)
             if isinstance(plan, Unready):
                 if not unready_reason:
@@ -269,7 +269,7 @@ class NodeRemoval:
         """Yield the parts of the plan that the options do not allow, and then a command that would work, if any."""
         cluster = self._cluster
         access = self._session.access
-        inaccessible = [account for account in _changed_accounts(removal) if not access.can(account, cluster)]
+        inaccessible = [account for account in _changed_accounts(removal) if not access.can_log_in(account, cluster)]
         if inaccessible:
             total = f" ({plural(len(inaccessible), 'account')} in all)" if len(inaccessible) > 1 else ""
             yield f"Cannot change streams{total}: {missing_credentials(inaccessible[0], cluster)}"
@@ -279,7 +279,7 @@ class NodeRemoval:
         if not inaccessible and not pausing:
             return
 
-        can_log_in_with_keys = partial(replace(access, makes_keys=True).can, cluster=cluster)
+        can_log_in_with_keys = partial(replace(access, makes_keys=True).can_log_in, cluster=cluster)
         keys_suffice = all(can_log_in_with_keys(account) for account in inaccessible)
         if keys_suffice and not any(self._preflight(removal)):
             plan_with_keys = plan_removal(cluster, self._name, can_log_in_with_keys, self._addresses)
@@ -288,7 +288,7 @@ class NodeRemoval:
     def _offer_for(self, removal: Removal) -> str:
         """Return the text that offers the typed command with all options that a plan needs."""
         options = ssh_option(self._session)
-        if needing_keys(self._session, _changed_accounts(removal)):
+        if accounts_needing_keys(self._session, _changed_accounts(removal)):
             options.append("--temporary-keys")
         if self._pausing_streams(removal):
             options.append("--allow-pause")

@@ -21,7 +21,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.scaling_mark import without_mark
 from symphony_doctor.repairs.scaling_guard import ScalingGuard
 from symphony_doctor.safety.ledger import Record, StreamCopy
-from symphony_doctor.safety.removal import TOLERANT, Removal, StreamPlan, Treatment
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, Removal, StreamPlan, Treatment
 
 T = TypeVar("T")
 
@@ -218,7 +218,9 @@ def _is_emptied_mirror(stream: StreamCopy, replicas: int) -> bool:
 
     The gate permits such a restart only if the mirror's origin can refill it.
     """
-    return replicas < TOLERANT and stream.config.get("storage") == "memory" and bool(stream.config.get("mirror"))
+    return (
+        replicas < MIN_FAULT_TOLERANT and stream.config.get("storage") == "memory" and bool(stream.config.get("mirror"))
+    )
 
 
 def _expected_record(stream: StreamCopy, replicas: int) -> StreamCopy:
@@ -228,8 +230,8 @@ def _expected_record(stream: StreamCopy, replicas: int) -> StreamCopy:
     """
     consumers = []
     for consumer in stream.consumers:
-        has_few_replicas = consumer.config.get("num_replicas", 0) < TOLERANT
-        if has_few_replicas and replicas >= TOLERANT:
+        has_few_replicas = consumer.config.get("num_replicas", 0) < MIN_FAULT_TOLERANT
+        if has_few_replicas and replicas >= MIN_FAULT_TOLERANT:
             consumers.append(replace(consumer, config={**consumer.config, "num_replicas": 0}))
         else:
             consumers.append(consumer)

@@ -33,7 +33,7 @@ from symphony_doctor.reports._words import listing
 from symphony_doctor.safety.blind_restart import is_blind, is_cut_off, lacking_files
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
 from symphony_doctor.safety.recovery import server_id
-from symphony_doctor.safety.removal import TOLERANT
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.workflows.access_step import (
     diagnosis,
     keys_lines,
@@ -558,7 +558,7 @@ def _causes_pause(gate: Gate, name: str) -> bool:
     for unavailable in consequences.unavailable:
         stream = unavailable.stream
         has_replica_on_node = name in stream.listed_by or name in stream.assigned
-        if stream.config.num_replicas < TOLERANT and has_replica_on_node:
+        if stream.config.num_replicas < MIN_FAULT_TOLERANT and has_replica_on_node:
             return True
     return False
 

@@ -23,7 +23,7 @@ from symphony_doctor.workflows.gather import observe
 _PHASES_WITHOUT_CHANGE = frozenset({journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED})
 
 
-async def past_of(
+async def read_timeline(
     request: Request, since: str, until: str, journal: Path | None, secrets: Secrets
 ) -> tuple[Timeline, Cluster]:
     """Read the logs and return the timeline. Raises ``UsageError`` for an empty period.
@@ -55,7 +55,7 @@ def _period(since: str, until: str, now: float) -> tuple[float, float]:
     return begin, end
 
 
-def _repair_events(entries: Iterable[journals.Entry], cluster: Cluster) -> Iterator[Event]:
+def _repair_events(entries: Iterable[journals.JournalEntry], cluster: Cluster) -> Iterator[Event]:
     """Yield an event for the start of each step in the journal that changed this cluster."""
     seen_steps: set[str] = set()
     for entry in entries:
@@ -69,7 +69,7 @@ def _repair_events(entries: Iterable[journals.Entry], cluster: Cluster) -> Itera
             yield Event(began_at, EventKind.REPAIR, "", entry.title)
 
 
-def _is_about_cluster(entry: journals.Entry, cluster: Cluster) -> bool:
+def _is_about_cluster(entry: journals.JournalEntry, cluster: Cluster) -> bool:
     """Tell whether an entry names this cluster. One common node is enough: the nodes can have changed since."""
     cluster_name, _, node_names = entry.cluster.partition(": ")
     if cluster_name != cluster.name:

@@ -10,7 +10,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Journal, last_of_each
+from symphony_doctor.changes.journal import Journal, last_entry_by_step
 from symphony_doctor.changes.unfinished_work import Work, abandoned_work, identity_of, is_expired
 from symphony_doctor.errors import InputError
 from symphony_doctor.model.action import PROCEDURE
@@ -176,7 +176,7 @@ def _half_done_step(work: Work, down: Sequence[str], directory: Path) -> str:
         entries = Journal(directory, lambda _: ()).entries()
     except InputError:
         return ""
-    for step, entry in last_of_each(entries).items():
+    for step, entry in last_entry_by_step(entries).items():
         is_interrupted_procedure = entry.action == PROCEDURE and entry.phase == journals.BEGAN
         if step not in work.steps or not is_interrupted_procedure:
             continue

@@ -38,7 +38,7 @@ from symphony_doctor.why.patch_release import old_patch_release
 from symphony_doctor.why.report import Result
 from symphony_doctor.why.responses import LiveEvidence
 from symphony_doctor.why.settings import in_effect
-from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, for_people, surroundings_of
+from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, surroundings_of, with_offered_commands
 from symphony_doctor.workflows.gather import observe, until_stopped
 from symphony_doctor.workflows.next_command import with_next_command
 
@@ -184,7 +184,9 @@ def _result(context: RequestContext, request: Request, given: Complaint, user: C
     ]
     if any(cause.code for cause in causes):
         # plan before the report is reduced: all findings decide how `fix` selects one of them
-        report = for_people(_with_own_restarts(context.report, context.cluster, request), context.cluster, request)
+        report = with_offered_commands(
+            _with_own_restarts(context.report, context.cluster, request), context.cluster, request
+        )
     else:
         report = with_next_command(context.report, context.cluster, request)
     roots, related = _roots_and_related(causes, report)

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import nats.errors
 
-from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, Entry, chunks_of
+from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, ArchiveEntry, chunks_of
 from symphony_doctor.jetstream.closing import TRIAL
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.polling import now
@@ -219,7 +219,7 @@ class FakeServers:
         elif verb == "STREAM.LEADER.STEPDOWN":
             stream.leader = next(each for each in stream.members if each != stream.leader)
         elif verb == "STREAM.SNAPSHOT":
-            entry = Entry(
+            entry = ArchiveEntry(
                 b"state.json", 0, 0, b"", json.dumps({"content": [stream.messages, stream.consumers]}).encode()
             )
             for chunk in (S2_HEAD + chunks_of(MAGIC + entry.encode() + END), b""):

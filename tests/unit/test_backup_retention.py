@@ -15,7 +15,7 @@ from symphony_doctor.backup.retention.policy import Retention, plan_removal, rem
 from symphony_doctor.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.formats.backup_manifest import Omission, SavedFile, SavedIdentity
-from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Entry, chunks_of
+from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, ArchiveEntry, chunks_of
 from symphony_doctor.sources.backups import Backup
 from tests.support.made_backups import saved_stream, write_backup
 
@@ -52,7 +52,7 @@ def with_bucket(directory, number, keys, deleted=(), age=0, **config):
     """Write a backup with a real archive of one bucket."""
     writes = [*((key, b"") for key in keys), *((key, DELETED) for key in deleted)]
     at = time.time_ns() - age * 10**9
-    entries = [Entry(b"$KV.cfg.%d" % key, at, n, headers, b"") for n, (key, headers) in enumerate(writes, 1)]
+    entries = [ArchiveEntry(b"$KV.cfg.%d" % key, at, n, headers, b"") for n, (key, headers) in enumerate(writes, 1)]
     backup = write_backup(directory, day(number), saved_stream("KV_cfg", len(writes), max_msgs_per_subject=1, **config))
     content = S2_HEAD + chunks_of(MAGIC + b"".join(entry.encode() for entry in entries) + END)
     stream = backup.manifest.streams[0]

@@ -79,8 +79,8 @@ def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:
     report = offered(healthy(), *(Remedy(each, (Start(node=each),)) for each in ("node1", "node2")))
     first, second = report.findings
     assert [each.split()[3] for each in commands(report)] == [first.id, second.id]
-    assert RepairOptions(findings=frozenset({first.id})).others(report) == {second.id}
-    assert RepairOptions().others(report) == set()
+    assert RepairOptions(findings=frozenset({first.id})).unselected_findings(report) == {second.id}
+    assert RepairOptions().unselected_findings(report) == set()
     many = offered(healthy(), *(Remedy(each.name, (Start(node=each.name),)) for each in healthy().nodes))
     assert {each.split()[3] for each in commands(many)} == {"XX001"}
 

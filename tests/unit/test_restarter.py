@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader
 from symphony_doctor.changes.node_shell import NodeFailed, NodeShell
-from symphony_doctor.changes.restart_record import VALID, RestartRecord, open_record
+from symphony_doctor.changes.restart_record import RESUMABLE_SECONDS, RestartRecord, open_record
 from symphony_doctor.changes.restarter import Restarter, in_order
 from symphony_doctor.changes.session import Change
 from symphony_doctor.model.cluster import Cluster
@@ -118,7 +118,12 @@ def test_only_the_same_recent_and_unfinished_restart_is_continued(tmp_path: Path
     first.note("node2", "done")
     assert "hunter2" not in first.journal.path.read_text()
     assert record(tmp_path, "TOKEN=hunter2 up").last["node2"].phase == "done"
-    for changes in ({"later": VALID + 60}, {"later": -VALID - 60}, {"identity": "B"}, {"resumes": False}):
+    for changes in (
+        {"later": RESUMABLE_SECONDS + 60},
+        {"later": -RESUMABLE_SECONDS - 60},
+        {"identity": "B"},
+        {"resumes": False},
+    ):
         assert record(tmp_path, "TOKEN=hunter2 up", **changes).last == {}
     assert record(tmp_path, "another command").last == {}
     for name in NODES:

@@ -14,7 +14,16 @@ from symphony_doctor.backup import obstacles
 from symphony_doctor.backup.shortfall import has_expired, require_messages
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.formats.backup_manifest import Manifest, SavedConsumer, SavedStream
-from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, Archive, Entry, chunks_of
+from symphony_doctor.formats.nats.stream_archive import (
+    END,
+    ENTRIES,
+    MAGIC,
+    META,
+    S2_HEAD,
+    Archive,
+    ArchiveEntry,
+    chunks_of,
+)
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.responses import State, StreamInfo
 from symphony_doctor.safety.room import Room
@@ -28,7 +37,9 @@ READERS = (SavedConsumer("fast", {}, 3, 3), SavedConsumer("slow", {"filter_subje
 def backup_of(folder, config, header=b"a: b", **fields):
     """Return the backup of five messages that are 50, 40, 30, 20 and 10 seconds old."""
     headers = b"NATS/1.0\r\n%b\r\n\r\n" % header
-    entries = [Entry(b"s.a", (int(NOW.timestamp()) - 60 + 10 * at) * SECOND, at, headers, b"x") for at in range(1, 6)]
+    entries = [
+        ArchiveEntry(b"s.a", (int(NOW.timestamp()) - 60 + 10 * at) * SECOND, at, headers, b"x") for at in range(1, 6)
+    ]
     archive = write_file(folder, ENTRIES, S2_HEAD + chunks_of(MAGIC + b"".join(it.encode() for it in entries) + END))
     meta = write_file(folder, META, json.dumps({"state": {"first_ts": str(NOW - timedelta(seconds=50))}}).encode())
     saved = SavedStream("A", "S", {"retention": "limits", **config}, 5, 280, 1, 5, NOW, meta=meta, archive=archive)
@@ -80,7 +91,7 @@ def test_an_unreadable_archive_excuses_nothing(tmp_path):
     assert compare(backup, 5) == (5, [])
     with pytest.raises(RequestFailed):
         compare(backup, 4)
-    assert "cannot be read" in obstacles.examined(backup, [], Room.of((), (), ())).warnings[0]
+    assert "cannot be read" in obstacles.add_restore_warnings(backup, [], Room.of((), (), ())).warnings[0]
 
 
 def test_a_tar_file_has_the_positions_of_its_consumers():
@@ -94,7 +105,7 @@ def test_a_tar_file_has_the_positions_of_its_consumers():
 
 @pytest.mark.parametrize("ttl", [b"", b"60", b"1h30m", b"Never", b"soon", b"-1", b"5ms", b"0", b"\xff"])
 def test_a_ttl_that_the_server_cannot_parse(ttl, tmp_path):
-    warnings = obstacles.examined(
+    warnings = obstacles.add_restore_warnings(
         backup_of(tmp_path, {"allow_msg_ttl": True}, b"Nats-TTL: " + ttl), [], Room.of((), (), ())
     ).warnings
     assert ["Nats-TTL is not valid" in it for it in warnings] == (
@@ -105,8 +116,8 @@ def test_a_ttl_that_the_server_cannot_parse(ttl, tmp_path):
 def test_without_time_an_archive_is_read_only_on_suspicion(tmp_path, monkeypatch):
     monkeypatch.setattr(obstacles, "thread_time", count().__next__)
     backup = backup_of(tmp_path, {"sources": [{"name": "O"}]}, b"a: " + b"x" * 100)
-    assert "--restore-test" in obstacles.examined(backup, [backup], Room.of((), (), ())).warnings[0]
+    assert "--restore-test" in obstacles.add_restore_warnings(backup, [backup], Room.of((), (), ())).warnings[0]
     before = replace(backup.manifest, limits={"max_payload": 200})
     for _ in ("the limit was lowered", "the last backup has warned"):
-        before = obstacles.examined(backup, [Backup(tmp_path, before)], Room.of((), (), ()))
+        before = obstacles.add_restore_warnings(backup, [Backup(tmp_path, before)], Room.of((), (), ()))
         assert ["to 118," in each for each in before.warnings] == [True]

@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.restart_record import VALID
+from symphony_doctor.changes.restart_record import RESUMABLE_SECONDS
 from symphony_doctor.changes.restarter import RestartFailed
 from symphony_doctor.changes.unfinished_work import Work, WorkFile, abandoned_work, identity_of
 from symphony_doctor.errors import LockedError
@@ -117,7 +117,7 @@ def test_a_command_that_ends_by_itself_leaves_nothing(tmp_path: Path) -> None:
 
 
 def test_a_diagnosis_changes_no_file_and_skips_those_that_it_cannot_use(tmp_path: Path) -> None:
-    abandon(tmp_path, replace(RESTART, at=NOW - VALID))
+    abandon(tmp_path, replace(RESTART, at=NOW - RESUMABLE_SECONDS))
     abandon(tmp_path, replace(RESTART, identity="another cluster"))
     (tmp_path / "unfinished-torn.json").write_text('{"command":')
     os.mkfifo(tmp_path / "unfinished-pipe.json")

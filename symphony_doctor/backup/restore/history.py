@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Entry, Journal
+from symphony_doctor.changes.journal import Journal, JournalEntry
 
 RESTORE: Final = "backup.restore"
 STREAM: Final = "backup.restore-stream"
@@ -37,7 +37,7 @@ class History(Struct, frozen=True):
     """the definitions of the mirrors that unfinished runs had to rebuild, and whether they were allowed to"""
 
     @classmethod
-    def read(cls, entries: Iterable[Entry], backup: str) -> History:
+    def read(cls, entries: Iterable[JournalEntry], backup: str) -> History:
         """Return the progress that the entries of a journal record for the backup with this id."""
         reader = _HistoryReader()
         for entry in entries:
@@ -65,7 +65,7 @@ class _HistoryReader(Struct):
     replaced_streams: dict[Key, str] = {}
     mirrors: dict[Key, str] = {}
 
-    def track_replacement(self, entry: Entry) -> None:
+    def track_replacement(self, entry: JournalEntry) -> None:
         """Remember the folder with the copy of a replaced stream, until an entry ends that replacement."""
         if entry.action != REPLACED or "folder" not in entry.parameters:
             return
@@ -76,7 +76,7 @@ class _HistoryReader(Struct):
         elif self.replaced_streams.get(key) == folder:
             del self.replaced_streams[key]
 
-    def track_upload(self, entry: Entry) -> None:
+    def track_upload(self, entry: JournalEntry) -> None:
         """Note the start or the end of a stream's upload, from any backup."""
         if entry.action != STREAM:
             return
@@ -88,7 +88,7 @@ class _HistoryReader(Struct):
         # the stream of that name is no longer the one that was restored before
         self.streams.pop(key, None)
 
-    def add_completed_step(self, entry: Entry) -> None:
+    def add_completed_step(self, entry: JournalEntry) -> None:
         """Note a completed step of this backup's restore. A stream counts as unfinished until a whole run succeeds."""
         if entry.action == STREAM:
             key = _stream_key(entry)
@@ -105,7 +105,7 @@ class _HistoryReader(Struct):
             self.mirrors.clear()
 
 
-def _stream_key(entry: Entry) -> Key:
+def _stream_key(entry: JournalEntry) -> Key:
     return entry.parameters["account"], entry.parameters["stream"]
 
 
@@ -118,7 +118,9 @@ class Recorder:
         self._backup = backup
         self._step_numbers: dict[tuple[str, str], int] = {}
 
-    def entry(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> Entry:
+    def entry(
+        self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str
+    ) -> JournalEntry:
         """Return an entry without writing it. Entries with the same action and title belong to one step."""
         number = self._step_numbers.setdefault((action, title), len(self._step_numbers) + 1)
         step = self.journal.step(f"{self.plan_id}-{number}", action, title, backup=self._backup, **values)

@@ -22,7 +22,7 @@ from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, Stre
 from symphony_doctor.backup.restore.proof import prove, prove_settings
 from symphony_doctor.backup.restore.replacing import StreamInTheWay, make_way, save_replaced
 from symphony_doctor.backup.restore.stream import Loader
-from symphony_doctor.backup.stream_copy import entry_of
+from symphony_doctor.backup.stream_copy import manifest_entry_of
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
@@ -94,7 +94,7 @@ class ReplacedStreams(Struct):
         needs_folder = is_copy_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count)
         if not needs_folder:
             if is_first:
-                definition = entry_of(account, await read_stream(loader.client, name))
+                definition = manifest_entry_of(account, await read_stream(loader.client, name))
                 await self._prove(loader, definition, info)
                 self._definitions[key] = definition
             return info.state.last_seq

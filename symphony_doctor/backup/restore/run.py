@@ -373,7 +373,7 @@ class Restore(Struct, dict=True):
         self.recorder.journal.append(*entries)
         self._cleared.update(keys)
 
-    def _completion_entry(self, loaded: Loaded) -> journals.Entry:
+    def _completion_entry(self, loaded: Loaded) -> journals.JournalEntry:
         """Return the journal entry that records a stream as completely loaded."""
         account, name = loaded.saved.key
         title = f"Restore stream {self.plan.label((account, name))}"

@@ -117,7 +117,7 @@ def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, ex
             accounts.setdefault(stream.account, {})[stream.name] = _plan_stream(stream, ranks[key], earlier)
 
     included = [account for account in accounts if (account, "") not in excluded]
-    locked = {account for account in included if not access.can(account, cluster)}
+    locked = {account for account in included if not access.can_log_in(account, cluster)}
     accessible = {account: accounts[account] for account in included if account not in locked}
     return SavePlan(
         accounts=accessible,

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from symphony_doctor.backup.folder import EarlierCopies, EarlierCopy, OpenFolder
 from symphony_doctor.backup.live_stream import ELECTION_SECONDS, LiveStream, read_stream
 from symphony_doctor.backup.save.plan import PlannedStream, SavePlan, is_memory_mirror
-from symphony_doctor.backup.stream_copy import entry_of, save_stream, write_file
+from symphony_doctor.backup.stream_copy import manifest_entry_of, save_stream, write_file
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.node_shell import NodeFailed
 from symphony_doctor.changes.temporary_keys import AccountClients, Login
@@ -305,7 +305,7 @@ class StreamSaver:
         if restoring(config) or has_own_subjects(config):
             raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
         if config.get("mirror") and config.get("storage") == "memory":
-            self.saved[key] = entry_of(account, live)
+            self.saved[key] = manifest_entry_of(account, live)
             return
 
         saved = await self._reuse_if_unchanged(account, live, relative)

@@ -234,7 +234,7 @@ def verified_lines(backup: Backup, damaged: Mapping[str, str], gaps: Gaps) -> It
         yield f"The digests of {file_count} match."
 
 
-def row_of(listed: Listed, accounts: Collection[str], streams: Collection[str]) -> dict[str, Any]:
+def list_row(listed: Listed, accounts: Collection[str], streams: Collection[str]) -> dict[str, Any]:
     """Return a folder's row for ``backup list``, which counts only the selected accounts and streams, if any.
 
     The backup counts as damaged if one of their files is unreadable or has another size. No digest is computed.

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.logs.complaints import Concern, Tallies, Tally, concern_of, read_complaint
 from symphony_doctor.formats.logs.history import MAX_ENTRIES, HistoryBuilder, history_lines, read_fact
-from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, Line, last_time, owner_of, read_line
+from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, LogLine, last_time, owner_of, read_line
 from symphony_doctor.formats.logs.messages import (
     LineKind,
     Statement,
@@ -71,7 +71,7 @@ _ENDED_BY_QUORUM: Final = frozenset({LogKind.QUORUM, LogKind.BUCKET})
 _CONTROL: Final = lazy_pattern(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
 
 
-_NO_LINE: Final = Line("", "", None, "")
+_NO_LINE: Final = LogLine("", "", None, "")
 
 
 class _Event(Struct):
@@ -252,7 +252,7 @@ class LogDigest:
             if read.at is not None and not self._mixed:
                 return
 
-    def _service(self, line: Line) -> _Service:
+    def _service(self, line: LogLine) -> _Service:
         name = owner_of(line) if self._mixed else ""
         service = self._services.get(name)
         if service is None:

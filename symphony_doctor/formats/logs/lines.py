@@ -24,7 +24,7 @@ MAX_LINE: Final = 64 * 1024
 """Maximum bytes read of one line; the rest is ignored."""
 
 
-class Line(Struct, frozen=True):
+class LogLine(Struct, frozen=True):
     """A parsed line: its service, its host, its time (Unix seconds) and its message."""
 
     service: str
@@ -88,16 +88,16 @@ _END: Final = 8 * 1024
 _END_LINES: Final = 50
 
 
-def owner_of(line: Line) -> str:
+def owner_of(line: LogLine) -> str:
     """Return the origin of a line in a mixed log: its service or pod, else its host."""
     return line.service or line.host
 
 
-def read_line(raw: bytes, clock: Clock) -> Line:
+def read_line(raw: bytes, clock: Clock) -> LogLine:
     """Parse a line in any supported log format. Unrecognised content becomes the message."""
     text = _COLOUR.sub("", raw[:MAX_LINE].decode("utf-8", "replace").rstrip("\r\n")).removeprefix("\ufeff")
     if own := _OWN.match(text):
-        return Line("", "", _time(own, clock), text)
+        return LogLine("", "", _time(own, clock), text)
     service = host = ""
     if wrapped := _PREFIX.match(text):
         service = wrapped["service"] or wrapped["pod"] or wrapped["tailed"] or wrapped["label"] or ""
@@ -106,20 +106,20 @@ def read_line(raw: bytes, clock: Clock) -> Line:
     if text.startswith("{"):
         entry = _json_entry(text, clock)
         if entry is not None:
-            return Line(service or entry.service, host or entry.host, entry.at, entry.message)
+            return LogLine(service or entry.service, host or entry.host, entry.at, entry.message)
     at: float | None = None
     if logged := _SYSLOG.match(text):
-        return Line(service, logged[6], _syslog_time(logged, clock), unwrap(text[logged.end() :]))
+        return LogLine(service, logged[6], _syslog_time(logged, clock), unwrap(text[logged.end() :]))
     if (stamp := _TIME.search(text, 0, _TIME_WITHIN)) is not None:
         at = _time(stamp, clock)
     elif epoch := _EPOCH.match(text):
-        return Line(service, epoch["host"] or host, _epoch(epoch[1]), unwrap(text[epoch.end() :]))
+        return LogLine(service, epoch["host"] or host, _epoch(epoch[1]), unwrap(text[epoch.end() :]))
     if not host and _PAIRS.match(text) and (named := _PAIR_HOST.search(text)):
         host = named[1]
     if logged := _ISO_SYSLOG.match(text) or _NUMBERED_SYSLOG.match(text):
         host = logged["host"]
         text = text[logged.end() :]
-    return Line(service, host, at, unwrap(text))
+    return LogLine(service, host, at, unwrap(text))
 
 
 _MESSAGE_KEYS: Final = ("MESSAGE", "message", "short_message", "msg", "log", "textPayload", "body", "line")
@@ -129,7 +129,7 @@ _INNER_KEYS: Final = ("kubernetes", "labels", "resource", "host", "attrs", "stre
 """Keys of the nested objects in which log collectors put the names of services and hosts."""
 
 
-def _json_entry(text: str, clock: Clock) -> Line | None:
+def _json_entry(text: str, clock: Clock) -> LogLine | None:
     """Read a line in JSON: of journald, of Docker's json-file, of a logger or of a collector."""
     entry: Any = json_or_none(text)
     key = next((key for key in _MESSAGE_KEYS if key in entry), None) if isinstance(entry, dict) else None
@@ -141,7 +141,7 @@ def _json_entry(text: str, clock: Clock) -> Line | None:
         at = _time(stamp, clock)
     # a logger has the key "msg"; under the other keys, a collector has stored a whole line
     message = join_fields({**entry, "msg": message}) if key == "msg" else unwrap(message)
-    return Line(_named(entry, _SERVICE_KEYS).removeprefix("/"), _named(entry, _HOST_KEYS), at, message)
+    return LogLine(_named(entry, _SERVICE_KEYS).removeprefix("/"), _named(entry, _HOST_KEYS), at, message)
 
 
 def _named(entry: dict[str, Any], keys: tuple[str, ...]) -> str:

@@ -8,7 +8,7 @@ from typing import BinaryIO, Final
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.s2 import S2Error, decode_stream, uvarint
-from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, TAR, Entry, chunks_of, name_of
+from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, TAR, ArchiveEntry, chunks_of, name_of
 
 _LARGEST_CHUNK: Final = 4 * 1024 * 1024
 _MORE: Final = 0x80
@@ -41,9 +41,9 @@ def unsized_start(file: BinaryIO, *, has_consumers: bool = True) -> bytes:
             raw += take(1)
         return uvarint(raw)[0]
 
-    def entry() -> Entry:
+    def entry() -> ArchiveEntry:
         name, time, sequence, headers, data = (number() for _ in END)
-        return Entry(take(name), time >> 1, sequence, take(headers), take(data))
+        return ArchiveEntry(take(name), time >> 1, sequence, take(headers), take(data))
 
     take(len(MAGIC))
     first = entry()

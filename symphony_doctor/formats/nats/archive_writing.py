@@ -24,7 +24,7 @@ from symphony_doctor.formats.nats.message_block import (
     checksum_key,
     plain_checksums,
 )
-from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, Entry, Span, chunks_of
+from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, ArchiveEntry, Span, chunks_of
 
 _BUFFER: Final = 256 * 1024
 _BLOCK_BYTES: Final = 4 * 1024 * 1024
@@ -79,7 +79,7 @@ def write_entries(
     write: Callable[[bytes], object],
     state: Mapping[str, Any],
     kept: Iterable[Span],
-    added: Iterable[Entry],
+    added: Iterable[ArchiveEntry],
 ) -> None:
     """Write a stream.arc.s2 with the consumers and the ``kept`` messages of another one, and changes to its state."""
     output = _Output(source, write)
@@ -115,15 +115,15 @@ class TarWriter:
             self._output.add(_padding(size))
             self._last_block = number
 
-    def add_block(self, number: int, messages: Sequence[Entry]) -> None:
+    def add_block(self, number: int, messages: Sequence[ArchiveEntry]) -> None:
         """Add a block with these messages."""
         if messages:
             self._output.add(_member(f"msgs/{number}.blk", _encode_block(self._stream, number, messages)))
             self._last_block = number
 
-    def append(self, messages: Iterable[Entry]) -> None:
+    def append(self, messages: Iterable[ArchiveEntry]) -> None:
         """Add messages in further blocks."""
-        block: list[Entry] = []
+        block: list[ArchiveEntry] = []
         size = 0
         for message in messages:
             if block and (size >= _BLOCK_BYTES or message.sequence - block[0].sequence >= _BLOCK_SEQUENCES):
@@ -137,7 +137,7 @@ class TarWriter:
     def finish(self, last_message: int, last_sequence: int) -> None:
         """End the archive. If the last sequence has no message, a tombstone keeps a server from using it again."""
         if last_message < last_sequence:
-            self.append([Entry(b"", time.time_ns(), last_sequence | TOMBSTONE, b"", b"")])
+            self.append([ArchiveEntry(b"", time.time_ns(), last_sequence | TOMBSTONE, b"", b"")])
         self._output.add(bytes(2 * tarfile.BLOCKSIZE))
         self._output.flush()
 
@@ -165,7 +165,7 @@ def _member(name: str, content: bytes) -> bytes:
     return _header(name, len(content)) + content + _padding(len(content))
 
 
-def _encode_block(stream: str, number: int, messages: Sequence[Entry]) -> bytes:
+def _encode_block(stream: str, number: int, messages: Sequence[ArchiveEntry]) -> bytes:
     """Return messages as the records that ``message_block`` describes."""
     records = []
     hashed = []

@@ -78,7 +78,7 @@ class Member(Struct, frozen=True):
         return self.name.endswith((b".blk", b"index.db"))
 
 
-class Entry(Struct, frozen=True):
+class ArchiveEntry(Struct, frozen=True):
     """A message, or without a ``sequence`` the state of the stream or of a consumer. ``time`` is in nanoseconds."""
 
     name: bytes
@@ -200,13 +200,13 @@ class Archive:
         self.is_tar = self._read(0, len(MAGIC)) != MAGIC
         self._marks = [(0, 0)]
         """sequences and their offsets, from which a search can start"""
-        self._cursor: tuple[int, Iterator[Entry]] = -1, iter(())
+        self._cursor: tuple[int, Iterator[ArchiveEntry]] = -1, iter(())
 
-    def messages(self, wanted: Wanted = bool, at: int = 0) -> Iterator[Entry]:
+    def messages(self, wanted: Wanted = bool, at: int = 0) -> Iterator[ArchiveEntry]:
         """Yield the messages that are not deleted, by rising sequence."""
         return self._records(wanted, at) if self.is_tar else (it for it in self.entries(wanted, at) if it.sequence)
 
-    def message(self, sequence: int) -> Entry:
+    def message(self, sequence: int) -> ArchiveEntry:
         """Return a message that ``messages`` has yielded. This is fastest for rising sequences."""
         first, at = self._marks[bisect_right(self._marks, (sequence + 1,)) - 1]
         last, rest = self._cursor
@@ -215,7 +215,7 @@ class Archive:
             return found
         raise S2Error(f"message {sequence} is missing")
 
-    def entries(self, wanted: Wanted = bool, at: int = 0) -> Iterator[Entry]:
+    def entries(self, wanted: Wanted = bool, at: int = 0) -> Iterator[ArchiveEntry]:
         """Yield the entries of a stream.arc.s2, from an offset on."""
         if self.is_tar:
             raise S2Error("not an archive of NATS 2.15")
@@ -238,7 +238,9 @@ class Archive:
                 if need := end - start if end > len(data) else 0:
                     break
                 if wanted(subject := data[head.end() : named]):
-                    yield Entry(subject, uvarint(time)[0] >> 1, uvarint(sequence)[0], data[named:body], data[body:end])
+                    yield ArchiveEntry(
+                        subject, uvarint(time)[0] >> 1, uvarint(sequence)[0], data[named:body], data[body:end]
+                    )
                 start = end
             at += start
 
@@ -249,7 +251,7 @@ class Archive:
         numbers = place and _ENTRY_HEAD.match(self._content(place), 2)
         return uvarint(numbers[4])[0] if numbers else 0
 
-    def all_records(self) -> Iterator[tuple[int, Entry, Span]]:
+    def all_records(self) -> Iterator[tuple[int, ArchiveEntry, Span]]:
         """Yield each message, even a deleted one, with its block and its place. Without blocks, the number is 0."""
         if self.is_tar:
             for number in self.blocks:
@@ -265,12 +267,15 @@ class Archive:
         if self._read(end, len(END)) != END:
             raise S2Error("an entry has an unknown encoding")
 
-    def records(self, number: int) -> Iterator[tuple[Entry, Span]]:
+    def records(self, number: int) -> Iterator[tuple[ArchiveEntry, Span]]:
         """Yield each message in a block of a tar file, even a deleted one, with its place."""
         block = self._block(number)
         for position, offset in enumerate(block.offsets):
             start = self.blocks[number].start + offset
-            yield Entry(block.subject(position), *block.content(position)), Span(start, start + block.length(position))
+            yield (
+                ArchiveEntry(block.subject(position), *block.content(position)),
+                Span(start, start + block.length(position)),
+            )
 
     def pieces(self, span: Span) -> Iterator[tuple[bytes, bool]]:
         """Yield a part of the content. A piece is either a whole S2 chunk (true), or uncompressed data (false)."""
@@ -345,12 +350,12 @@ class Archive:
                 self._mark(min(block.sequences[:1], default=0), span.start)
                 yield block
 
-    def _records(self, wanted: Wanted, start: int) -> Iterator[Entry]:
+    def _records(self, wanted: Wanted, start: int) -> Iterator[ArchiveEntry]:
         is_deleted = self._is_deleted
         for block in self._blocks(start):
             for at, sequence in enumerate(block.sequences):
                 if wanted(subject := block.subject(at)) and sequence >= self._first and not is_deleted(sequence):
-                    yield Entry(subject, *block.content(at))
+                    yield ArchiveEntry(subject, *block.content(at))
 
     @cached_property
     def _is_deleted(self) -> Callable[[int], bool]:

@@ -20,7 +20,7 @@ from symphony_doctor.reports._coverage import access_words
 from symphony_doctor.reports._next_steps import first_command
 from symphony_doctor.reports._problems import Problem, Repair, foremost, problems_of, related_words
 from symphony_doctor.reports._summary import (
-    Line,
+    Notice,
     Verdict,
     access_problems,
     earlier_words,
@@ -115,7 +115,7 @@ def _add_outline(page: ReportPage, report: Report, *, is_first: bool) -> None:
             page.blank()
             page.matrix(rows)
             page.wrap([(LEGEND, "dim")], indent=2)
-        page.notices(Line(label, text) for label, text in probe_lines(probe))
+        page.notices(Notice(label, text) for label, text in probe_lines(probe))
     elif areas := [
         each for each in areas_of(report) if not (each.is_repetition or (report.next_command and each.is_optional))
     ]:
@@ -168,7 +168,7 @@ class ReportPage(Page):
         for line in judged.more:
             self.add((line, "bold"))
 
-    def notices(self, lines: Iterable[Line]) -> None:
+    def notices(self, lines: Iterable[Notice]) -> None:
         """Add what is known besides the findings."""
         for line in lines:
             self.wrap([(f"{line.label}: ", "bold yellow" if line.loud else "dim"), (line.text, "")], hanging=2)

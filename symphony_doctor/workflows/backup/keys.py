@@ -18,7 +18,7 @@ from symphony_doctor.backup.restore.plan import Selection, account_names, requir
 from symphony_doctor.backup.restore.run import LOGIN_LASTS
 from symphony_doctor.backup.restore.text import retyped
 from symphony_doctor.backup.saved_gaps import find_gaps, gap_warning
-from symphony_doctor.changes.journal import BEGAN, DONE, FAILED, UNDONE, Entry, StepRecord, last_of_each
+from symphony_doctor.changes.journal import BEGAN, DONE, FAILED, UNDONE, JournalEntry, StepRecord, last_entry_by_step
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.changes.temporary_keys import AccountClients, Login
 from symphony_doctor.console.output import write_json
@@ -32,7 +32,13 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.safety.scaling import version_numbers
 from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
-from symphony_doctor.workflows.access_step import get_system_account, keys_lines, needing_keys, offer, propose_keys
+from symphony_doctor.workflows.access_step import (
+    accounts_needing_keys,
+    get_system_account,
+    keys_lines,
+    offer,
+    propose_keys,
+)
 from symphony_doctor.workflows.backup.restore import read_jwt, require_intact, select_or_offer
 
 _SUBJECTS = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*", "$JS.API.STREAM.PURGE.*", "$KV.>", "$O.>")
@@ -166,7 +172,7 @@ class KeyCommand(Struct, frozen=True):
         """
         session = self.session
         has_consent = session.options.temporary_keys and (self.is_diff or session.dialogue.can_ask)
-        if not needing_keys(session, accounts) or session.options.dry_run:
+        if not accounts_needing_keys(session, accounts) or session.options.dry_run:
             return False
         propose_keys(session)
         try:
@@ -199,7 +205,7 @@ class KeyCommand(Struct, frozen=True):
         """
         session = self.session
         try:
-            if session.options.dry_run and needing_keys(session, [comparison.saved.account]):
+            if session.options.dry_run and accounts_needing_keys(session, [comparison.saved.account]):
                 await comparison.read()
                 diff_command = self._backup_command("diff", comparison)
                 comparison.advice = ["A dry run adds no signing key. To compare the keys, run:", diff_command]
@@ -230,7 +236,7 @@ class KeyCommand(Struct, frozen=True):
             key.is_wanted = not self.only_missing or key.state in MISSING
         if comparison.bucket.has_objects and not session.options.dry_run:
             async with session.locks.held():
-                last_entries = last_of_each(session.journal.entries()).values()
+                last_entries = last_entry_by_step(session.journal.entries()).values()
                 restores = [entry for entry in last_entries if entry.action == ACTION]
                 unfinished_steps = [entry.step for entry in restores if entry.phase in {BEGAN, FAILED}]
                 await writer.sweep(unfinished_steps)
@@ -295,7 +301,7 @@ def _command_with_same_access(session: ChangeSession, *arguments: str) -> str:
     return shell_line("symphony-doctor", *arguments, *session.request.options, *kept)
 
 
-async def undo(session: ChangeSession, entry: Entry) -> str:
+async def undo(session: ChangeSession, entry: JournalEntry) -> str:
     """Revert the keys that a step has written, and return the result as text. The session's change must have begun.
 
     Raises ``RepairRefused`` and ``RepairFailed``.

@@ -62,9 +62,9 @@ from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.stopping import deleted_accounts
 from symphony_doctor.sources.backups import Backup, other_backups
 from symphony_doctor.workflows.access_step import (
+    accounts_needing_keys,
     get_system_account,
     keys_lines,
-    needing_keys,
     offer,
     propose_keys,
     ssh_option,
@@ -186,7 +186,7 @@ async def _read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chan
 
     def login_obstacle(account: str, future_cluster: Cluster) -> str:
         """Return why the doctor cannot log in to an account after the saved JWTs are pushed; empty if it can."""
-        if access.can(account, future_cluster):
+        if access.can_log_in(account, future_cluster):
             return ""
         can_add_key = has_seed(trusted_signers(future_cluster), future_cluster)
         alternative = "--temporary-keys, or " if can_add_key else ""
@@ -222,11 +222,11 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSessio
     """
     doubtful = [step.saved for step in plan.streams if step.may_lack_data and not step.action.changes]
     buckets = [saved for saved in doubtful if _is_small_bucket(saved)]
-    accounts = {saved.account for saved in buckets if session.access.can(saved.account, session.cluster)}
+    accounts = {saved.account for saved in buckets if session.access.can_log_in(saved.account, session.cluster)}
     # the operator has not confirmed a temporary signing key yet, except by --yes
     may_add_signing_keys = session.options.yes and not session.options.dry_run
     if not may_add_signing_keys:
-        accounts -= needing_keys(session, accounts)
+        accounts -= accounts_needing_keys(session, accounts)
     signing_key_lines = keys_lines(session, accounts)
     session.dialogue.show(signing_key_lines)
 
@@ -308,7 +308,7 @@ class _RestoreWorkflow:
         if unconfirmed and not self._session.options.temporary_keys:
             # the command that the plan offers for the replacement must reach the mirrors in other accounts
             offered_plan = whole_plan(self._situation, _with_confirmed(self._selection, unconfirmed))
-            if needing_keys(self._session, (account for account, _ in offered_plan.mirrors)):
+            if accounts_needing_keys(self._session, (account for account, _ in offered_plan.mirrors)):
                 typed += ("--temporary-keys",)
 
         can_ask = not self._session.options.dry_run and self._dialogue.can_ask
@@ -414,7 +414,7 @@ class _RestoreWorkflow:
         plan = self._plan
         options = []
         refused_accounts = [step.saved.account for step in plan.streams if step.action is RestoreAction.REFUSE]
-        if not self._session.options.temporary_keys and needing_keys(self._session, refused_accounts):
+        if not self._session.options.temporary_keys and accounts_needing_keys(self._session, refused_accounts):
             options.append("--temporary-keys")
         if self._result is not None:
             unconfirmed = [step for step in plan.streams if step.action is RestoreAction.UNCONFIRMED]

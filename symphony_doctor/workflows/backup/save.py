@@ -19,7 +19,7 @@ from symphony_doctor import __version__
 from symphony_doctor.backup import folder as folders
 from symphony_doctor.backup.identity import Encryption, encrypt_identity
 from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node, server_limits
-from symphony_doctor.backup.obstacles import examined
+from symphony_doctor.backup.obstacles import add_restore_warnings
 from symphony_doctor.backup.retention.policy import Removal, Retention, plan_removal, remove_backups, settle_removal
 from symphony_doctor.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
 from symphony_doctor.backup.save.plan import SavePlan, plan_save, unchanged_accounts
@@ -49,7 +49,13 @@ from symphony_doctor.reports.stream_progress import Progress
 from symphony_doctor.safety.room import Room
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
-from symphony_doctor.workflows.access_step import get_system_account, keys_lines, needing_keys, offer, propose_keys
+from symphony_doctor.workflows.access_step import (
+    accounts_needing_keys,
+    get_system_account,
+    keys_lines,
+    offer,
+    propose_keys,
+)
 
 ACTION: Final = "backup.save"
 
@@ -121,7 +127,7 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
     except RepairRefused as error:
         raise NoEvidenceError(f"cannot back up the cluster: {error}") from None
     missing_accounts = [omission.account for omission in prepared.plan.missing]
-    if not session.options.temporary_keys and needing_keys(session, missing_accounts):
+    if not session.options.temporary_keys and accounts_needing_keys(session, missing_accounts):
         session.dialogue.tell(offer(session, ["--temporary-keys"], purpose="include these accounts"))
     session.dialogue.tell("\n".join(saved_lines(backup, removal_result_lines(removal))))
     return summary(backup) | removal_document(removal)
@@ -372,7 +378,7 @@ async def _write_backup(
         limits=server_limits(cluster.nodes),
     )
     latest_if_any = folders.latest_backups(request.directory)[:1]
-    with_restore_warnings = examined(Backup(folder.path, manifest), latest_if_any, Room.of_cluster(cluster))
+    with_restore_warnings = add_restore_warnings(Backup(folder.path, manifest), latest_if_any, Room.of_cluster(cluster))
     return folder.finish(with_restore_warnings)
 
 

@@ -30,7 +30,7 @@ from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import with_one_rebuild_each, without_edits, without_partial_edits
-from symphony_doctor.workflows.fix.restarts import renamed_nodes, restarts_for, with_new_files
+from symphony_doctor.workflows.fix.restarts import nodes_with_new_files, renamed_nodes, restarts_for
 
 _KEY_PERMITS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 
@@ -315,11 +315,11 @@ class Planner:
         tried: Collection[tuple[str, str]],
     ) -> tuple[PlannedRestart, ...]:
         """Plan the starts and restarts that follow the steps: for new files, and for findings that need only these."""
-        edited_nodes = with_new_files(planned for planned in steps if planned.id not in waiting)
+        edited_nodes = nodes_with_new_files(planned for planned in steps if planned.id not in waiting)
         operations, findings_by_node = _restarts_for_findings(roots, steps, tried)
         for name in edited_nodes:
             operations.setdefault(name, Operation.RESTART)
-        names = {*operations, *with_new_files(steps), *self._prepared_restarts(steps, roots)}
+        names = {*operations, *nodes_with_new_files(steps), *self._prepared_restarts(steps, roots)}
         # a rebuild starts its node
         names.difference_update(planned.step.rebuilds for planned in steps)
 

@@ -12,7 +12,7 @@ from symphony_doctor.model.plan import Outcome, Permit, PlannedRestart, Verdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.workflows.fix.planner import WholePlan
-from symphony_doctor.workflows.fix.restarts import applied, with_new_files
+from symphony_doctor.workflows.fix.restarts import applied, nodes_with_new_files
 
 _UNTOUCHED = frozenset({Verdict.REFUSED, Verdict.NOT_NEEDED, Verdict.LEFT_OUT})
 
@@ -48,7 +48,7 @@ class Progress(Struct):
         self.outcomes.extend(outcomes)
         if any(outcome.verdict not in _UNTOUCHED for outcome in outcomes):
             self.has_changed = True
-        for name in with_new_files(applied(outcomes)):
+        for name in nodes_with_new_files(applied(outcomes)):
             self.servers_with_old_files[name] = server_id(cluster_before, name)
 
     def note_round(self, report: Report, outcomes: Sequence[Outcome], restarted: Collection[str]) -> None:
@@ -73,7 +73,7 @@ class Progress(Struct):
         awaiting = set(self.nodes_awaiting_restart(cluster))
         edits = []
         for outcome in self.outcomes:
-            nodes = with_new_files(applied([outcome]))
+            nodes = nodes_with_new_files(applied([outcome]))
             if nodes and nodes <= awaiting:
                 edits.append(outcome)
         return edits

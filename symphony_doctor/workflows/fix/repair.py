@@ -104,7 +104,7 @@ class Repair:
         unchosen = {check.code for check in session.checks} - {check.code for check in chosen}
         for _ in range(_MAX_ROUNDS):
             cluster_before = session.cluster
-            should_plan_again = await self.once(report, unchosen)
+            should_plan_again = await self.run_round(report, unchosen)
             # every change reads the cluster again, so the same snapshot means that nothing was done
             if session.cluster is cluster_before:
                 break
@@ -113,7 +113,7 @@ class Repair:
                 break
         return report
 
-    async def once(self, report: Report, unchosen: Collection[str] = ()) -> bool:
+    async def run_round(self, report: Report, unchosen: Collection[str] = ()) -> bool:
         """Run one round for the findings of a report. Return true if another plan may repair more.
 
         ``unchosen`` are the codes of the checks that the user has not selected.
@@ -205,7 +205,7 @@ class Repair:
         progress = self.progress
         if not progress.may_restart:
             return frozenset()
-        ignored = {*unchosen, *session.options.others(session.report)}
+        ignored = {*unchosen, *session.options.unselected_findings(session.report)}
         progress.confirmed_restarts.extend(whole_plan.restarts)
         # the gate can agree to the restart for an earlier edit once another node is repaired
         edits = (*progress.edits_awaiting_restart(session.cluster), *outcomes)

@@ -40,7 +40,7 @@ def due(
             continue
         for name, operation in restarts_for(reported, failed_restarts).items():
             operations.setdefault(name, operation)
-    for name in with_new_files(applied(outcomes)):
+    for name in nodes_with_new_files(applied(outcomes)):
         operations.setdefault(name, Operation.RESTART)
     starts_first = sorted(operations, key=lambda name: (operations[name] is not Operation.START, name))
     return {name: operations[name] for name in starts_first}
@@ -60,7 +60,7 @@ def applied(outcomes: Iterable[Outcome]) -> list[PlannedStep]:
     return [outcome.planned for outcome in outcomes if outcome.verdict in {Verdict.WRITTEN, Verdict.FIXED}]
 
 
-def with_new_files(steps: Iterable[PlannedStep]) -> set[str]:
+def nodes_with_new_files(steps: Iterable[PlannedStep]) -> set[str]:
     """Return the nodes for which steps write files that take effect at a restart.
 
     A finding that only the file shows is gone at once, although the server still runs with the former file.

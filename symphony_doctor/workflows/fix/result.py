@@ -18,7 +18,7 @@ from symphony_doctor.reports.plan import (
     left_text,
     next_text,
 )
-from symphony_doctor.workflows.diagnose import for_people
+from symphony_doctor.workflows.diagnose import with_offered_commands
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.progress import Progress
 from symphony_doctor.workflows.fix.selection import planner_for
@@ -82,7 +82,7 @@ def _with_next_commands(
     report = replace(report, differences=tuple(dict.fromkeys(differences)), pending_restart=restart_command)
     options = with_permits(session.options, progress.used_permits)
     report = without_start_of(nodes_awaiting_store(session.cluster, session.journal.directory), report)
-    return for_people(report, session.cluster, session.request, options, progress.attempted_ids)
+    return with_offered_commands(report, session.cluster, session.request, options, progress.attempted_ids)
 
 
 def _restart_command(session: ChangeSession, nodes: Sequence[str], actions: Mapping[str, Action]) -> tuple[str, ...]:

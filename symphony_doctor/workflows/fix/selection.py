@@ -60,7 +60,7 @@ def plan_selected(
 
 def _select_findings(session: ChangeSession, report: Report) -> tuple[Report, list[ReportedFinding]]:
     """Return a report with the selected findings to plan, and the selected findings that still need a decision."""
-    unselected_ids = session.options.others(report)
+    unselected_ids = session.options.unselected_findings(report)
     selected = [reported for reported in report.findings if reported.id not in unselected_ids]
     open_choices = [reported for reported in selected if _is_open_choice(session, reported)]
     open_ids = {choice.id for choice in open_choices}

@@ -13,7 +13,7 @@ from symphony_doctor.backup.keys import writing as key_writing
 from symphony_doctor.changes import lasting_keys, system_key
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.journal import Entry
+from symphony_doctor.changes.journal import JournalEntry
 from symphony_doctor.changes.node_shell import shell_of
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.errors import NotDoneError
@@ -150,7 +150,7 @@ async def _undo_group(
         return await executor_of(change, session.access, actions).undo(entries)
 
 
-async def _undo_key_step(entry: Entry, session: ChangeSession) -> str:
+async def _undo_key_step(entry: JournalEntry, session: ChangeSession) -> str:
     """Undo a step that has no ``Action``: restored keys of a bucket, a lasting signing key, or the system key."""
     if entry.action == key_writing.ACTION:
         return await backup_keys.undo(session, entry)

@@ -35,8 +35,8 @@ from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.gate import OUTAGE, Gate
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.access_step import (
+    accounts_needing_keys,
     keys_lines,
-    needing_keys,
     offer,
     propose_keys,
 )
@@ -276,7 +276,7 @@ async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
         missing_options = []
         if plan.replacement.key_node and not options.system_key:
             missing_options.append("--system-key")
-        if not options.temporary_keys and needing_keys(session, plan.accounts):
+        if not options.temporary_keys and accounts_needing_keys(session, plan.accounts):
             missing_options.append("--temporary-keys")
         unconfirmed_names = dict.fromkeys(loss.name for loss in plan.losses if loss.name not in options.confirmed)
         if unconfirmed_names:
@@ -379,7 +379,7 @@ async def _is_blocked(context: JoinContext) -> bool:
         context,
         f"No credentials for {len(blocked)} accounts with streams: {first_few(blocked, 3)}. For {account}, {why}.",
     )
-    would_keys_help = not context.session.options.temporary_keys and needing_keys(context.session, blocked)
+    would_keys_help = not context.session.options.temporary_keys and accounts_needing_keys(context.session, blocked)
     if would_keys_help:
         context.tell(offer(context.session, ["--temporary-keys"]))
     else:

@@ -106,8 +106,8 @@ def test_a_repair_reads_the_jwt_of_a_node_that_is_down(start: Callable[..., Lab]
         journal.prepare()
         keys = TemporaryKeys(replace(repair_access, makes_keys=True), journal, pytest.fail, 5)
         async with keys.clients(cluster) as clients, clients.client(Access(alice.key, ("a",))):
-            assert keys.left(cluster)
-        assert not keys.left(cluster)
+            assert keys.leftovers(cluster)
+        assert not keys.leftovers(cluster)
 
     asyncio.run(run())
     assert held_claims(lab, alice.key) == [claims_of(decode(newest))["nats"]] * 3

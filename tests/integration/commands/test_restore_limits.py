@@ -250,7 +250,7 @@ def test_a_stream_that_changed_during_its_backup_is_not_refused(version, start, 
                 backup = await saved_copy(client, tmp_path, name)
                 while any([each.cancel() for each in tasks]):  # noqa: ASYNC110, C419 - a request can swallow one
                     await asyncio.sleep(0.01)
-            assert (await restore(client, backup)).last >= backup.manifest.streams[0].last_seq
+            assert (await restore(client, backup)).last_seq >= backup.manifest.streams[0].last_seq
             await client.delete_stream(name)
 
     on(start(nodes=1, user_accounts=1, server=server_of(version)), scenario)

@@ -22,7 +22,7 @@ from symphony_doctor.reports.plan import next_text
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks
-from symphony_doctor.workflows.diagnose import for_people
+from symphony_doctor.workflows.diagnose import with_offered_commands
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan
 
 from .configurations import edit_json
@@ -190,7 +190,7 @@ def test_settings_of_one_node_share_the_two_commands(tmp_path: Path) -> None:
     tree = edited(tmp_path, *ISSUER)
     tree.replace("node1", SYMPHONY, '"viewer"', '"editor"')
     cluster = running(tree)
-    report = for_people(report_of(cluster), cluster, request_of(tree))
+    report = with_offered_commands(report_of(cluster), cluster, request_of(tree))
     selection = ",".join(finding.id for finding in report.findings)
     assert next_text(report, "run").splitlines()[1:] == [
         "To use the value of node2:",

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from symphony_doctor.formats.nats.buckets import Bucket
-from symphony_doctor.formats.nats.stream_archive import Entry
+from symphony_doctor.formats.nats.stream_archive import ArchiveEntry
 
 KV = Bucket("KV_b")
 OBJECTS = Bucket("OBJ_b")
@@ -55,6 +55,6 @@ def test_no_saved_header_makes_the_server_act_again():
     [("", 0, 0), ("", 9, 9), ("5", 9, 5), ("1m30s", 0, 90), ("1h", 9, 9), ("never", 9, 0)],
 )
 def test_the_shorter_time_to_live_counts(ttl, max_age, seconds):
-    entry = Entry(b"k", 0, 1, block(f"Nats-TTL: {ttl}"), b"")
+    entry = ArchiveEntry(b"k", 0, 1, block(f"Nats-TTL: {ttl}"), b"")
     config = {"max_age": max_age * 10**9, "allow_msg_ttl": True}
     assert next((at for at in range(4000) if entry.is_expired(config, datetime.fromtimestamp(at, UTC))), 0) == seconds

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.formats.nats.s2 import S2Error, varint
-from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, Entry, chunks_of
+from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, ArchiveEntry, chunks_of
 from symphony_doctor.sources.backups import read_backup
 
 ROOT = Path(__file__).parents[3]
@@ -80,8 +80,8 @@ def test_a_key_that_was_overwritten_during_the_snapshot_keeps_its_saved_value():
 
 
 def test_entries_of_any_size_are_read_in_any_order():
-    entries = [Entry(b"k%d" % at, at, at, b"h" * (at % 3), bytes(at**5 % 700_001)) for at in range(1, 40)]
-    state = Entry(b"state.json", 1, 0, b"", b"{}")
+    entries = [ArchiveEntry(b"k%d" % at, at, at, b"h" * (at % 3), bytes(at**5 % 700_001)) for at in range(1, 40)]
+    state = ArchiveEntry(b"state.json", 1, 0, b"", b"{}")
     reader = archive(MAGIC + b"".join(each.encode() for each in (state, *entries)) + END)
     assert [*reader.messages(lambda subject: subject == b"k7")] == [entries[6]]
     assert all(reader.message(each.sequence) == each for each in (*reversed(entries), *entries, entries[-1]))
@@ -90,7 +90,7 @@ def test_entries_of_any_size_are_read_in_any_order():
 
 @pytest.mark.parametrize(
     "content",
-    [MAGIC + Entry(b"a", 1, 1, b"", b"x").encode() + END, tar({"1.blk": record(1)})[:2560]],
+    [MAGIC + ArchiveEntry(b"a", 1, 1, b"", b"x").encode() + END, tar({"1.blk": record(1)})[:2560]],
     ids=["arc", "tar"],
 )
 def test_an_archive_that_is_cut_off_is_refused(content):

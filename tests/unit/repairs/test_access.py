@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import LIFETIME, RepairAccess, log_in
+from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, RepairAccess, log_in
 from symphony_doctor.changes.node_shell import NodeShell
 from symphony_doctor.formats.nats import jwt, nkey
 from symphony_doctor.lab.identity import create_identity, credentials
@@ -62,7 +62,7 @@ def test_a_user_is_made_of_a_seed_that_the_account_lists(tmp_path: Path, which: 
     assert user.signature_valid
     assert (user.effective_account, user.issuer) == (KEY, nkey.public_of_seed(seed))
     assert user.expires_at is not None
-    assert 0 < user.expires_at - time.time() <= LIFETIME <= 300
+    assert 0 < user.expires_at - time.time() <= USER_LIFETIME_SECONDS <= 300
     assert said["nats"]["pub"] == {"allow": list(SUBJECTS)}
     assert said["nats"]["sub"] == {"allow": [f"{login.inbox_prefix}.>"]}
     assert seed not in repr(login)
@@ -74,7 +74,7 @@ def test_the_seed_of_a_node_on_another_host_is_read_there(tmp_path: Path) -> Non
     shell = NodeShell("node1", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, "")
     cluster = cluster_with(tmp_path, IDENTITY.symphony.seed)
     repair_access = RepairAccess({}, {}, remote={"node1": shell})
-    assert repair_access.can(KEY, cluster)
+    assert repair_access.can_log_in(KEY, cluster)
     login = asyncio.run(log_in(Access(KEY, SUBJECTS), repair_access, cluster, time.time()))
     assert login.made is not None
     assert jwt.decode(login.made.jwt, kind="user").issuer == KEY

@@ -35,7 +35,7 @@ def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_pat
         diagnoses.append(warned if doubt == "warning" else NO_FINDINGS)
         return diagnoses[-1], replace(healthy())
 
-    async def once(*_):
+    async def run_round(*_):
         await session.diagnose()
         repair.outcomes.append(Outcome(None, Verdict.REFUSED if doubt == "refusal" else Verdict.FIXED, ""))
         repair.progress.may_restart = doubt == "restart"
@@ -43,6 +43,6 @@ def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_pat
     session = FakeSession(tmp_path, look=look)
     session.checks = installed_checks()
     repair = Repair(session)
-    monkeypatch.setattr(repair, "once", once)
+    monkeypatch.setattr(repair, "run_round", run_round)
     virtual_time.run(repair.in_rounds(warned, session.checks[:1] if doubt == "selection" else session.checks))
     assert len(diagnoses) == (2 if doubt else 1)

@@ -170,7 +170,7 @@ def test_a_record_with_names_alone_opens(tmp_path: Path, streams: tuple[StreamRe
 def test_the_key_of_an_old_record_stays_in_the_journal_until_its_removal_is_confirmed(joining: Joining) -> None:
     joining.was_at(Phase.REPLICATED, A=["GONE", "LEFT"], B=["GONE"])
     joining.removable = {"GONE"}
-    assert (joining.run().keys, joining.keys.left()) == ({}, [("A", "LEFT")])
+    assert (joining.run().keys, joining.keys.leftovers()) == ({}, [("A", "LEFT")])
     assert "may still have the temporary signing key LEFT" in joining.lines[-1]
 
 
@@ -180,11 +180,11 @@ def test_the_next_join_removes_a_key_that_was_left(
 ) -> None:
     monkeypatch.setattr(JoinPlan, "is_complete", is_complete)
     joining.was_at(Phase.COMPLETE, A=["LEFT"])
-    assert (joining.run().keys, joining.keys.left()) == ({}, [("A", "LEFT")])
+    assert (joining.run().keys, joining.keys.leftovers()) == ({}, [("A", "LEFT")])
     joining.keys.added("OF_ANOTHER_CLUSTER", "OTHER")
     joining.removable = {"LEFT", "OTHER"}
     record = joining.run()
-    assert joining.keys.left() == [("OF_ANOTHER_CLUSTER", "OTHER")]
+    assert joining.keys.leftovers() == [("OF_ANOTHER_CLUSTER", "OTHER")]
     # an undo needs the record of the join that made the cluster
     assert (record.mark == "0") is is_complete
 

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Entry, Journal, default_directory, open_journal
+from symphony_doctor.changes.journal import Journal, JournalEntry, default_directory, open_journal
 from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
 from symphony_doctor.formats.nats.nkey import Kind, create_seed
 from symphony_doctor.repairs.history import choose_steps_to_undo, folders_of, history, remote_folders_of
@@ -20,8 +20,8 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 
 
-def entry(step: str, phase: str, **more: object) -> Entry:
-    return Entry(journals.now(), step, phase, "config.set", "a title", "a file", "CF008-1", {"key": "a"}, **more)  # type: ignore[arg-type]
+def entry(step: str, phase: str, **more: object) -> JournalEntry:
+    return JournalEntry(journals.now(), step, phase, "config.set", "a title", "a file", "CF008-1", {"key": "a"}, **more)  # type: ignore[arg-type]
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.derivation.node_files import read_config
 from symphony_doctor.model.identity import Tier
-from symphony_doctor.safety.preflight import SMALL, Change, Shortage, Verdict, preflight
+from symphony_doctor.safety.preflight import MAX_UNCHECKED_BYTES, Change, Shortage, Verdict, preflight
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space, StreamUse
 
 MB = 2**20
@@ -136,8 +136,8 @@ def test_limits_of_a_node(second: NodeRoom, changed: dict[str, Any], words: str)
 
 def test_a_node_of_unknown_room_gets_only_a_little_data() -> None:
     nodes = (node("n2", None),)
-    assert judge(stream("S", SMALL), nodes=nodes)[0].fits
-    assert judge(stream("S", SMALL + 1), nodes=nodes)[0].reason == "The free storage of n2 is unknown"
+    assert judge(stream("S", MAX_UNCHECKED_BYTES), nodes=nodes)[0].fits
+    assert judge(stream("S", MAX_UNCHECKED_BYTES + 1), nodes=nodes)[0].reason == "The free storage of n2 is unknown"
 
 
 def test_different_unique_tags_fit() -> None:
