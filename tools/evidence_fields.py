@@ -73,13 +73,14 @@ def _members(described: type) -> Iterator[tuple[str, str, str]]:
     for at, each in enumerate(body):
         if isinstance(each, ast.FunctionDef) and each.name == "__init__":
             yield f"{described.__name__}({_parameters(each.args)})", described.__name__, "Make one."
-        elif isinstance(each, ast.FunctionDef) and not each.name.startswith("_"):
+        elif isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef) and not each.name.startswith("_"):
             is_property = any("property" in ast.unparse(decorator) for decorator in each.decorator_list)
             docstring = ast.get_docstring(each) or ""
             # the author of a repair needs the conditions in the further paragraphs
             meaning = _text(docstring if described.__name__ in _REPAIRS else docstring.partition("\n\n")[0])
             result = ast.unparse(each.returns) if each.returns else ""
-            yield each.name if is_property else f"{each.name}({_parameters(each.args)})", result, meaning
+            prefix = "await " if isinstance(each, ast.AsyncFunctionDef) else ""
+            yield each.name if is_property else f"{prefix}{each.name}({_parameters(each.args)})", result, meaning
         target = (
             each.target
             if isinstance(each, ast.AnnAssign)

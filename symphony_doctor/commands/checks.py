@@ -11,6 +11,7 @@ from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.user_path import UserPath
+from symphony_doctor.console.invocation import carry
 from symphony_doctor.model.command import doctor_line
 
 CHECKS_DIR = Option(
@@ -21,6 +22,14 @@ CHECKS_DIR = Option(
     type=UserPath(exists=True, file_okay=False),
     help="Directory with your own checks (repeatable).",
 )
+
+
+def carry_checks(directories: tuple[Path, ...]) -> None:
+    """Let the offered commands repeat ``--checks-dir``."""
+    words: list[str] = []
+    for directory in directories:
+        words += ("--checks-dir", str(directory))
+    carry(checks=tuple(words))
 
 
 @click.group("checks", cls=SuggestingGroup)

@@ -16,7 +16,7 @@ from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, JOURNAL, LOST, SE
 from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import DEBUG_PODS, OFFLINE, RUNNING_CLUSTER, evidence_options
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.commands.checks import CHECKS_DIR
+from symphony_doctor.commands.checks import CHECKS_DIR, carry_checks
 from symphony_doctor.commands.run import CHECKS_AND_REPORT, REPAIRS, WATCH, ReportOptions, WatchOptions, diagnose
 from symphony_doctor.commands.verify import RATE, verification_of
 from symphony_doctor.console.interrupts import run_interruptible
@@ -127,6 +127,7 @@ def undo_steps(step: str | None, target: Target, options: RepairOptions, checks_
     from symphony_doctor.workflows.fix.undo import undo
     from symphony_doctor.workflows.sessions import open_session
 
+    carry_checks(checks_directories)
     session = open_session(Request(environment=os.environ), replace(options, restart=True))
     context = click.get_current_context()  # another thread needs it to mask the secrets that it reads
     run_interruptible(

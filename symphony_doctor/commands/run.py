@@ -40,7 +40,7 @@ from symphony_doctor.cli.request import Target, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.commands.checks import CHECKS_DIR
+from symphony_doctor.commands.checks import CHECKS_DIR, carry_checks
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.invocation import is_debugging
 from symphony_doctor.console.output import check_writable, is_colored, is_screen, write_clean
@@ -330,6 +330,7 @@ def diagnose(
     capture = watching.capture
     keep = watching.keep
     _check_options(request, reporting, watching, options, fix=fix)
+    carry_checks(reporting.checks_directories)
     loaded = load_checks(reporting.checks_directories, request.judging)
     findings = frozenset(each for each in codes(reporting.selected) if _FINDING.fullmatch(each))
     if findings and not fix:

@@ -42,7 +42,8 @@ class Risk(StrEnum):
 class Subject(Struct, frozen=True):
     """The object that a finding is about. Together with the check's code, it identifies the finding.
 
-    ``kind`` is one of cluster, node, account, stream, route, setting, file, certificate. ``account`` is the public
+    ``kind`` is one of cluster, node, account, stream, consumer, route, setting, file, certificate.
+    The name of a consumer is ``STREAM > CONSUMER``. ``account`` is the public
     key that a stream belongs to.
     """
 

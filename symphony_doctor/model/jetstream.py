@@ -326,7 +326,8 @@ class Consumer(Struct, frozen=True, gc=False):
     """A consumer as its leader reports it (JSZ). Times in Unix seconds; ``active_at`` is its creation or last message.
 
     ``waiting`` is the number of messages that are not delivered yet. ``unacknowledged`` is the number of messages that
-    are delivered but not acknowledged, and ``limit`` its maximum (0 for no limit). ``has_client`` is true if a client
+    are delivered but not acknowledged, and ``limit`` is the setting ``max_ack_pending`` (0 for no limit).
+    ``has_client`` is true if a client
     waits for messages, ``has_conditions`` if the consumer has a priority policy, which can withhold them.
     ``acknowledged`` is the stream sequence of the ack floor. ``repeated`` is the least number of redeliveries since
     then. ``unheard`` contains the servers whose replicas do not respond to the leader, by name or else by peer id.
@@ -348,7 +349,8 @@ class Consumer(Struct, frozen=True, gc=False):
     unheard: tuple[str, ...] = ()
     repeated: int = 0
     is_durable: bool = False
-    """its position outlasts its client: it has a durable name, or acknowledgements and an hour's inactive threshold"""
+    """its position outlasts its client: it has a durable name, or it requires acknowledgements and has an
+    ``inactive_threshold`` of an hour or more"""
     is_in_memory: bool = False
     """it is configured to keep its position in memory; on a stream in memory every consumer does"""
     num_replicas: int = 0

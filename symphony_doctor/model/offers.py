@@ -48,6 +48,8 @@ class Carried(Struct, frozen=True):
     services: tuple[str, ...] = ()
     backup: tuple[str, ...] = ()
     """the directory of the backup that was opened"""
+    checks: tuple[str, ...] = ()
+    """the options that load the user's own checks and actions"""
     reads_bundles: bool = False
     """the cluster is a customer's, so commands for it run in another shell"""
 
@@ -84,7 +86,7 @@ def carrying(**options: object) -> Iterator[None]:
 @contextmanager
 def for_another_machine() -> Iterator[None]:
     """Write commands with the plain name, and without the options of this call, until the block ends."""
-    with launched_by(Launcher()), carrying(cluster=(), journal=(), services=(), backup=()):
+    with launched_by(Launcher()), carrying(cluster=(), journal=(), services=(), backup=(), checks=()):
         yield
 
 
@@ -94,17 +96,26 @@ def launcher() -> Launcher:
 
 
 def for_this_shell(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Return a command as the user must type it. Only its first words change."""
+    """Return a command as the user must type it. It gets the launcher, and the user's directories of checks."""
     current = _Current.launcher
     carried = _Current.carried
     if carried.reads_bundles and not {"--bundle", "checks"} & set(words):
         return words
     match words:
         case ("sudo", program, _, *_) if program == PROGRAM:
-            return (*current.as_root, *words[2:])
+            return (*current.as_root, *_with_own_checks(words[2:]))
         case (program, _, *_) if program == PROGRAM:
-            return (*(current.with_sudo_option if "--sudo" in words else current.as_now), *words[1:])
+            return (*(current.with_sudo_option if "--sudo" in words else current.as_now), *_with_own_checks(words[1:]))
     return without_missing_sudo(words)
+
+
+def _with_own_checks(arguments: tuple[str, ...]) -> tuple[str, ...]:
+    """Add ``--checks-dir`` to a diagnosis, a repair or an undo, which would otherwise miss the user's own checks."""
+    loads_checks = arguments[0] in {"run", "fix"} and arguments[:2] != ("fix", "log")
+    has_option = any(word.startswith("--checks-dir") for word in arguments)
+    if loads_checks and not has_option:
+        return (*arguments, *_Current.carried.checks)
+    return arguments
 
 
 def without_missing_sudo(words: tuple[str, ...]) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.api import Check
+from symphony_doctor.api import ActionIO, Check
 from symphony_doctor.engine.explain import DOCS
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
@@ -104,6 +104,12 @@ def test_the_address_in_a_json_report_leads_to_the_check() -> None:
     page = (ROOT / DOCS.partition("#")[0]).read_text(encoding="utf-8")
     for code, check in checks().items():
         assert f"## {code}\n\n[{check.name}](reference/checks.md#{code.lower()})" in page
+
+
+def test_the_reference_has_every_method_that_an_action_can_call() -> None:
+    section = documents()[ROOT / "docs/reference/api.md"].partition("\n## ActionIO\n")[2].partition("\n## ")[0]
+    listed = re.findall(r"^\| `(?:await )?(\w+)", section, re.MULTILINE)
+    assert set(listed) == {name for name in vars(ActionIO) if not name.startswith("_")}
 
 
 def test_the_table_of_repairs_has_every_action() -> None:

@@ -2,12 +2,15 @@
 
 import asyncio
 import os
+import re
+import shlex
 
 import pytest
 
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from tests.support.examples import install_example
+from tests.support.examples import example_file, install_example
+from tests.support.program import doctor
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -50,3 +53,18 @@ def test_the_example_repairs_and_undoes_as_a_package_and_as_a_directory(lab, tmp
         documented.run("fix undo", tmp_path, **loading)
 
         assert asyncio.run(settings_and_count(lab, "LOGS_web")) == before
+
+
+def test_the_command_on_the_screen_applies_an_action_of_a_directory(lab, tmp_path):
+    directory = tmp_path / "acme"
+    directory.mkdir()
+    (directory / "acme_repairs.py").write_text(example_file("writing-a-repair.md", "acme_repairs.py"))
+    asyncio.run(create_stream(lab, "LOGS_web"))
+    access = ("--node", lab.nodes[0].directory, "--creds", lab.system_credentials)
+    screen = doctor("run", *access, "--checks-dir", directory).out
+    offer = re.search(r"symphony-doctor (fix --select ACME002.*)", screen)[1]
+
+    repair = doctor(*shlex.split(offer), "--yes", "--journal", tmp_path / "journal")
+
+    assert repair.status == 0, repair.out + repair.err
+    assert asyncio.run(settings_and_count(lab, "LOGS_web"))["compression"] == "s2"
