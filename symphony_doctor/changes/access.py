@@ -68,7 +68,10 @@ class RepairAccess(Struct, frozen=True):
         return self.has_key(account, cluster) or self.can_make_key(account, cluster)
 
     def has_key(self, account: str, cluster: Cluster) -> bool:
-        """Tell whether the repair can log in to the account without changing its JWT."""
+        """Tell whether the repair can log in to the account without changing its JWT.
+
+        That needs supplied credentials, or a seed in a node's symphony.config.
+        """
         return account in self.given or bool(self._signing_nodes(account, cluster))
 
     def _signing_nodes(self, account: str, cluster: Cluster) -> list[Node]:
@@ -90,6 +93,7 @@ class RepairAccess(Struct, frozen=True):
     def can_make_key(self, account: str, cluster: Cluster) -> bool:
         """Tell whether the account can get a temporary signing key."""
         system = system_account(cluster)
+        # the user's permission, as given by --temporary-keys
         if not self.makes_keys:
             return False
         if system is None or system == account:
@@ -100,7 +104,10 @@ class RepairAccess(Struct, frozen=True):
         return bool(self.holders(trusted_signers(cluster), cluster))
 
     def holders(self, keys: frozenset[str], cluster: Cluster) -> list[tuple[Node, frozenset[str]]]:
-        """Return each node whose symphony.config contains seeds of ``keys``, with the keys that it has seeds for."""
+        """Return each node whose symphony.config contains seeds of ``keys``, with the keys that it has seeds for.
+
+        ``keys`` are public keys. Only nodes whose files can be changed count, and none with --no-seeds.
+        """
         if not self.uses_seeds:
             return []
         holders = []
@@ -114,7 +121,10 @@ class RepairAccess(Struct, frozen=True):
         return holders
 
     async def read(self, node: str, path: str, limit: int = _MAX_CONFIG_BYTES) -> bytes | None:
-        """Read a file of a node; ``None`` if it cannot be read. Raises ``NodeFailed``."""
+        """Read a file of a node; ``None`` if it cannot be read. Raises ``NodeFailed``.
+
+        ``limit`` is the maximum size in bytes, and applies only to a local file.
+        """
         if node in self.remote:
             return await self.remote[node].read(path)
         content = local_files(self.directories[node]).read_file(Path(path), limit)
@@ -152,7 +162,11 @@ def _account_jwt_paths(account: str, node: Node) -> list[str]:
 async def log_in(
     access: Access, repair_access: RepairAccess, cluster: Cluster, now: float, lifetime: float = USER_LIFETIME_SECONDS
 ) -> Credentials:
-    """Return the supplied credentials, else a temporary user. Raises ``RepairRefused`` if neither is available."""
+    """Return the supplied credentials, else a temporary user. Raises ``RepairRefused`` if neither is available.
+
+    ``access`` names the account and the subjects to publish to. A temporary user is valid for ``lifetime`` seconds from
+    ``now``.
+    """
     if access.account in repair_access.given:
         return repair_access.given[access.account]
     seed = await repair_access.signer(access.account, cluster)
@@ -160,7 +174,10 @@ async def log_in(
 
 
 def missing_credentials(account: str, cluster: Cluster) -> str:
-    """Return the error message that names the credentials needed for an account."""
+    """Return the error message that names the credentials needed for an account.
+
+    If a node has the operator's seed, the message offers to add a signing key with it.
+    """
     has_operator_seed = has_seed(trusted_signers(cluster), cluster)
     if account == system_account(cluster):
         if has_operator_seed:
@@ -179,7 +196,10 @@ def missing_credentials(account: str, cluster: Cluster) -> str:
 
 
 def temporary_user(access: Access, signer: str, now: float, lifetime: float = USER_LIFETIME_SECONDS) -> Credentials:
-    """Make a temporary user of an account, signed by the seed of the account or of one of its signing keys."""
+    """Make a temporary user of an account, signed by the seed of the account or of one of its signing keys.
+
+    ``signer`` is that seed. The user may publish to the subjects of ``access``, for ``lifetime`` seconds from ``now``.
+    """
     inbox = new_inbox()
     subscribe = [f"{inbox}.>"]
     if access.publish and Subjects(access.publish).permits(UPDATE):

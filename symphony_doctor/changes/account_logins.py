@@ -43,11 +43,7 @@ _API_SUBJECTS: Final = ("$JS.API.>", "$JS.SNAPSHOT.>")
 
 
 class AccountLogins:
-    """Logins to accounts. ``symphony`` is the text of symphony.config; its seeds are kept only in memory.
-
-    ``note`` is called with the account and its temporary public key before the key is pushed, so that it can be removed
-    after an interruption. ``files`` returns the contents of files that may contain a JWT which no running resolver has,
-    such as those of a node that is down.
+    """Logins to accounts. The seeds from symphony.config are kept only in memory.
 
     In all methods, ``system`` is a client of the system account, and ``servers`` is the number of servers that must
     respond before a JWT is changed.
@@ -64,6 +60,15 @@ class AccountLogins:
         lifetime: float = USER_LIFETIME_SECONDS,
         ended_edits: EndedEdits | None = None,
     ) -> None:
+        """Prepare logins from the ``given`` credentials by account, and from ``symphony``, the text of symphony.config.
+
+        ``makes_keys`` permits new signing keys. ``note`` is called with the account and its temporary public key before
+        the key is pushed, so that it can be removed after an interruption. ``files`` returns the contents of files that
+        may contain a JWT of an account which no running resolver has, such as those of a node that is down.
+
+        New users are valid for ``lifetime`` seconds. With ``ended_edits``, the wait after a push for late JWT updates
+        of other programs runs in the background.
+        """
         self._ended_edits = ended_edits
         self._lifetime = lifetime
         self._symphony_config = symphony.encode("ascii", "replace")
@@ -74,36 +79,45 @@ class AccountLogins:
         self._makes_keys = makes_keys
         self._record_key = note
         self._temporary_seeds: dict[str, str] = {}
+        """the seeds of the temporary signing keys that this object has added, by account"""
         self._accounts_with_lasting_key: set[str] = set()
         self._edit_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        """by account, so that its JWT has one edit at a time"""
 
     def __repr__(self) -> str:
         """Return a representation without secrets."""
         return "AccountLogins()"
 
     async def obstacle(self, system: JetStream, account: str) -> str:
-        """Return the reason why a login to the account is impossible, or an empty string. Changes nothing."""
+        """Return the reason why a login to the account is impossible, or an empty string. Changes nothing.
+
+        A login needs supplied credentials, a seed that the account's JWT accepts, or a JWT that may get a new key.
+        ``system`` is a client of the system account.
+        """
         if account in self._given_credentials or account in self._temporary_seeds:
             return ""
-        copies = await read_copies(system, account)
-        if self._existing_signer(copies) is not None:
+        jwt_copies = await read_copies(system, account)
+        if self._existing_signer(jwt_copies) is not None:
             return ""
         if not self._makes_keys:
             return "symphony.config has no seed of the account"
         try:
-            await self._editable_jwt(copies, servers=1)
+            # a trial that expects no particular number of servers, only a response from all that are connected
+            await self._editable_jwt(jwt_copies, min_servers=1)
         except JwtChangeError as error:
             return f"cannot add a temporary key to its JWT: {error}"
         return ""
 
-    def _existing_signer(self, copies: Copies) -> str | None:
+    def _existing_signer(self, jwt_copies: Copies) -> str | None:
         """Return an available seed that the account's newest JWT accepts as a signer of users, or ``None``."""
-        jwt = max(copies.jwts(), key=issued_at, default=None)
+        jwt = max(jwt_copies.jwts(), key=issued_at, default=None)
         if jwt is None:
             return None
         accepted_keys = set(jwt.signing_keys)
-        if not copies.is_strict:
+        # the account's own key signs users too, unless the operator sets strict_signing_key_usage
+        if not jwt_copies.is_strict:
             accepted_keys.add(jwt.subject)
+        # the user of a scoped key cannot choose its permissions
         accepted_keys.difference_update(jwt.scoped_keys)
 
         seeds = self._account_seeds | _by_public_key(self._seeds_of_added_keys(jwt))
@@ -113,7 +127,11 @@ class AccountLogins:
         return None
 
     def _seeds_of_added_keys(self, jwt: Jwt) -> list[str]:
-        """Return the seeds of the keys that the doctor may have added to an account: lasting first, then temporary."""
+        """Return the seeds of the keys that the doctor may have added to an account: lasting first, then temporary.
+
+        A lasting key stays in the JWT after the command. Its seed derives from a seed of the operator and a salt in the
+        JWT, so each of the operator's seeds gives one candidate.
+        """
         seeds = []
         if jwt.key_salt:
             seeds = [derived_seed(operator, jwt.subject, jwt.key_salt) for operator in self._operator_seeds.values()]
@@ -124,7 +142,11 @@ class AccountLogins:
     async def log_in(
         self, system: JetStream, account: str, servers: int, publish: tuple[str, ...] = _API_SUBJECTS
     ) -> Credentials | None:
-        """Return credentials for an account; ``None`` if none are available. Raises as ``signer`` does."""
+        """Return credentials for an account; ``None`` if none are available. Raises as ``signer`` does.
+
+        Supplied credentials come first. Otherwise, make a user that may publish to the subjects ``publish``. If that
+        needs a new signing key, the ``system`` client pushes it, and at least ``servers`` servers must respond.
+        """
         if account in self._given_credentials:
             return self._given_credentials[account]
         seed = self._temporary_seeds.get(account)
@@ -138,9 +160,12 @@ class AccountLogins:
         """Return a function that makes a new user after the account's JWT has lost the key that ``log_in`` used.
 
         Return ``None`` if the credentials were supplied, or if the doctor may not or cannot add a key.
+
+        The function pushes a key with the ``system`` client, and at least ``servers`` servers must respond.
         """
         if account in self._given_credentials:
             return None
+        # the earlier consent to a lasting key covers a temporary one in its place
         may_add_key = self._makes_keys or account in self._accounts_with_lasting_key
         if not may_add_key or not self._operator_seeds:
             return None
@@ -152,42 +177,55 @@ class AccountLogins:
         return renew
 
     async def signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str | None:
-        """Return a seed that signs users of the account. Add a key to its JWT if needed, a lasting one with ``lasts``.
+        """Return a seed that signs users of the account. If none is available, add a signing key to the account's JWT.
+
+        With ``lasts``, that key stays for later commands; otherwise the caller must remove it. The ``system`` client
+        pushes the JWT, and at least ``servers`` servers must respond.
 
         Return ``None`` if a key is needed, but the permission, the operator's seed or the JWT is missing. Raises
         ``RequestFailed`` if the JWT cannot be changed safely.
         """
         async with self._editing(system, account) as edit:
-            copies = await edit.read()
-            if any(jwt.key_salt for jwt in copies.jwts()):
+            jwt_copies = await edit.read()
+            # a salt marks a lasting key, which permits `renewal` to add a key later
+            if any(jwt.key_salt for jwt in jwt_copies.jwts()):
                 self._accounts_with_lasting_key.add(account)
-            if seed := self._existing_signer(copies):
+            if seed := self._existing_signer(jwt_copies):
                 return seed
-            can_add_key = self._makes_keys and self._operator_seeds and any(copies.held)
+            can_add_key = self._makes_keys and self._operator_seeds and any(jwt_copies.held)
             if not can_add_key:
                 return None
-            return await self._add_key(edit, copies, servers, lasts=lasts)
+            return await self._add_key(edit, jwt_copies, servers, lasts=lasts)
 
     async def restore_signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str:
-        """Return a valid seed after the servers rejected a login. Add a key if needed. Raises ``RequestFailed``."""
-        async with self._editing(system, account) as edit:
-            copies = await edit.read()
-            copies.require_all(servers)
-            if seed := self._existing_signer(copies):
-                return seed
-            return await self._add_key(edit, copies, servers, lasts=lasts)
+        """Return a valid seed after the servers rejected a login. Add a key if needed. Raises ``RequestFailed``.
 
-    async def _add_key(self, edit: AccountEdit, copies: Copies, servers: int, *, lasts: bool) -> str:
-        """Add a lasting or a temporary signing key to the account's JWT on all servers, and return its seed."""
-        account = copies.account
-        jwt = await self._editable_jwt(copies, servers)
-        operator = operator_seed(jwt, self._operator_seeds, copies.trusted)
+        With ``lasts``, a new key stays for later commands; otherwise the caller must remove it. At least ``servers``
+        servers must return the account's JWT to the ``system`` client.
+        """
+        async with self._editing(system, account) as edit:
+            jwt_copies = await edit.read()
+            jwt_copies.require_all(servers)
+            if seed := self._existing_signer(jwt_copies):
+                return seed
+            return await self._add_key(edit, jwt_copies, servers, lasts=lasts)
+
+    async def _add_key(self, edit: AccountEdit, jwt_copies: Copies, min_servers: int, *, lasts: bool) -> str:
+        """Add a lasting or a temporary signing key to the account's JWT on all servers, and return its seed.
+
+        A key that ``lasts`` stays in the JWT, and later commands derive its seed from the operator's. A temporary key
+        is random, and is recorded for its removal. At least ``min_servers`` must respond.
+        """
+        account = jwt_copies.account
+        jwt = await self._editable_jwt(jwt_copies, min_servers)
+        operator = operator_seed(jwt, self._operator_seeds, jwt_copies.trusted)
         if lasts:
             salt = secrets.token_hex(8)
             add_lasting_key = partial(with_lasting_key, operator=operator, salt=salt)
-            await self._push(edit, jwt, copies, servers, add_lasting_key)
+            await self._push(edit, jwt, jwt_copies, min_servers, add_lasting_key)
             return derived_seed(operator, account, salt)
 
+        # if another program's push has dropped this command's key, add the same key again
         seed = self._temporary_seeds.get(account)
         if not seed:
             seed = nkey.create_seed(nkey.Kind.ACCOUNT)
@@ -195,39 +233,46 @@ class AccountLogins:
         # before the push, so that the key can be removed after an interruption
         self._record_key(account, public_key)
         add_temporary_key = partial(with_temporary_key, operator=operator, public=public_key, owner=process_id())
-        await self._push(edit, jwt, copies, servers, add_temporary_key)
+        await self._push(edit, jwt, jwt_copies, min_servers, add_temporary_key)
         self._temporary_seeds[account] = seed
         return seed
 
     async def remove_lasting_key(self, system: JetStream, account: str, servers: int) -> None:
-        """Remove the lasting key from an account on all servers. Raises ``RequestFailed``."""
+        """Remove the lasting key from an account on all servers. Raises ``RequestFailed``.
+
+        That is the signing key which the doctor has left in the JWT for later commands. The ``system`` client pushes
+        the change, and at least ``servers`` servers must respond.
+        """
         async with self._editing(system, account) as edit:
-            copies = await edit.read()
+            jwt_copies = await edit.read()
             files = await self._read_files(account)
-            jwt = copies.newest(servers, files)
-            operator = operator_seed(jwt, self._operator_seeds, copies.trusted)
+            jwt = jwt_copies.newest(servers, files)
+            operator = operator_seed(jwt, self._operator_seeds, jwt_copies.trusted)
+            # an empty salt removes the key
             remove_key = partial(with_lasting_key, operator=operator, salt="")
-            await self._push(edit, jwt, copies, servers, remove_key)
+            await self._push(edit, jwt, jwt_copies, servers, remove_key)
 
     async def remove_key(self, system: JetStream, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep the other current claims.
 
-        Return true if the removal is confirmed. Raises ``RequestFailed``.
+        ``public`` is its public key. The ``system`` client pushes the change. Return true if all connected servers, and
+        at least ``servers``, confirm that the key is gone. Raises ``RequestFailed``.
         """
         async with self._editing(system, account) as edit:
             self._temporary_seeds.pop(account, None)
-            copies = await edit.read()
-            if not any(copies.held):
+            jwt_copies = await edit.read()
+            if not any(jwt_copies.held):
+                # no server returned a JWT of the account, so nothing is confirmed
                 return False
             files = await self._read_files(account)
-            if not any(_mentions_key(jwt, public) for jwt in copies.jwts(files)):
+            if not any(_mentions_key(jwt, public) for jwt in jwt_copies.jwts(files)):
                 # a server that did not respond may still have the key
-                return copies.responded >= max(servers, copies.servers)
-            # even a JWT without the key is pushed: an interrupted removal has reached only some resolvers
-            jwt = copies.newest(servers, files)
-            operator = operator_seed(jwt, self._operator_seeds, copies.trusted)
+                return jwt_copies.responded >= max(servers, jwt_copies.servers)
+            # push even if the newest JWT lacks the key: after an interrupted removal, older copies still have it
+            jwt = jwt_copies.newest(servers, files)
+            operator = operator_seed(jwt, self._operator_seeds, jwt_copies.trusted)
             change = partial(without_temporary_keys, operator=operator, keys=[public])
-            await self._push(edit, jwt, copies, servers, change)
+            await self._push(edit, jwt, jwt_copies, servers, change)
         return True
 
     @asynccontextmanager
@@ -239,9 +284,10 @@ class AccountLogins:
         except JwtChangeError as error:
             raise RequestFailed(f"cannot change the JWT of account {account}: {error}") from None
 
-    async def _push(self, edit: AccountEdit, jwt: Jwt, copies: Copies, servers: int, change: Change) -> None:
-        """Apply a change to a JWT, and push the result to all servers."""
-        expected_servers = max(servers, copies.servers)
+    async def _push(self, edit: AccountEdit, jwt: Jwt, jwt_copies: Copies, min_servers: int, change: Change) -> None:
+        """Apply a change to a JWT, and push the result. All servers must confirm it, and at least ``min_servers``."""
+        expected_servers = max(min_servers, jwt_copies.servers)
+        # with `change` and the seeds, the edit can redo the change on a JWT that another program pushes meanwhile
         await edit.push(change(jwt), expected_servers, change, self._operator_seeds)
 
     async def _read_files(self, account: str) -> tuple[bytes, ...]:
@@ -251,11 +297,14 @@ class AccountLogins:
         account_files = await self._read_account_files(account)
         return (self._symphony_config, *account_files)
 
-    async def _editable_jwt(self, copies: Copies, servers: int) -> Jwt:
-        """Return the newest JWT, if a key added to it would allow a login. Raises ``JwtChangeError``."""
-        files = await self._read_files(copies.account)
-        jwt = copies.newest(servers, files)
-        operator_seed(jwt, self._operator_seeds, copies.trusted)  # raises if no seed can sign the JWT
+    async def _editable_jwt(self, jwt_copies: Copies, min_servers: int) -> Jwt:
+        """Return the newest JWT, if a key added to it would allow a login. Raises ``JwtChangeError``.
+
+        It is chosen from the servers' copies and from files. At least ``min_servers`` must have responded.
+        """
+        files = await self._read_files(jwt_copies.account)
+        jwt = jwt_copies.newest(min_servers, files)
+        operator_seed(jwt, self._operator_seeds, jwt_copies.trusted)  # raises if no seed can sign the JWT
         if untimely(jwt.expires_at, jwt.not_before, time.time()):
             raise JwtChangeError("it has expired, or is not valid yet")
         return jwt

@@ -39,6 +39,7 @@ class Dialogue(Struct, frozen=True):
         """Print a part of the plan or of the result, unless it is empty."""
         if not text:
             return
+        # with JSON output, standard output is reserved for the document
         write = self.err if self.is_json else self.out
         write(self._clean(text).rstrip("\n"))
 
@@ -60,7 +61,11 @@ class Dialogue(Struct, frozen=True):
         return not self.yes and sys.stdin.isatty()
 
     def agrees(self, question: str = APPLY) -> bool:
-        """Ask for yes or no. An empty line means no."""
+        """Ask for yes or no. An empty line means no.
+
+        With --yes, return true without asking. Without a terminal, return false, or raise ``UsageError`` if
+        ``needs_terminal`` is set.
+        """
         if self.yes:
             return True
         if not self.can_ask:
@@ -86,7 +91,7 @@ class Dialogue(Struct, frozen=True):
     def ask(self, question: str) -> str:
         """Print a question, and return the answer. Raises ``click.Abort`` at the end of the input."""
         click.echo(self._clean(question), nl=False, err=True)
-        # Python's own `input` misses an interrupt that comes right before it waits
+        # poll, because `input` misses a Ctrl-C that arrives right before it blocks
         while True:
             readable, _, _ = select.select([sys.stdin], [], [], _INPUT_POLL_SECONDS)
             if readable:

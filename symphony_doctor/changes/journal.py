@@ -76,7 +76,7 @@ class _Versioned(Struct, frozen=True):
 
 
 def default_directory(environment: Mapping[str, str]) -> Path:
-    """Return ``$XDG_STATE_HOME/symphony-doctor``."""
+    """Return ``$XDG_STATE_HOME/symphony-doctor``. If that variable is unset or relative, use ``~/.local/state``."""
     base = environment.get("XDG_STATE_HOME")
     if base and Path(base).is_absolute():
         return Path(base) / "symphony-doctor"
@@ -89,11 +89,16 @@ def now() -> str:
 
 
 class Journal:
-    """The journal in one directory. ``leaks`` finds secrets in a text, and ``mask`` removes them from a line."""
+    """The journal in one directory."""
 
     def __init__(
         self, directory: Path, leaks: Callable[[str], tuple[object, ...]], mask: Callable[[str], str] | None = None
     ) -> None:
+        """Use the journal in ``directory``, without touching the disk yet.
+
+        ``leaks`` returns the secrets in a text, and ``mask`` removes them from a line. Without ``mask``, an entry that
+        contains a secret is refused.
+        """
         self.directory = directory
         self.cluster = ""
         """name and nodes of the cluster, for the entries that follow"""
@@ -114,14 +119,21 @@ class Journal:
             raise UsageError(f"--journal: {self.directory}: {reason.lower()}") from None
 
     def step(self, number: str, action: str, title: str, where: str = "", /, **parameters: str) -> StepRecord:
-        """Return the record of a step. It writes nothing yet."""
+        """Return the object that writes the journal entries of a step. Nothing is written yet.
+
+        ``number`` is the step's ID, and ``where`` the thing that it changes. Each entry gets its time and phase later.
+        """
         template = JournalEntry(
             at="", step=number, phase="", action=action, title=title, where=where, finding="", parameters=parameters
         )
         return StepRecord(self, template)
 
     def step_of_action(self, number: str, step: Step, finding: str = "") -> StepRecord:
-        """Return the record of a step that an action has planned, with all that its undo needs."""
+        """Return the record of a step that an action has planned, with all that its undo needs.
+
+        ``number`` is the step's ID, and ``finding`` identifies the finding that it repairs. Nothing is written yet;
+        each entry gets its time and phase later.
+        """
         template = JournalEntry(
             at="",
             step=number,
@@ -188,6 +200,7 @@ class Journal:
                     raise InputError(f"{self.path} is from a newer symphony-doctor. Use that version for this journal")
                 entries.append(msgspec.json.decode(line, type=JournalEntry))
             except NOT_JSON:
+                # for example half a line, from a doctor that was killed while it wrote
                 continue
         return tuple(entries)
 
@@ -219,7 +232,10 @@ class StepRecord(Struct, frozen=True):
         return replace(self.template, at=now(), phase=str(phase), words=words, before=before or {}, cluster=cluster)
 
     def write(self, phase: str, words: str = "", before: Mapping[str, Any] | None = None) -> None:
-        """Append the entry of a phase. Raises ``JournalError``."""
+        """Append the entry of a phase, with its result in ``words`` and the replaced state in ``before``.
+
+        Raises ``JournalError``.
+        """
         self.journal.append(self.entry(phase, words, before))
 
     def began(self, before: Mapping[str, Any]) -> None:
@@ -234,6 +250,7 @@ def open_journal(directory: Path, secrets: Secrets) -> Journal:
         masked, _ = secrets.clean(line, Form.QUOTED)
         return masked
 
+    # `words=False` skips the secrets that could also be ordinary words
     return Journal(directory.absolute(), leaks=partial(secrets.leaks, words=False), mask=mask)
 
 

@@ -16,7 +16,11 @@ ACTION: Final = "account.lasting-keys"
 
 
 def record(session: ChangeSession) -> str:
-    """Return the ID of the step whose undo removes the keys. Write it if the journal lacks it, as on a new host."""
+    """Return the ID of the journal step whose undo removes all lasting signing keys from the cluster's accounts.
+
+    The system account identifies the cluster. Write a new step if the earlier one was undone, or if the journal lacks
+    it, as on a new host.
+    """
     system = system_account(session.cluster) or ""
     for entry in journals.last_entry_by_step(session.journal.entries()).values():
         is_key_step_of_cluster = entry.action == ACTION and entry.parameters["system"] == system
@@ -24,12 +28,16 @@ def record(session: ChangeSession) -> str:
             return entry.step
     title = "Add a lasting signing key to accounts"
     step = session.journal.step(f"{secrets.token_hex(3)}-1", ACTION, title, "account JWTs", system=system)
+    # `fix undo` offers only steps that have a `began` entry
     session.journal.append(step.entry(journals.BEGAN), step.entry(journals.DONE))
     return step.template.step
 
 
 async def remove(entry: journals.JournalEntry, session: ChangeSession) -> str:
-    """Remove the keys from all accounts, and return a message. Raises ``RepairRefused`` or ``RepairFailed``."""
+    """Undo ``entry``: remove the signing keys that the doctor has left in all accounts but the system account.
+
+    Ask first if clients could notice the pushes. Return a message. Raises ``RepairRefused`` or ``RepairFailed``.
+    """
     cluster = session.cluster
     system = system_account(cluster)
     if system != entry.parameters["system"]:

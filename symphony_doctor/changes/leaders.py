@@ -99,7 +99,10 @@ def _other_running_servers(cluster: Cluster, node: Node) -> set[str]:
 
 
 def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> Iterator[Lead]:
-    """Yield the streams, the consumers and the meta group that a node leads, with all fit replicas as successors."""
+    """Yield the streams, the consumers and the meta group that a node leads, each with its possible successors.
+
+    ``running_servers`` are the names of the other servers that are up.
+    """
     server = node.peer_name
     yield from _streams_led_by(cluster, server, running_servers)
     if not isinstance(node.jetstream, Seen):
@@ -117,6 +120,7 @@ def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> I
     meta = node.jetstream.value.meta
     if meta is not None and meta.leader == server:
         current_peers = tuple(replica.name for replica in meta.replicas if replica.current and not replica.offline)
+        # a lead without a stream stands for the meta group
         yield Lead(server=server, account=system_account(cluster) or "", successors=current_peers)
 
 
@@ -129,6 +133,7 @@ def _streams_led_by(cluster: Cluster, server: str, running_servers: set[str]) ->
         group = sync.group(stream, {server})
         if not group:
             continue
+        # a doubtful replica was behind in the only sample, but its leader reports it as current
         fit_replicas = group.in_sync | group.doubtful
         running_followers = running_servers & group.members
         # before 2.11 the server chooses the successor, so every follower that is up must be fit
@@ -137,7 +142,7 @@ def _streams_led_by(cluster: Cluster, server: str, running_servers: set[str]) ->
 
 
 def stalled_leads(cluster: Cluster, node: Node) -> Iterator[Lead]:
-    """Yield the streams and consumers that a node follows, and that its health check names.
+    """Yield the streams and consumers that a node follows, and for which its health check reports a problem.
 
     After an upgrade to 2.15, a follower can be missing from its own list of peers. It then stores entries and commits
     none, until a new leader sends the list (raft.go, votingMemberLocked).
@@ -185,7 +190,10 @@ def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> It
 
 
 async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Lead]) -> Moved:
-    """Move the leaders in the accounts that ``keys`` can log in to, the meta leader last. Wait for the new leaders."""
+    """Move the leaders in the accounts that ``keys`` can log in to, the meta leader last. Wait for the new leaders.
+
+    Each account is one batch with one login. Return the counts of moved, inaccessible and failed leaders.
+    """
     leads_by_account = by_key((lead.account, lead) for lead in leads)
     batches = [batch for account, batch in leads_by_account.items() if keys.repair_access.can_log_in(account, cluster)]
     stream_batches = [batch for batch in batches if not _ends_with_meta_group(batch)]
@@ -204,11 +212,15 @@ async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Le
 
 
 def _ends_with_meta_group(leads: Sequence[Lead]) -> bool:
+    """Tell whether the last lead is the meta group, which is the only group without a stream name."""
     return not leads[-1].stream
 
 
 async def _move_in_account(clients: AccountClients, leads: Sequence[Lead], leader_counts: Counter[str]) -> int:
-    """Log in to the one account of the ``leads``, and move them. Return how many have moved; 0 after an error."""
+    """Log in to the one account of the ``leads``, and move them. Return how many have moved; 0 after an error.
+
+    ``leader_counts`` has the number of leaders on each server. It guides the choice of successors, and is updated.
+    """
     subjects = META_SUBJECTS if _ends_with_meta_group(leads) else _SUBJECTS
     access = Access(leads[0].account, subjects)
     with suppress(*FAILURES):
@@ -225,7 +237,7 @@ async def _move_all(client: JetStream, leads: Sequence[Lead], leader_counts: Cou
     outcomes: list[bool] = []
 
     async def move(lead: Lead) -> None:
-        # credentials without the permission get no response: do not wait for that once for each group
+        # give up if the first AT_ONCE concurrent moves all failed: without the permission, each would time out
         has_first_round_failed = len(outcomes) >= AT_ONCE and not any(outcomes)
         if has_first_round_failed:
             return

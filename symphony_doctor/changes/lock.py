@@ -70,7 +70,10 @@ def _renew(handle: int, has_ended: threading.Event) -> None:
 
 
 def _acquire(path: Path) -> int:
-    """Lock a file without waiting, and return its descriptor. Raises ``LockedError`` or ``UsageError``."""
+    """Lock a file without waiting, and return its descriptor. Raises ``LockedError`` or ``UsageError``.
+
+    Try again only if the file was removed or replaced meanwhile.
+    """
     for _ in range(_MAX_ATTEMPTS):
         handle = _open_lock_file(path)
         try:
@@ -94,6 +97,7 @@ def _open_lock_file(path: Path) -> int:
     try:
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     except OSError as error:
+        # only its owner can open a lock file, so a fresh one that denies access is held by another user
         if isinstance(error, PermissionError) and _was_renewed_recently(path):
             raise LockedError(locked_message(b"", path)) from None
         reason = error.strerror or "unknown error"
@@ -101,6 +105,7 @@ def _open_lock_file(path: Path) -> int:
 
 
 def _was_renewed_recently(path: Path) -> bool:
+    """Tell whether a lock file's modification time shows that it has not expired; false if that is unreadable."""
     try:
         return time.time() - path.stat().st_mtime < _EXPIRY_SECONDS
     except OSError:
@@ -114,12 +119,12 @@ def _read_and_close(handle: int) -> bytes:
 
 
 def locked_message(content: bytes, place: object) -> str:
-    """Return the error message that names the holder of a lock."""
+    """Return the error message that names the holder of a lock, from the ``content`` of the lock file at ``place``."""
     return f"another symphony-doctor is running: {_describe_holder(content)} ({place})"
 
 
 def _is_held_remotely(handle: int) -> bool:
-    """Tell whether a doctor on another host holds the lock. It uses only the file, not ``flock``."""
+    """Tell whether a doctor on another host holds the lock. Such a doctor renews the file, but takes no ``flock``."""
     is_renewed = time.time() - os.fstat(handle).st_mtime < _EXPIRY_SECONDS
     # only `remote_lock` writes an id
     return is_renewed and b'"id"' in os.pread(handle, _MAX_BYTES, 0)
@@ -143,6 +148,7 @@ def holder() -> dict[str, object]:
 
 
 def _describe_holder(content: bytes) -> str:
+    """Describe the process that the JSON in a lock file names."""
     try:
         fields = json.loads(content)
         since = time.strftime("%H:%M:%S UTC", time.gmtime(int(fields["since"])))

@@ -22,6 +22,7 @@ class Locks:
         """the command may have changed something already"""
         self._journal = journal
         self._held_locations: set[str] = set()
+        """the locked directories: a real path, or the host and path of a remote one"""
 
     @asynccontextmanager
     async def held(
@@ -45,6 +46,7 @@ class Locks:
                     else:
                         stack.enter_context(locked([Path(location)]))
                 except (LockedError, UsageError) as error:
+                    # an optional lock that fails is skipped, unless another doctor holds it
                     if location in required_targets or isinstance(error, LockedError):
                         message = str(error) if self.has_changed else f"{error}. Nothing was changed"
                         raise type(error)(message) from None

@@ -27,7 +27,10 @@ def services_in(cluster: Cluster, request: Request) -> dict[str, str]:
 
 
 def likely_service(node: Node | None, nodes: Sequence[Node]) -> str:
-    """Return the command that controls the unit of a node, or else the unit that nodes on other hosts have."""
+    """Return the systemctl command for a node's unit. If that is unknown, guess it from the units of ``nodes``.
+
+    The guess excludes the units on the node's own host, because they control other servers.
+    """
     nodes_on_same_host = []
     if node is not None:
         nodes_on_same_host = [other for other in nodes if _host_of(other) == _host_of(node)]

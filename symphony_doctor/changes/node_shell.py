@@ -106,7 +106,10 @@ class NodeShell(Struct, frozen=True):
 
     @property
     def working_directory(self) -> str:
-        """Return the directory for programs and the lock: the node's, or a data volume if that is a ConfigMap."""
+        """Return the directory for programs and the lock file, which is normally the node's directory.
+
+        If a pod has that outside its data volumes, as in a read-only ConfigMap, return the first data volume.
+        """
         if self.pod is None:
             return self.directory
         data_volumes = [mount for mount in self.pod.mounts if mount.kind in DATA_VOLUMES]
@@ -127,7 +130,7 @@ class NodeShell(Struct, frozen=True):
         """Resolve a path from nats.config, which is relative to the server's working directory."""
         container = self.place.container
         if container is not None and self.place.host is None:
-            # the server sees the paths of its container, and the doctor works on the sources of the mounts
+            # the doctor is outside the server's container, so translate the path to the mounted directory on this host
             inside = PurePosixPath(container.working_directory.rstrip("/"), relative)
             outside = container.outside(str(inside), self.place.directory)
             if isinstance(outside, Path):
@@ -180,7 +183,10 @@ class NodeShell(Struct, frozen=True):
         return (self.service_command(action),)
 
     def _pod_commands(self, action: str) -> tuple[str, ...]:
-        """Return the commands that start, restart or stop the node's pod; none if the pod is unknown."""
+        """Return the commands that start, restart or stop the node's pod; none if the pod is unknown.
+
+        A stop also starts a helper pod (the files pod), which keeps the node's volumes accessible.
+        """
         pod = self.pod
         if pod is None:
             return ()
@@ -192,6 +198,7 @@ class NodeShell(Struct, frozen=True):
         steps = paste_lines((remove_files_pod(pod), *run_files_pod(pod), *stop_container(pod)), in_order=True)
         remove_helper_pod = steps[0]
         all_steps = " && ".join(steps)
+        # if a step fails, remove the helper pod and still exit with an error
         return (f"{all_steps} || {{ {remove_helper_pod}; false; }}",)
 
     @contextlib.asynccontextmanager
@@ -201,12 +208,14 @@ class NodeShell(Struct, frozen=True):
         if pod is None or not fails_to_start(pod):
             yield
             return
-        remove, *start = paste_lines((remove_files_pod(pod), *run_files_pod(pod)), in_order=True)
+        remove_helper_pod, *start_helper_pod = paste_lines((remove_files_pod(pod), *run_files_pod(pod)), in_order=True)
         try:
-            await self.manager.run(" && ".join((remove, *start)), what="mount its volumes", seconds=CONTROL_SECONDS)
+            await self.manager.run(
+                " && ".join((remove_helper_pod, *start_helper_pod)), what="mount its volumes", seconds=CONTROL_SECONDS
+            )
             yield
         finally:
-            await self.manager.run(remove, what=f"delete pod {pod.files_name}")
+            await self.manager.run(remove_helper_pod, what=f"delete pod {pod.files_name}")
 
     @property
     def manager(self) -> NodeShell:
@@ -218,6 +227,8 @@ class NodeShell(Struct, frozen=True):
 
     async def maintain(self, command: str) -> None:
         """Run an operator's command where the service is controlled. Raises ``NodeFailed`` with its last lines."""
+        # the script locks this directory, so that the command never runs twice at once; for a container it runs on this
+        # machine, where the node's directory does not exist
         lock_directory = "." if self._is_in_container else self.directory
         status, output, errors = await self.manager._run_unchecked(  # noqa: SLF001 - of the same class
             _MAINTAIN, self.filled(command), lock_directory, seconds=_MAINTAIN_SECONDS
@@ -341,7 +352,10 @@ class NodeShell(Struct, frozen=True):
     async def send(
         self, arguments: Sequence[str], other: NodeShell, reading: Sequence[str], seconds: float = _COPY_SECONDS
     ) -> None:
-        """Run ``arguments`` on this node, and pipe the output to the command ``reading`` on the node ``other``."""
+        """Run ``arguments`` on this node, and pipe the output to the command ``reading`` on the node ``other``.
+
+        Raises ``NodeFailed`` if either command fails, or after ``seconds``.
+        """
         sender_environment = await self._log_in()
         receiver_environment = await other._log_in()
         sender_command = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
@@ -358,6 +372,7 @@ class NodeShell(Struct, frozen=True):
                 sender = await stack.enter_async_context(sending)
                 receiver = await stack.enter_async_context(receiving)
             finally:
+                # the children have their copies of the pipe; an open write end here would keep the receiver waiting
                 os.close(reader)
                 os.close(writer)
             try:
@@ -395,7 +410,10 @@ class NodeShell(Struct, frozen=True):
 
     @contextlib.asynccontextmanager
     async def started(self, script: str, *arguments: str, errors: int = DEVNULL) -> AsyncIterator[Process]:
-        """Run a shell script on the node's host until the block ends. Raises ``NodeFailed``."""
+        """Run a shell script on the node's host until the block ends. Raises ``NodeFailed``.
+
+        Yield its process, which has been sent any sudo password. ``errors`` is the target of its standard error.
+        """
         environment = await self._log_in()
         password = password_lines(self.place.host)
         shell = child_process(self.command(script, arguments), environment, stdin=PIPE, stderr=errors)
@@ -428,10 +446,14 @@ class NodeShell(Struct, frozen=True):
         return ssh_command(host, self.environment, remote_command(host, shlex.join(command)))
 
     def _container_command(self, host: ContainerHost, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
-        """Return the program and its arguments that run a shell script on the files of a container or a pod."""
+        """Return the program and its arguments that run a shell script on the files of a container or a pod.
+
+        The first case that applies decides: this machine for a path that the container cannot replace; a known pod or
+        its helper pod; a plain exec; or Docker, with a temporary container if the node's is stopped.
+        """
         outside_arguments = tuple(self._path_outside_container(argument) for argument in arguments)
         if outside_arguments != arguments:
-            # the container cannot replace one of the paths, so the script runs on this machine
+            # at least one argument was mapped to its path on this machine
             return _sh_command(script, *outside_arguments)
 
         command = _sh_command(script, *arguments)
@@ -471,7 +493,10 @@ def _sh_command(script: str, *arguments: str) -> tuple[str, ...]:
 def shell_of(
     name: str, place: NodeDirectory, environment: Mapping[str, str], service: str, pod: Pod | None = None
 ) -> NodeShell:
-    """Return the shell of a node. For a container, ask Docker how its files can be changed."""
+    """Return the shell of a node. For a container, ask Docker how its files can be changed.
+
+    ``service`` is the command that starts and stops the node, with the placeholder ``{action}``.
+    """
     host = place.host
     if isinstance(host, ContainerHost) and not host.is_pod:
         volumes = docker_of(environment).volumes(host.host)

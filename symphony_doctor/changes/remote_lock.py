@@ -64,6 +64,7 @@ async def _hold_lock(shell: NodeShell) -> AsyncIterator[None]:
     if is_container(shell.place.place):
         await _remove_orphan(shell)
     path = f"{shell.working_directory}/{NAME}"
+    # the id distinguishes this lock from a later one, and shows a doctor on that host that its holder is remote
     content = json.dumps({**holder(), "id": secrets.token_hex(8)})
     async with shell.started(_HOLD_SCRIPT, path, content) as process:
         reader = process.stdout
@@ -96,6 +97,7 @@ async def _wait_until_held(reader: asyncio.StreamReader, location: str) -> None:
         response = b""
     if response.strip() == _HELD:
         return
+    # if the lock is taken, the script prints the JSON from the lock file
     names_other_holder = response.startswith(b"{")
     if names_other_holder:
         raise LockedError(printable(locked_message(response, location)))
@@ -116,6 +118,7 @@ async def _remove_orphan(shell: NodeShell) -> None:
     """
     path = f"{shell.working_directory}/{NAME}"
     this_process = holder()
+    # leave a lock alone if it is absent, unreadable or malformed, or if its process cannot be tested
     with contextlib.suppress(NodeFailed, ValueError, KeyError, TypeError, OverflowError, PermissionError):
         raw_content = await shell.read(path) or b""
         content = raw_content.decode()

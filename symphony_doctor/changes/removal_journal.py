@@ -39,7 +39,10 @@ class RemovalJournal:
     """
 
     def __init__(self, journal: Journal, node: str, identity: str) -> None:
-        """Continue the unfinished removal of the node if the journal has one. Otherwise, prepare a new step."""
+        """Continue the unfinished removal of the node if the journal has one. Otherwise, prepare a new step.
+
+        ``identity`` distinguishes the cluster from others in the same journal.
+        """
         self._journal = journal
         parameters = {"node": node, "identity": identity}
         unfinished = _unfinished_removal(journal, parameters)
@@ -52,23 +55,25 @@ class RemovalJournal:
             self.progress = _progress_in(unfinished)
         self._record = journal.step(step_id, ACTION, f"Remove {node} from the cluster", node, **parameters)
         self._plan_id = secrets.token_hex(3)
+        """the prefix of the IDs of this call's individual steps; ``_record`` stands for the whole removal"""
         self._step_count = 0
 
     def update(self, message: str, **changes: object) -> None:
         """Change fields of ``progress``, and write it to the journal with a message for `fix log`."""
         self.progress = replace(self.progress, **changes)
+        # the phase `planned` marks the removal as unfinished
         self._record.write(journals.PLANNED, message, msgspec.to_builtins(self.progress))
 
     def finish(self, message: str) -> None:
-        """End the removal, so that a later call begins with new records."""
+        """Mark the removal as done in the journal, so that a later call does not continue it."""
         self._record.write(journals.DONE, message)
 
     def keep(self, records: tuple[Record, ...]) -> str:
-        """Store records next to the journal, and return the path of their file."""
+        """Store the ledger's records of the streams next to the journal, and return the path of their file."""
         return str(self._journal.keep(msgspec.json.encode(records)))
 
     def records(self) -> tuple[Record, ...]:
-        """Return the records of an earlier call; none if their file cannot be read."""
+        """Return the ledger's records of the streams, as ``keep`` stored them; none if their file cannot be read."""
         try:
             return msgspec.json.decode(Path(self.progress.records).read_bytes(), type=tuple[Record, ...])
         except (OSError, msgspec.DecodeError):
@@ -84,6 +89,7 @@ def _unfinished_removal(journal: Journal, parameters: dict[str, str]) -> journal
     """Return the last entry of an unfinished removal with these parameters, or ``None``."""
     for entry in last_entry_by_step(journal.entries()).values():
         is_same_removal = entry.action == ACTION and entry.parameters == parameters
+        # a removal stays in the phase `planned` until it is done
         if is_same_removal and entry.phase == journals.PLANNED:
             return entry
     return None

@@ -29,7 +29,11 @@ _JOIN_USER_SECONDS: Final = 24 * 3600.0
 
 
 def repair_access_of(request: Request, repair_options: RepairOptions, cluster: Cluster) -> RepairAccess:
-    """Collect the means of a repair: the supplied credentials, and the nodes whose files and services it can change."""
+    """Collect the means of a repair: the supplied credentials, and the nodes whose files and services it can change.
+
+    Files can be changed only in a directory from which the diagnosis read them. A node can be stopped only if restarts
+    are allowed and its files stay accessible. Directories and shells are keyed by node name.
+    """
     credentials = list(repair_options.credentials)
     credentials.extend(user for user in (request.credentials, *request.further_credentials) if user)
 
@@ -64,7 +68,7 @@ def repair_access_of(request: Request, repair_options: RepairOptions, cluster: C
 
 def _was_read_from(node: Node, place: NodeDirectory) -> bool:
     """Tell whether the diagnosis read both configuration files of a node from this directory."""
-    # a directory of another host may have the same path
+    # both values include the host, because a directory of another host may have the same path
     if node.directory != place.place:
         return False
     nats_config = place.directory / "nats.config"
@@ -88,19 +92,24 @@ def _forwarded_pods(request: Request, cluster: Cluster, shells: Mapping[str, Nod
     return {name: shell for name, shell in shells.items() if shell.pod is not None and name not in directly_reached}
 
 
-def _resolver_directories(cluster: Cluster, names: Collection[str]) -> tuple[str, ...]:
+def _resolver_directories(cluster: Cluster, node_names: Collection[str]) -> tuple[str, ...]:
     """Return the resolver directories of the named nodes, each prefixed with its host."""
     directories = []
     for node in cluster.nodes:
-        if node.name in names and isinstance(node.account_files, Seen):
+        if node.name in node_names and isinstance(node.account_files, Seen):
             host, _ = split_location(node.directory or "")
             directories.append(host + node.account_files.where)
     return tuple(directories)
 
 
 def shells_of(request: Request, repair_options: RepairOptions, cluster: Cluster) -> dict[str, NodeShell]:
-    """Return a shell for each node whose directory is in the request, by node name."""
+    """Return a shell for each node whose directory is in the request, by node name.
+
+    Its service command is the first of: --service for this node, --service for all nodes, the detected command, and a
+    guess from the other nodes.
+    """
     places = {directory.place: directory for directory in request.directories}
+    # the empty name stands for all nodes
     default_service = repair_options.services.get("")
     detected_services = services_in(cluster, request)
     shells = {}
@@ -109,7 +118,6 @@ def shells_of(request: Request, repair_options: RepairOptions, cluster: Cluster)
             continue
         named_place = replace(places[node.directory], name=node.name)
         place = with_working_directory(named_place, node)
-        # --service takes precedence
         service = repair_options.services.get(node.name) or default_service
         if not service:
             service = detected_services[node.directory] or likely_service(node, cluster.nodes)

@@ -39,14 +39,18 @@ class RepairOptions(Struct, frozen=True):
 
     @property
     def parameters(self) -> dict[str, str]:
-        """Return the parameters that every action gets."""
+        """Return the parameters that every action gets: the nodes of --lost and of --value-of, if they are set."""
         given = {"lost": ",".join(self.lost), "value_of": self.value_of}
         return {name: value for name, value in given.items() if value}
 
     def chooses(self, reported: ReportedFinding) -> bool:
-        """Tell whether the user has chosen a repair that needs a decision: by a node's value or the finding's ID."""
+        """Tell whether the user has chosen the repair of a finding that needs a decision.
+
+        With --value-of NODE, a remedy must copy that node's value to the others. Only without that option is it enough
+        to select the finding's ID.
+        """
         if self.value_of:
-            # a misspelt name must not select the opposite direction
+            # ignore the ID here: with a misspelt node name, the repair could copy the wrong node's value
             return any(self.value_of in remedy.values_of for remedy in reported.finding.remedies)
         return reported.id in self.findings
 
@@ -59,7 +63,7 @@ class RepairOptions(Struct, frozen=True):
 
     @property
     def service_options(self) -> tuple[str, ...]:
-        """Return ``services`` as options of another command."""
+        """Return the --service options that pass ``services`` to another command. An empty name means all nodes."""
         arguments: list[str] = []
         for name, command in self.services.items():
             value = f"{name}={command}" if name else command
@@ -68,6 +72,7 @@ class RepairOptions(Struct, frozen=True):
 
     def unselected_findings(self, report: Report) -> frozenset[str]:
         """Return the IDs of the findings that were not selected, although another finding of their check was."""
+        # a finding's ID begins with the code of its check and a hyphen
         selected_codes = {finding_id.partition("-")[0] for finding_id in self.findings}
         ids_of_same_checks = frozenset(finding.id for finding in report.findings if finding.code in selected_codes)
         return ids_of_same_checks - self.findings

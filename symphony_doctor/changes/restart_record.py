@@ -40,7 +40,7 @@ class RestartRecord(Struct, frozen=True):
     last: Mapping[str, JournalEntry] = {}
 
     def begin(self, order: Iterable[str]) -> None:
-        """Write the nodes that no earlier call has planned, in the order of their restarts."""
+        """Write a ``planned`` entry for each node name in ``order``, unless an earlier call has written one."""
         entries = [self._entry(name, journals.PLANNED) for name in order if name not in self.last]
         self.journal.append(*entries)
 
@@ -54,7 +54,11 @@ class RestartRecord(Struct, frozen=True):
         self.journal.append(replace(last_entry, at=journals.now(), words=why))
 
     def _entry(self, name: str, phase: str, server: str = "") -> JournalEntry:
-        """Return the journal entry for a phase of a node, without writing it."""
+        """Return the journal entry for a phase of a node, without writing it.
+
+        ``server`` is the ID of the server that is about to stop. ``identity`` (the cluster) and ``job`` (a digest of
+        the nodes and the command) let a later call find the entry.
+        """
         parameters = {"node": name, "identity": self.identity, "job": self.job, "server": server}
         step = self.journal.step(self._step_id(name), ACTION, f"Restart {name}", name, **parameters)
         return step.entry(phase)
@@ -67,7 +71,11 @@ class RestartRecord(Struct, frozen=True):
 def open_record(
     journal: Journal, names: Iterable[str], command: str, *, identity: str, now: float, resumes: bool
 ) -> RestartRecord:
-    """Return the last restart of the cluster if it is the same job, unfinished and recent; else a new one."""
+    """Return the record of a rolling restart of the nodes ``names``, with ``command`` to run while each is down.
+
+    With ``resumes``, continue the last restart of the same job (the same nodes and command) if it is unfinished and
+    recent. Otherwise, return a new record. ``identity`` distinguishes the cluster from others in the journal.
+    """
     nodes = tuple(sorted(names))
     job_json = json.dumps([nodes, command])
     job = hashlib.sha256(job_json.encode()).hexdigest()[:16]
@@ -75,6 +83,7 @@ def open_record(
     cluster_entries = [entry for entry in restart_entries if entry.parameters.get("identity") == identity]
     job_entries = [entry for entry in cluster_entries if entry.parameters.get("job") == job]
     if resumes and job_entries:
+        # the steps of one rolling restart, one for each node, have the IDs PLAN-1, PLAN-2 and so on
         plan, _, _ = job_entries[-1].step.rpartition("-")
         plan_entries = tuple(entry for entry in cluster_entries if entry.step.startswith(f"{plan}-"))
         last_entries = _last_entry_by_node(plan_entries, cluster_entries)
@@ -87,7 +96,11 @@ def open_record(
 def _last_entry_by_node(
     plan_entries: tuple[JournalEntry, ...], cluster_entries: Sequence[JournalEntry]
 ) -> dict[str, JournalEntry]:
-    """Return each node's last entry in a plan. A node that did not start is done if a later job has restarted it."""
+    """Return each node's last entry among ``plan_entries``, which are those of one rolling restart.
+
+    ``cluster_entries`` are those of all the cluster's restarts, oldest first. If a node was left in the phase
+    ``starting`` and a later restart has completed it, return that ``done`` entry instead.
+    """
     last_entries = {entry.where: entry for entry in last_entry_by_step(plan_entries).values()}
     end_of_plan = cluster_entries.index(plan_entries[-1])
     for entry in cluster_entries[end_of_plan:]:
@@ -99,9 +112,10 @@ def _last_entry_by_node(
 
 
 def _is_recent(entries: Sequence[JournalEntry], now: float) -> bool:
-    """Tell whether a restart has finished a node, or else has begun, recently enough to be continued.
+    """Tell whether the rolling restart with these journal entries is recent enough to be continued.
 
-    Other entries do not count, because a job that fails every hour must expire too.
+    Its age counts from the last node that was done, or from its first entry if none was. Other entries do not count,
+    because a job that fails every hour must expire too.
     """
     done_entries = [entry for entry in entries if entry.phase == journals.DONE]
     last_progress = done_entries[-1] if done_entries else entries[0]

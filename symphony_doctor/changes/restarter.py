@@ -60,10 +60,7 @@ class Phase(StrEnum):
 
 
 class Restarter:
-    """The restarts of one change. Its methods raise ``GateRefused`` and ``RestartFailed``.
-
-    A node must return ``within`` so many seconds. ``note`` gets each phase of a node.
-    """
+    """The restarts of one change. Its methods raise ``GateRefused`` and ``RestartFailed``."""
 
     current = ""
     """the node whose turn it is"""
@@ -75,6 +72,10 @@ class Restarter:
         within: float = RECOVERY_SECONDS,
         note: Callable[[str, Phase], None] = lambda *_: None,
     ) -> None:
+        """Prepare restarts in a confirmed ``change``. ``consent`` has the costs of a stop that the user accepts.
+
+        A node must recover ``within`` so many seconds. ``note`` is called with a node's name and each phase it reaches.
+        """
         self._change = change
         self._session = change.session
         self.tell = change.session.dialogue.tell
@@ -97,6 +98,8 @@ class Restarter:
 
         ``command`` runs while a node is down. The nodes that have ``begun`` were stopped by an earlier call, which has
         also run the command: they are only started and awaited.
+
+        Finally, wait until all nodes have the accounts that were created during the restarts.
         """
         remaining = list(names)
         missing_before = _missing_account_findings(self._session.report)
@@ -110,6 +113,7 @@ class Restarter:
                 await self._restart(name, command, is_up_enough=is_up_enough)
             elif node_of(self.cluster, name).is_up:
                 self.tell(f"{name}: wait until it is healthy ...")
+                # its state before the stop is unknown, so every finding on it counts as new
                 await self.recover(name, _without_findings_on(self.diagnosis, name), is_up_enough=is_up_enough)
             else:
                 await self._restart(name, command="", is_up_enough=is_up_enough)
@@ -118,7 +122,10 @@ class Restarter:
         await self._await_accounts(newly_missing)
 
     async def _await_accounts(self, finding_ids: set[str]) -> None:
-        """Wait for the accounts that were created while a node was down. Its resolver gets them at its next sync."""
+        """Wait for the accounts that were created while a node was down. Its resolver gets them at its next sync.
+
+        ``finding_ids`` are the findings that report them as missing. A timeout only prints advice.
+        """
         if not finding_ids:
             return
 
@@ -130,12 +137,16 @@ class Restarter:
             self.tell(f"Some nodes still lack new accounts. {repair_advice()}")
 
     async def _restart(self, name: str, command: str, *, is_up_enough: bool) -> None:
-        """Restart one node, and wait for its recovery. A ``command`` runs between its stop and its start."""
+        """Restart one node, and wait for its recovery. A ``command`` runs between its stop and its start.
+
+        With ``is_up_enough``, wait only until the node is up, not until it is healthy.
+        """
         operation = Operation.STOP if command else operation_for(node_of(self.cluster, name))
         shell = self._shell(name)
         before = await self.control(shell, operation)
         _, cluster_before = before
         if not node_of(cluster_before, name).is_up:
+            # the recovery tolerates earlier findings, but those of a node that was down must all disappear
             before = _without_findings_on(before, name)
         if command:
             await self._run_command_and_start(shell, command)
@@ -166,7 +177,11 @@ class Restarter:
         await self._operate(shell, Operation.START)
 
     async def control(self, shell: NodeShell, operation: Operation) -> Diagnosis:
-        """Move the leaders away from a node, and start, stop or restart it. Return the state right before that."""
+        """Move the leaders away from a node, and start, stop or restart it. Return the state right before that.
+
+        Leaders move only before a stop or restart, and only if the node is an active member of a cluster with a quorum.
+        Raises ``GateRefused`` if the operation is unsafe.
+        """
         name = shell.name
         # ask the gate first, so that no leader is moved for a stop that it refuses
         if objections := await self._session.objections((name,), operation, self.consent):
@@ -182,7 +197,10 @@ class Restarter:
         return await self._operate(shell, operation)
 
     async def _operate(self, shell: NodeShell, operation: Operation) -> Diagnosis:
-        """Start, stop or restart a node's service, and return the state right before that. Raises ``RestartFailed``."""
+        """Start, stop or restart a node's service, and return the state right before that. Raises ``RestartFailed``.
+
+        A start command that fails is tolerated if the node is up anyway.
+        """
         name = shell.name
 
         async def announce_stop() -> None:
@@ -204,6 +222,7 @@ class Restarter:
                 # something else has started it: the operator's command, or a doctor that was killed
                 return before
             raise RestartFailed(str(error)) from None
+        # the cluster was not read after the operation, so this is still the state before it
         return self.diagnosis
 
     async def _move_stalled_leaders(self, name: str, tried_groups: set[GroupKey]) -> None:
@@ -221,17 +240,18 @@ class Restarter:
     async def recover(
         self, name: str, before: Diagnosis, *, is_up_enough: bool = False, former: str = "", is_repair: bool = False
     ) -> bool:
-        """Wait until a node is up, its replicas have their messages, and nothing is worse than ``before``.
+        """Wait until a node is up, its replicas have their messages, and nothing is worse than ``before`` its restart.
 
-        Return false if findings on the node remain that it had before. Raises ``RestartFailed``.
+        Return true if it is healthy, and false if it has recovered but health errors on it remain. Those get until the
+        deadline to disappear. Raises ``RestartFailed`` if it does not recover. Stalled replicas get a new leader.
 
         With ``is_up_enough``, replicas and findings are not awaited. ``former`` is the id of the server that must have
-        ended. In a repair, the replicas of a node that was not healthy are not awaited: they can depend on the restart
-        of another node.
+        ended. With ``is_repair``, the replicas of a node that was not healthy are not awaited: they can depend on the
+        restart of another node.
         """
         awaits_replicas = not is_repair or _is_healthy_and_serving(before, name)
         recovery = _Recovery(name, before, former, self.within, awaits_replicas=awaits_replicas)
-        reported_at = 0.0
+        last_message_at = 0.0
         tried_groups: set[GroupKey] = set()
         obstacle = ""
         await asyncio.sleep(1)
@@ -242,6 +262,7 @@ class Restarter:
                 if not _has_health_error(self._session.report, name):
                     self.tell(f"{name}: healthy")
                     return True
+                # if the doctor could not see the streams before, errors that outlast an election count as old
                 reveals_old_faults = recovery.has_gained_access(self.cluster) and attempt.waited > timing.ELECTION
                 if is_up_enough or recovery.is_over or reveals_old_faults:
                     self.tell(f"{name}: restarted; some findings remain")
@@ -250,13 +271,16 @@ class Restarter:
                 break
             if recovery.is_stalled:
                 await self._move_stalled_leaders(name, tried_groups)
-            if attempt.waited > reported_at + _PROGRESS_SECONDS:
-                reported_at = attempt.waited
+            if attempt.waited > last_message_at + _PROGRESS_SECONDS:
+                last_message_at = attempt.waited
                 self.tell(f"{name}: waiting: {obstacle or 'it has findings from before the restart'}")
         raise self._recovery_failure(name, recovery, former, obstacle)
 
     def _recovery_failure(self, name: str, recovery: _Recovery, former_server_id: str, obstacle: str) -> RestartFailed:
-        """Return the error for a failed wait: the old server still runs, another node failed, or this one did."""
+        """Return the error for a failed wait: the old server still runs, another node failed, or this one did.
+
+        ``obstacle`` is the last reason why the restarted node ``name`` had not recovered.
+        """
         if still_runs(self.cluster, name, former_server_id):
             advice = _wrong_service_advice(self._shell(name), "restart")
             return RestartFailed(f"{name} was not restarted. {advice}")
@@ -286,6 +310,11 @@ class _Recovery:
     def __init__(
         self, name: str, before: Diagnosis, former_server_id: str, timeout_seconds: float, *, awaits_replicas: bool
     ) -> None:
+        """Begin the wait for the node ``name``, whose state is compared with the diagnosis from ``before`` its restart.
+
+        ``former_server_id`` is the server that must have ended. With ``awaits_replicas``, the node's replicas must also
+        catch up. All times are seconds on the clock of ``polling.now``.
+        """
         self._name = name
         self._report_before, self._cluster_before = before
         self._former_server_id = former_server_id
@@ -294,12 +323,17 @@ class _Recovery:
         self._started_at = polling.now()
         self._deadline = self._started_at + timeout_seconds
         self._advanced_at = self._started_at
+        """when the replicas last made progress, or the node was last seen not to be up"""
         self._hopeless_since: float | None = None
+        """when the present signs of failure began, such as a crash; ``None`` without any"""
         self._previous_sample: Cluster | None = None
+        """the cluster at the previous check of the replicas"""
         self._lagging: dict[StreamName, int] | None = None
         """the missing messages of each replica that was never in sync since the node is up"""
         self._smallest_backlog: _Backlog | None = None
+        """the lowest lag so far; only a lower one counts as progress"""
         self._loading: tuple[str, ...] = ()
+        """the streams that the starting server was last seen to load"""
 
     @property
     def is_stalled(self) -> bool:
@@ -330,11 +364,13 @@ class _Recovery:
     def assess(self, diagnosis: Diagnosis, *, is_up_enough: bool) -> str:
         """Track the node's progress with a new diagnosis. Return why it has not recovered yet; empty if it has.
 
-        With ``is_up_enough``, its replicas and new findings do not count.
+        The reasons, in order: the old server still runs, the node is not up, its replicas are behind, an error is new,
+        or checks lack evidence soon after the restart. With ``is_up_enough``, replicas and new errors do not count.
         """
         report, cluster = diagnosis
         node = cluster.node(self._name)
         now = polling.now()
+        # `is_over` ends the wait early if the signs of failure last
         if not self._looks_hopeless(cluster):
             self._hopeless_since = None
         elif not self._hopeless_since:
@@ -350,7 +386,7 @@ class _Recovery:
             if new_error := self._first_new_error(report, cluster):
                 return new_error
 
-        # without a quorum no election ends, and the next node is needed at once
+        # checks can lack evidence during an election, so allow time for one; but without a quorum none can end
         live_nodes = [peer for peer in cluster.nodes if not peer.is_down]
         if is_up_enough and len(live_nodes) < cluster.majority:
             return ""
@@ -368,7 +404,8 @@ class _Recovery:
         return _has_failed_again(self._cluster_before.node(self._name), node)
 
     def _assess_startup(self, node: Node | None, now: float) -> str:
-        """Describe a node that is not up, and forget its replicas. Progress in loading streams renews the deadline."""
+        """Describe a node that is not up: down, or loading its streams. Progress in loading renews the deadline."""
+        # the tracking of its replicas, and the timer for a stall, begin again when it is up
         self._previous_sample = None
         self._lagging = None
         self._advanced_at = now
@@ -394,7 +431,7 @@ class _Recovery:
 
         lag_by_stream = lagging(self._cluster_before, cluster, self._name)
         if self._lagging is not None:
-            # being in sync once is enough, because busy replicas never are all at the same time
+            # keep only those that lagged in every sample: busy replicas are never all in sync at the same moment
             lag_by_stream = {stream: lag for stream, lag in lag_by_stream.items() if stream in self._lagging}
         self._lagging = lag_by_stream
         backlog = _Backlog(replicas=len(lag_by_stream), messages=sum(lag_by_stream.values()))
@@ -407,7 +444,10 @@ class _Recovery:
         return f"{plural(backlog.replicas, 'replica')} out of sync{behind}: {first_few(stream_names, 3)}"
 
     def _track_backlog(self, backlog: _Backlog) -> None:
-        """Count the smallest backlog so far as progress. Extend the deadline if it has shrunk but is not empty."""
+        """Record progress if the lag of the node's replicas is the first measured, or smaller than ever before.
+
+        If it has shrunk and some replicas are still behind, also extend the deadline.
+        """
         if self._smallest_backlog is not None:
             if backlog >= self._smallest_backlog:
                 return
@@ -429,7 +469,11 @@ class _Recovery:
 
 
 def in_order(cluster: Cluster, names: Iterable[str], begun: Collection[str] = ()) -> list[str]:
-    """Sort nodes for their restarts: those that are down, have ``begun`` or are cut off first, the meta leader last."""
+    """Sort node names into the order of their restarts. Ties keep the given order.
+
+    First come the nodes that are down, then those whose restart an earlier call has ``begun``, then those that are cut
+    off from their peers. Among otherwise equal nodes, the meta leader is last.
+    """
     leader = meta_leader(cluster)
     down = {node.name for node in cluster.nodes if node.is_down}
     cut_off = {node.name for node in cluster.nodes if is_cut_off(cluster, node)}
@@ -440,7 +484,8 @@ def in_order(cluster: Cluster, names: Iterable[str], begun: Collection[str] = ()
 def operation_for(node: Node, command: str = "") -> Operation:
     """Choose between a start and a restart. A start is enough for a node that is down and has nothing to stop.
 
-    With a ``command`` to run while the node is down, it is stopped in any case.
+    A process that hangs and a pod that keeps failing need a restart. So does any node with a ``command`` to run while
+    it is stopped.
     """
     if command or not node.is_down:
         return Operation.RESTART
@@ -503,11 +548,14 @@ def _fatal_line(node: Node | None) -> FatalLine | None:
     return None
 
 
-def _has_failed_again(before: Node | None, now: Node | None) -> bool:
-    """Tell whether a node that is not up has logged a new fatal line. A slow start still shows the former one."""
-    if now is None or now.is_up:
+def _has_failed_again(before: Node | None, after: Node | None) -> bool:
+    """Tell whether a node that is not up has logged a new fatal line since its restart.
+
+    ``before`` is the node before the restart. During a slow start, the log still shows the fatal line from then.
+    """
+    if after is None or after.is_up:
         return False
-    current_line = _fatal_line(now)
+    current_line = _fatal_line(after)
     if current_line is None:
         return False
     former_line = _fatal_line(before)

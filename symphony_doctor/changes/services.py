@@ -11,7 +11,7 @@ from symphony_doctor.formats.printable import printable
 async def control(shell: NodeShell, action: str) -> None:
     """Start, stop or restart a node. Raises ``NodeFailed``."""
     commands = shell.control_commands(action)
-    # there are no commands if the node's pod is unknown, and a comment would do nothing
+    # an unknown pod has no commands; one with an unsafe name gets only a shell comment, which would seem to succeed
     if not commands or commands[0].startswith("#"):
         raise NodeFailed(printable(f"{shell.name}: cannot {action} its pod. Check the permission to list pods"))
     for command in commands:

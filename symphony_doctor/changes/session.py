@@ -93,6 +93,10 @@ class ChangeSession:
         observer: Observer,
         checks: Sequence[Check] = (),
     ) -> None:
+        """Prepare a session for the cluster that ``request`` describes. Nothing is read or locked yet.
+
+        ``observer`` reads the cluster, and ``checks`` are those that a diagnosis runs by default.
+        """
         self.request = request
         self.options = options
         self.dialogue = dialogue
@@ -100,13 +104,16 @@ class ChangeSession:
         self.journal = open_journal(options.journal or default_directory(request.environment), dialogue.secrets)
         self.locks = Locks(self.journal)
         self.cluster = Cluster(0.0, "", ())
+        """the newest state; empty until the first read"""
         self.elections = timing.ELECTION
-        """seconds for which the gate waits for leaders"""
+        """seconds for which the safety check before a stop waits for elections to end"""
         self.key_starts: dict[str, Callable[[], AbstractAsyncContextManager[None]]] = {}
-        """by node name: a context around its next start, which adds the key of the system account"""
+        """by node name: a context to enter around its next start, which adds a signing key to the system account"""
         self._observer = observer
         self._slow_reads = request.slow_reads
+        """the longer timeouts granted to slow nodes, shared by all reads of this command"""
         self._nodes_that_reported: set[str] = set()
+        """the nodes that have listed their streams before; a missing response from them is worth a retry"""
 
     def at(self, request: Request) -> ChangeSession:
         """Return a session for other nodes or addresses, which shares the journal and the locks."""
@@ -153,9 +160,9 @@ class ChangeSession:
         return self.remember(cluster)
 
     async def diagnose(self, checks: Sequence[Check] | None = None, wait: float | None = None) -> Diagnosis:
-        """Read the cluster again, and run some checks, by default all.
+        """Read the cluster again, run ``checks`` (by default those of the session), and store the result.
 
-        With any ``wait``, this works like `run --wait`: findings count only if they last.
+        With ``wait`` in seconds, even 0, this works like `run --wait`: findings count only if they last.
         """
         if checks is None:
             checks = self.checks
@@ -165,31 +172,36 @@ class ChangeSession:
     async def wait_for(
         self, is_reached: Callable[[Report], bool], seconds: float, checks: Sequence[Check] | None = None
     ) -> bool:
-        """Diagnose until a goal is reached or the time is over. Return true if it is reached."""
+        """Diagnose until a goal is reached or the time is over. Return true if it is reached.
+
+        After a timeout, one more diagnosis decides, which ignores transient findings. With 0 ``seconds`` it is omitted.
+        """
         async for attempt in poll(seconds):
             cpu_time_before = time.process_time()
             report, _ = await self.diagnose(checks)
             if is_reached(report):
                 return True
             cpu_seconds = time.process_time() - cpu_time_before
+            # pause longer after an expensive diagnosis, to limit the use of the CPU
             attempt.every = pause_after(cpu_seconds, _RETRY_PAUSE_SECONDS)
         if seconds > 0:
-            # no retry follows, so this diagnosis counts only the findings that last
+            # any `wait`, even 0, counts only the findings that last
             report, _ = await self.diagnose(checks, wait=0.0)
             return is_reached(report)
         return False
 
     async def objections(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
-        """Return the gate's objections to an operation on some nodes, except those that ``consent`` covers.
+        """Return why an operation on the nodes ``names`` is unsafe, except for the risks that ``consent`` accepts.
 
-        First wait for those that can pass: for elections to end, and for replicas to catch up.
+        Read the cluster repeatedly while the answer can still change: elections end, and replicas catch up.
         """
         is_restart_for_key = operation is not Operation.START and self.key_starts.keys() == set(names)
         if is_restart_for_key:
-            # the doctor cannot see all streams until the system account has its key
+            # this restart gives the doctor its system login; until then it cannot see all streams, so accept that risk
             consent = replace(consent, unknown=True)
         gate = Gate(self.cluster)
         async for attempt in poll(every=timing.SAMPLE_PAUSE):
+            # the first attempt uses the stored state; later ones compare a new sample with the previous one
             if attempt.count > 1:
                 earlier = self.cluster
                 current = await self.observe()
@@ -209,24 +221,27 @@ class ChangeSession:
         The ``question`` is empty if the command has its confirmation already. ``nodes`` must be locked, by default
         those that are up; all others are locked if they can be. A change that is not exclusive locks only the journal.
         Raises ``Declined``, ``LockedError`` or ``Outdated``.
+
+        Under the locks, also remove the temporary signing keys that interrupted commands have left.
         """
         must_ask = bool(question) and not self.is_confirmed
         if must_ask and not self.dialogue.agrees(question):
             raise Declined("Nothing was changed")
 
-        planned = self.cluster
+        planned_cluster = self.cluster
         shells = self.shells
         lockable = []
         if is_exclusive:
-            lockable = [node for node in planned.nodes if node.name in shells]
+            lockable = [node for node in planned_cluster.nodes if node.name in shells]
         if nodes is None:
             nodes = [shells[node.name] for node in lockable if node.is_up]
         # if a node is down and its files were not read, its host may be gone
         reachable = [shells[node.name] for node in lockable if node.is_up or isinstance(node.nats_config, Seen)]
 
         async with self.locks.held(required=nodes, others=reachable):
-            if planned.nodes:
-                await self._require_nodes_still_up(planned)
+            # without nodes, the command has not read the cluster, so nothing can be outdated
+            if planned_cluster.nodes:
+                await self._require_nodes_still_up(planned_cluster)
                 if await self.remove_left_keys():
                     await self._refresh()
             self.locks.has_changed = True
@@ -252,7 +267,10 @@ class ChangeSession:
             await self.observe()
 
     async def remove_left_keys(self) -> bool:
-        """Try to remove the temporary signing keys of interrupted commands. Return false for none, or in a dry run."""
+        """Try to remove the temporary signing keys that interrupted commands have left in account JWTs.
+
+        Return true if any were found, even if their removal failed. A dry run does nothing and returns false.
+        """
         if self.options.dry_run:
             return False
         keys = self.keys
@@ -314,7 +332,11 @@ class Change:
         await self._control(node, Operation.START)
 
     async def _control(self, node: NodeShell, operation: Operation) -> None:
-        """Start, stop or restart a node. If the system account's key waits for this start, add the key with it."""
+        """Start, stop or restart a node.
+
+        If ``key_starts`` has a context for the node, run its start or restart inside that context, once. The context
+        adds a signing key to the system account's JWT, which the server reads when it starts.
+        """
         adding_key = None
         if operation is not Operation.STOP:
             adding_key = self.session.key_starts.pop(node.name, None)
@@ -324,6 +346,6 @@ class Change:
 
     async def retire(self, node: NodeShell) -> str:
         """Keep a node that is down from starting again. Return the result; empty if its service cannot be disabled."""
-        # its service manager may still try to start it, or its process may hang
+        # stop it although it is down: its service manager may still try to start it, or its process may hang
         await self.stop([node], Consent(down=True))
         return await services.disable(node)

@@ -80,7 +80,11 @@ class _Candidate(NamedTuple):
 
 
 def lacks_system_account(cluster: Cluster, access: RepairAccess) -> bool:
-    """Tell whether no login to the system account works, or an interrupted attempt has left servers without the key."""
+    """Tell whether the doctor must still add its signing key to the system account, or finish adding it.
+
+    That is so if it has neither credentials nor a seed. If it relies on a key that it has added, it is also so if most
+    running nodes reject the login, or if a reachable node's JWT lacks the key, as after an interrupted attempt.
+    """
     account = system_account(cluster) or ""
     token = newest_token(account, cluster)
     if not access.has_key(account, cluster):
@@ -95,7 +99,8 @@ def lacks_system_account(cluster: Cluster, access: RepairAccess) -> bool:
         return True
     reachable_nodes = up_nodes
     if _has_system_login(cluster):
-        # a push cannot reach a minority that is cut off, or that has another identity
+        # count only the nodes that responded to that login: a push cannot reach those that are cut off,
+        # or that have another identity
         reachable_nodes = [node for node in up_nodes if isinstance(node.server, Seen)]
     return any(_has_jwt_without_key(node, account) for node in reachable_nodes)
 
@@ -107,6 +112,7 @@ def _has_rejected_login(node: Node) -> bool:
 def _has_jwt_without_key(node: Node, account: str) -> bool:
     """Tell whether a node's resolver directory has a JWT of the account that lacks the doctor's signing key."""
     tokens = (file.token for file in items_of(node.account_files) if file.account == account)
+    # only a JWT with the doctor's key has a salt
     return any(isinstance(token, Token) and not token.key_salt for token in tokens)
 
 
@@ -122,9 +128,13 @@ def plan_key(
     restarting: Sequence[str] = (),
     lost: Collection[str] | None = None,
 ) -> KeyPlan | Refusal:
-    """Choose the node for the key: the first of those that are ``restarting`` anyway, else the cheapest one.
+    """Plan how the system account gets the doctor's signing key, which the first server must load at a start.
 
-    With ``lost``, the nodes that never return, the last resort is a plan that ``pauses``.
+    If a system login works already, a push is enough. Otherwise, use the first suitable node of those that are
+    ``restarting`` anyway, else plan the cheapest extra restart. Refuse without the operator's seed, or if an extra
+    restart is needed while a running node has no resolver directory.
+
+    ``lost`` are the nodes that never return. Unless it is ``None``, the last resort is a restart that pauses writes.
     """
     try:
         system_key.seed_holder(access, cluster)
@@ -142,7 +152,7 @@ def plan_key(
 
     for name in restarting:
         is_suitable = name in candidates and not candidates[name].why_unsuitable
-        # the caller's edit can give a node its resolver before the restart
+        # a node without a resolver directory qualifies too: the caller can configure one before this restart
         if is_suitable or name in without_resolver:
             lines = (_ADD_KEY_LINE, f"{name} reads it at its next start, so it needs no further restart.")
             return KeyPlan(name, is_extra=False, lines=lines)
@@ -156,7 +166,11 @@ def plan_key(
 def _plan_extra_restart(
     cluster: Cluster, access: RepairAccess, candidates: Mapping[str, _Candidate], lost: Collection[str] | None
 ) -> KeyPlan | Refusal:
-    """Plan the cheapest safe restart for the key. Accept a pause of writes only if the missing peers are ``lost``."""
+    """Plan the cheapest safe restart of one of the ``candidates``, only to load the system account's new signing key.
+
+    If none is safe, accept a pause of writes, provided that the missing peers never return: stale peers, or the nodes
+    in ``lost``. If ``lost`` is ``None``, never accept a pause. If no restart remains, refuse with the obstacles.
+    """
     gate = Gate(cluster, is_preview=True)
     cheapest_first = sorted(candidates.values(), key=lambda candidate: _restart_cost(gate, access, candidate.node))
 
@@ -201,7 +215,11 @@ def _refusal(
     obstacles: Sequence[str],
     lost: Collection[str],
 ) -> Refusal:
-    """Explain why no node can restart for the key: the first two obstacles, the nodes that are cut off, and advice."""
+    """Explain why no node can restart for the key: the first two obstacles, the nodes that are cut off, and advice.
+
+    ``candidates`` are the nodes that the doctor can control, by name, and ``obstacles`` the reasons against their
+    restarts. ``lost`` nodes never return, so the advice omits them.
+    """
     cluster = gate.cluster
     sentences = ["access to the system account needs one restart of a node", *obstacles[:2]]
     other_nodes = [node for node in cluster.nodes if node.name not in candidates]
@@ -211,10 +229,15 @@ def _refusal(
 
 
 def _refusal_advice(
-    gate: Gate, access: RepairAccess, candidates: Mapping[str, _Candidate], lost: Collection[str]
+    gate: Gate, access: RepairAccess, candidates: Mapping[str, _Candidate], lost_nodes: Collection[str]
 ) -> str:
-    """Return the user's best next step if none of the ``candidates`` can restart for the key."""
-    alternatives = [name for name in unread_key_candidates(gate.cluster, access) if name not in lost]
+    """Return the user's best next step if no node can restart to load the system account's new signing key.
+
+    ``candidates`` are the nodes that the doctor can control, by name. In order of preference: give access to another
+    node that is not permanently lost, name a service command, save or give up the data that a restart would lose, or
+    repair the obstacle that the refusal has named.
+    """
+    alternatives = [name for name in unread_key_candidates(gate.cluster, access) if name not in lost_nodes]
     if alternatives:
         return f"With --ssh or --node, the doctor could use {join_names(alternatives)}"
     if not candidates:
@@ -233,6 +256,7 @@ def unread_key_candidates(cluster: Cluster, access: RepairAccess) -> list[str]:
         return []
     names = []
     for node in cluster.nodes:
+        # a node has a directory only if the doctor was given access to its files
         if node.directory is not None or is_host_unreachable(cluster, node):
             continue
         if node.is_down or not restart_obstacle(gate, node, Operation.RESTART):
@@ -241,7 +265,7 @@ def unread_key_candidates(cluster: Cluster, access: RepairAccess) -> list[str]:
 
 
 def _why_unsuitable(cluster: Cluster, node: Node, shell: NodeShell) -> str:
-    """Return why a node cannot take the key even if it restarts anyway; empty if it can."""
+    """Return why a node cannot load the system account's new key, even if it restarts anyway; empty if it can."""
     can_write_resolver = system_key.has_resolver(node) and (node.is_up or shell.works_while_stopped)
     if not can_write_resolver:
         return f"{node.name} has no resolver directory that the doctor can write"
@@ -275,19 +299,21 @@ def _restart_lines(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
 async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
     """Add the signing key to the system account, or continue an interrupted attempt.
 
-    If the plan ``is_extra``, that happens before the block, with a restart if needed, and a failure raises a
-    ``DoctorError``. Otherwise it happens when the block starts the plan's node. A failure is then only reported, and
-    the block continues without the system account.
+    If the block does not restart the plan's node (``plan.is_extra``), that happens before the block, with a restart if
+    needed, and a failure raises a ``DoctorError``. Otherwise it happens when the block starts that node. A failure is
+    then only reported, and the block continues without the system account.
     """
     session = change.session
     addition = _KeyAddition(change.session, plan)
     try:
         await addition.begin()
         if plan.is_extra:
+            # `begin` lists the node there if a push was not enough
             if plan.node in session.key_starts:
                 await _restart_for_key(change, plan)
             await addition.finish()
         yield
+        # nodes that the block has started may still lack the key
         await addition.finish()
     finally:
         session.key_starts.pop(plan.node, None)
@@ -329,11 +355,15 @@ class _KeyAddition:
         self._plan = plan
 
     async def begin(self) -> None:
-        """Push the key if a server accepts it already. Otherwise, schedule it for the next start of the plan's node."""
+        """Push the system account's new key if a server accepts it already, as after an interrupted attempt.
+
+        If none does or the push fails, schedule the key for the next start of the plan's node. A plan without a node
+        relies on the push, so it raises ``Outdated`` if no server accepts the key; ``finish`` retries a failed push.
+        """
         async with self._reporting_failure():
             node = self._session.cluster.node(self._plan.node)
             if node is not None and _has_no_full_resolver(node):
-                # the key has no place yet: the caller gives the node its resolver directory before that start
+                # the JWT cannot be written yet: the caller configures the resolver directory before that start
                 self._session.key_starts[node.name] = self._around_start
                 return
             await self._load_key()
@@ -350,7 +380,10 @@ class _KeyAddition:
                 raise Outdated("no server accepts the key")
 
     async def finish(self) -> None:
-        """Push the key to the nodes that have started since it was written, and diagnose with it."""
+        """Push the system account's new key if some nodes may still lack it, and diagnose again with the new access.
+
+        It is a failure if no server accepts the key. If the push fails and only one server has the key, remove it.
+        """
         if not self._needs_push:
             return
         async with self._reporting_failure():
@@ -373,20 +406,24 @@ class _KeyAddition:
             await self._key.write()
             self._needs_push = True
         yield
+        # false if the write has failed and `_reporting_failure` has only printed that
         if self._needs_push:
             with suppress(RepairRefused, RepairFailed):  # ``finish`` tries again, and reports
                 await self._push_when_accepted(_START_SECONDS)
 
     async def _remove_if_isolated(self, push_failure: str) -> None:
-        """Remove the key and raise ``RepairFailed`` if only one server accepts it: a diagnosis would see no other."""
+        """After a failed push, remove the new key and raise ``RepairFailed`` if only one server accepts it.
+
+        A diagnosis that logs in with this key would see no other server. ``push_failure`` is the error of the push.
+        """
         cluster = await self._session.observe()
         key = replace(self._key, cluster=cluster)
         if self._record is None:
-            return
+            return  # no journal step is open, so no key needs removal
         accepting_servers = await key.accepting()
         if len(accepting_servers) == 1:
             await key.remove(self._record.entry(journals.FAILED), self._session.journal)
-            self._record = None
+            self._record = None  # the step is undone, and must not be recorded as failed
             raise RepairFailed(f"{key.node.name} could not pass it on, so it was removed again ({push_failure})")
 
     async def _load_key(self) -> None:
@@ -408,11 +445,17 @@ class _KeyAddition:
         self._record.began({"issued_at": former_issued_at, "jwt": key.path})
 
     async def _push_when_accepted(self, seconds: float) -> bool:
-        """Push the key as soon as a server accepts it. Return false if none does in time."""
+        """Wait until a server accepts the system account's new key, then push it and complete the journal's step.
+
+        Return false if none accepts it within ``seconds``; 0 means one attempt. The time begins again while a node
+        loads its streams.
+        """
+        # only find the running servers, without logging in with a key that they may still reject
         without_login = self._session.at(replace(self._session.request, uses_seeds=False))
         async for attempt in poll(seconds, every=0.5):
             cluster = await without_login.observe()
             key = replace(self._key, cluster=cluster)
+            # the record exists from the moment that the key is added to the JWT
             if self._record is not None:
                 accepting_servers = await key.accepting()
                 if accepting_servers:
@@ -442,7 +485,11 @@ class _KeyAddition:
 
     @asynccontextmanager
     async def _reporting_failure(self) -> AsyncIterator[None]:
-        """Record a failure of the block. Raise it as ``KeyFailed`` if the plan ``is_extra``, else only print it."""
+        """Record in the journal that the block has failed to add the key to the system account.
+
+        Raise ``KeyFailed`` if adding the key is a separate step (``is_extra``). If it only accompanies a restart that
+        is needed anyway, print the failure and suppress it, so that the restart continues.
+        """
         try:
             yield
         except (RepairRefused, RepairFailed, NodeFailed) as error:

@@ -70,7 +70,10 @@ class SystemKey(Struct, frozen=True):
 
     @property
     def seed(self) -> str | None:
-        """Return the seed of the doctor's key, if the JWT lists one."""
+        """Return the seed of the doctor's key, if the JWT lists one.
+
+        The seed is never stored. It derives from the operator's seed and a salt in the system account's JWT.
+        """
         if not self.jwt.key_salt:
             return None
         seed = derived_seed(self.operator, self.jwt.subject, self.jwt.key_salt)
@@ -100,14 +103,15 @@ class SystemKey(Struct, frozen=True):
         """Return a copy in whose JWT the doctor's key is derived from ``salt``. An empty salt removes the key."""
         return replace(self, jwt=with_lasting_key(self.jwt, self.operator, salt))
 
-    def _with_newest_jwt(self, copies: resolvers.Copies, servers: int) -> SystemKey:
-        """Return a copy with the newest JWT of the resolvers, or this object if all their other JWTs are older.
+    def _with_newest_jwt(self, jwt_copies: resolvers.Copies, min_servers: int) -> SystemKey:
+        """Return a copy of this object with the newest of the servers' JWTs, or this object if its JWT is the newest.
 
-        Raises ``JwtChangeError``, for example if fewer than ``servers`` have responded.
+        A different JWT of the same age wins over this object's. Raises ``JwtChangeError``, for example if fewer than
+        ``min_servers`` have responded.
         """
-        copies.require_all(servers)
-        operator_seed(self.jwt, self._operator_seeds, copies.trusted)  # raises if the seed cannot sign the JWT
-        different_jwts = [jwt for jwt in copies.jwts() if jwt.text != self.jwt.text]
+        jwt_copies.require_all(min_servers)
+        operator_seed(self.jwt, self._operator_seeds, jwt_copies.trusted)  # raises if the seed cannot sign the JWT
+        different_jwts = [jwt for jwt in jwt_copies.jwts() if jwt.text != self.jwt.text]
         candidates = [jwt for jwt in different_jwts if issued_at(jwt) >= issued_at(self.jwt)]
         if not candidates:
             return self
@@ -124,7 +128,7 @@ class SystemKey(Struct, frozen=True):
         return await accepting(self.endpoints, self._make_user(), self.seconds)
 
     async def write(self) -> None:
-        """Write the JWT to the node's resolver directory. Raises ``RepairRefused`` or ``NodeFailed``."""
+        """Write the JWT to the node's resolver file, without a backup. Raises ``RepairRefused`` or ``NodeFailed``."""
         content = self.jwt.text.encode()
         if self.node.name in self.repair_access.remote:
             await self.repair_access.remote[self.node.name].write(self.path, content, "")
@@ -134,9 +138,11 @@ class SystemKey(Struct, frozen=True):
             files.replace(path, current, content, None)
 
     async def push(self, through: Iterable[Endpoint]) -> int:
-        """Push the JWT to all servers, and return how many accept the key. Raises ``RepairFailed``.
+        """Push the system account's JWT to all servers, and return how many accept the key. Raises ``RepairFailed``.
 
-        In the last attempt a majority is enough: a node that is cut off gets the JWT when its resolver syncs again.
+        ``through`` are servers that accept the key already; the doctor logs in at one of them. Retry until all running
+        servers accept it. In the last attempt a majority is enough: a node that is cut off gets the JWT when its
+        resolver syncs again.
         """
         failure = ""
         up_count = sum(1 for node in self.cluster.nodes if node.is_up)
@@ -154,19 +160,26 @@ class SystemKey(Struct, frozen=True):
                 failure = f"cannot change the JWT of the system account: {error}"
         raise RepairFailed(failure)
 
-    async def _push_once(self, through: Iterable[Endpoint], servers: int) -> None:
-        """Log in at one of ``through``, add the key to the newest JWT, and push that to at least ``servers``."""
+    async def _push_once(self, through: Iterable[Endpoint], min_servers: int) -> None:
+        """Log in at one of the servers ``through``, add the doctor's key to the newest JWT, and push that to all.
+
+        At least ``min_servers`` must confirm it.
+        """
         async with (
             connect(through, self._make_user(), self.seconds) as client,
             editing(client, self.jwt.subject) as edit,
         ):
-            copies = await edit.read()
-            latest = self._with_newest_jwt(copies, servers)
+            jwt_copies = await edit.read()
+            latest = self._with_newest_jwt(jwt_copies, min_servers)
             add_key = partial(with_lasting_key, operator=self.operator, salt=self.jwt.key_salt)
-            await edit.push(add_key(latest.jwt), servers, add_key, self._operator_seeds)
+            # with `add_key` and the seeds, the edit can redo the change on a JWT that another program pushes meanwhile
+            await edit.push(add_key(latest.jwt), min_servers, add_key, self._operator_seeds)
 
     async def remove(self, entry: JournalEntry, journal: Journal) -> str:
-        """Remove the key that a journal entry added from all servers, and return a message."""
+        """Remove the key that a journal entry added from all servers, and return a message.
+
+        If no running server accepts the key, remove it from the node's JWT file instead. Mark the step as undone.
+        """
         if self.jwt.subject != entry.parameters["account"]:
             raise RepairRefused("this cluster has another system account")
         if self.seed is not None and nkey.public_of_seed(self.seed) != entry.parameters["key"]:
@@ -180,13 +193,18 @@ class SystemKey(Struct, frozen=True):
         return message
 
     async def _remove_from_file(self, entry: JournalEntry) -> None:
-        """Remove a key that no running server has read from the node's file. Refuse if another node may have it."""
+        """Rewrite the node's JWT file without the doctor's key, which no running server has loaded.
+
+        ``entry`` is the journal's step that added the key. Raises ``RepairRefused`` if another node may have the key.
+        """
+        # an unfinished step may have left the key only in the file of the node that it names
         if entry.phase != journals.DONE:
             written_on = entry.parameters["node"]
             if written_on != self.node.name:
                 raise RepairRefused(f"the key was written on {written_on}, whose files were not read. Use --ssh")
         if self.seed is None:
-            return
+            return  # the JWT does not list the key
+        # only the servers that are up have an endpoint
         if len(self.endpoints) < self.cluster.size:
             raise RepairRefused("a node that is down may have the key. Start all nodes first")
         without_key = self._reissued(salt="")
@@ -196,13 +214,14 @@ class SystemKey(Struct, frozen=True):
         """Push a JWT without the key, and wait until no server accepts the key. Raises ``RepairFailed`` otherwise."""
         async with connect(accepting_servers, self._make_user(), self.seconds) as client:
             try:
-                copies = await resolvers.read_copies(client, self.jwt.subject)
-                latest = self._with_newest_jwt(copies, len(accepting_servers))
+                jwt_copies = await resolvers.read_copies(client, self.jwt.subject)
+                latest = self._with_newest_jwt(jwt_copies, len(accepting_servers))
             except JwtChangeError as error:
                 raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
             is_jwt_unchanged = latest is self
             if self.former and is_jwt_unchanged:
-                # the other servers still have the former JWT, and would look outdated beside a new one
+                # this command added the key, so restore the exact JWT from before: the servers that never got the key
+                # still have that one, and would look outdated beside a reissued JWT
                 jwt_without_key = self.former
             else:
                 jwt_without_key = with_lasting_key(latest.jwt, self.operator, salt="")
@@ -258,6 +277,8 @@ async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, na
     """Read the system account's newest JWT and the operator's seed from the nodes' files. Raises ``RepairRefused``.
 
     The result writes to the node ``name`` if its files can be changed, else to the node that has the seed.
+
+    ``seconds`` is the timeout of its later connections.
     """
     account = system_account(cluster) or ""
     trusted_keys = trusted_signers(cluster)
@@ -282,6 +303,7 @@ async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, na
     except JwtChangeError as error:
         raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
 
+    # the operator can have several seeds: prefer the one that derives an existing key, then the JWT's issuer
     candidates = [
         SystemKey(repair_access, cluster, node, path=path, jwt=jwt, operator=seed, seconds=seconds)
         for seed in trusted_seeds.values()

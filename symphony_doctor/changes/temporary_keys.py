@@ -70,7 +70,10 @@ class TemporaryKeys(Struct, frozen=True):
     def clients(
         self, cluster: Cluster, lifetime: float = USER_LIFETIME_SECONDS, nodes: Collection[str] = ()
     ) -> AccountClients:
-        """Return the means to log in to many accounts, at one of ``nodes`` or else at any node."""
+        """Return the means to log in to many accounts, at one of ``nodes`` or else at any node.
+
+        The temporary users of these logins are valid for ``lifetime`` seconds.
+        """
         usable_nodes = cluster.nodes
         if nodes:
             usable_nodes = tuple(node for node in cluster.nodes if node.name in nodes)
@@ -83,7 +86,10 @@ class TemporaryKeys(Struct, frozen=True):
         return [(account, public) for account, public in leftover_keys if cluster.account(account) is not None]
 
     async def remove_left(self, cluster: Cluster) -> None:
-        """Remove the keys that an interrupted repair has left. No other repair may be running."""
+        """Remove the keys that an interrupted repair has left. No other repair may be running.
+
+        Without the access to edit account JWTs, only print a warning for each of these temporary signing keys.
+        """
         leftover_keys = self.leftovers(cluster)
         if not self._can_edit_accounts(cluster):
             for account, public in leftover_keys:
@@ -119,6 +125,7 @@ class AccountClients(AsyncExitStack):
     """
 
     def __init__(self, keys: TemporaryKeys, cluster: Cluster, endpoints: list[Endpoint], lifetime: float) -> None:
+        """Prepare logins at the ``endpoints``, whose temporary users are valid for ``lifetime`` seconds."""
         super().__init__()
         self.cluster = cluster
         self._keys = keys
@@ -126,11 +133,14 @@ class AccountClients(AsyncExitStack):
         self._endpoints = endpoints
         self._lifetime = lifetime
         self._server_count = sum(1 for node in cluster.nodes if node.is_up)
+        """the number of servers that must respond before a JWT is changed"""
         self._added_keys: dict[str, str] = {}
         """the temporary public keys that are still to be removed, by account"""
         self._opened: tuple[AccountLogins, JetStream] | None = None
+        """the editor of account JWTs and its client of the system account, once ``open`` has made them"""
         self._open_lock = asyncio.Lock()
         self._ended_edits = EndedEdits()
+        """the finished JWT edits, which watch briefly in the background for late updates by other programs"""
 
     @asynccontextmanager
     async def client(self, access: Access) -> AsyncIterator[JetStream]:
@@ -139,12 +149,15 @@ class AccountClients(AsyncExitStack):
             yield client
 
     async def system(self, subjects: tuple[str, ...]) -> JetStream:
-        """Return a client of the system account, which lasts as long as this object."""
+        """Return a client of the system account for requests to ``subjects``. It is closed with this object."""
         access = Access(system_account(self.cluster) or "", subjects)
         return await self.enter_async_context(self.client(access))
 
     def connect(self, login: Login, node: str = "") -> AbstractAsyncContextManager[JetStream]:
-        """Connect, if possible to the server named ``node``. If the account's JWT loses the key, it is added again."""
+        """Connect with a login, if possible to the server named ``node``.
+
+        If the account's JWT later loses the key that signed the user, the client adds a key again, if that is allowed.
+        """
         preferred_url = self._client_url_of(node)
         preferred = [endpoint for endpoint in self._endpoints if endpoint.address == preferred_url]
         fallbacks = [endpoint for endpoint in self._endpoints if endpoint.address != preferred_url]
@@ -160,6 +173,7 @@ class AccountClients(AsyncExitStack):
     @asynccontextmanager
     async def log_in(self, access: Access) -> AsyncIterator[Login]:
         """Yield a login. A temporary key that it needed is removed at the end of the block, even after an interrupt."""
+        # if a key may be added, a signal must leave the time to remove it
         cleanup_scope = needing_cleanup() if self._may_renew(access.account) else nullcontext()
         with cleanup_scope:
             try:
@@ -185,13 +199,15 @@ class AccountClients(AsyncExitStack):
         except DoctorError as error:
             raise RepairRefused(str(error)) from None
         if not seed:
+            # no key could be added; this looks for a seed once more, and else raises the error on missing credentials
             seed = await self._access.signer(account, cluster)
         return temporary_user(access, seed, time.time(), self._lifetime)
 
     def _may_renew(self, account: str) -> bool:
         """Tell whether the doctor may add a signing key to an account when the servers reject a login.
 
-        If the account has a lasting key, the consent to that key covers a temporary one in its place.
+        It never does for supplied credentials. If an earlier command has left a lasting key in the account's JWT, the
+        consent to that key covers a temporary one in its place.
         """
         details = self.cluster.account(account)
         has_lasting_key = details is not None and bool(details.token.key_salt)
@@ -208,7 +224,7 @@ class AccountClients(AsyncExitStack):
         return login.user
 
     async def remove_key(self, account: str, public: str) -> None:
-        """Remove a temporary key, or report why it stays."""
+        """Remove the temporary signing key ``public`` from an account and record that, or warn why it stays."""
         try:
             logins, system = await self.open()
             is_removed = await logins.remove_key(system, account, public, self._server_count)
@@ -225,7 +241,10 @@ class AccountClients(AsyncExitStack):
             )
 
     async def open(self) -> tuple[AccountLogins, JetStream]:
-        """Return the editor of account JWTs, and its client of the system account. Both are made at the first call."""
+        """Return the editor of account JWTs, and its client of the system account. Both are made at the first call.
+
+        If the client's connection was lost, make a new client: a key must be removed even after a server has stopped.
+        """
         async with self._open_lock:
             if self._opened is None:
                 logins = await self._create_logins()
@@ -233,9 +252,9 @@ class AccountClients(AsyncExitStack):
                 logins, system = self._opened
                 if not system.is_closed:
                     return self._opened
-            # also after a lost connection: a key must be removed even if the first server has stopped
             system = await self.system(SUBJECTS)
             self._opened = (logins, system)
+            # at the exit, let the edits finish their background work before this client is closed
             self.push_async_callback(self._ended_edits.finish)
             return self._opened
 

@@ -103,11 +103,14 @@ class WorkFile:
     """
 
     def __init__(self, journal: Journal, warn: Callable[[str], None]) -> None:
+        """Choose a unique file beside the journal for this command's unfinished work. ``write`` creates it."""
         self._journal = journal
         self._warn = warn
         self._path = journal.directory / _PATTERN.replace("*", secrets.token_hex(4))
         self._handle: int | None = None
+        """the descriptor that holds the file's lock; ``None`` until the file is written"""
         self._is_kept = False
+        """the file must stay even if the command ends normally"""
 
     def __enter__(self) -> Self:
         return self
@@ -127,7 +130,10 @@ class WorkFile:
         self._handle = None
 
     def write(self, work: Work) -> None:
-        """Store the work. Call it before the first change."""
+        """Store the planned work in the file, and hold its lock. Call this before the first change.
+
+        If the file cannot be written, only warn: a full disk must not prevent a repair.
+        """
         self._journal.prepare()
         try:
             handle = _write_locked(self._path, work)
@@ -136,6 +142,7 @@ class WorkFile:
             self._warn(f"cannot write {self._path}: {reason.lower()}")
             return
         if self._handle is not None:
+            # it belongs to the earlier version of the file, which was just replaced
             os.close(self._handle)
         self._handle = handle
 
@@ -144,7 +151,10 @@ class WorkFile:
         self._is_kept = True
 
     def take_over(self, remainder: Callable[[Work], Work | None]) -> None:
-        """Replace the abandoned work of earlier commands with its ``remainder``, and drop all that has expired."""
+        """Update the files of the work that earlier commands have abandoned, and delete those that have expired.
+
+        ``remainder`` returns the part of such work that is still to be done, or ``None`` to delete its file.
+        """
         for path, work in abandoned_work(self._journal.directory):
             remaining_work = None if is_expired(work, time.time()) else remainder(work)
             with contextlib.suppress(OSError):
