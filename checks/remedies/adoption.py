@@ -34,6 +34,7 @@ from .procedures import account_label, discard, per_command, step, stored_replic
 from .scaling import config_of, scale_later
 
 _ConsumerNames = Mapping[StreamKey, Sequence[str]]
+"""The names of the consumers in one store, by stream."""
 
 _COUNT_CONSUMERS = (
     'cd "$1" && count=$2 && shift 2 && [ "$(find "$@" -mindepth 1 -maxdepth 1 2>/dev/null | wc -l)" -eq "$count" ] || '
@@ -55,21 +56,26 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     all_nodes = tuple(node.name for node in cluster.nodes)
     holders = [node_of(cluster, name) for name in names]
     replicated_configs = stored_replicated_streams(holders)
-    sources = _stream_sources(cluster, holders, streams)
-    consumers = {node.name: _stored_consumers(node) for node in holders}
-    consumer_sources = {key: _consumer_sources((source, *holders), key, consumers) for key, source in sources.items()}
+    # the nodes whose saved files are restored: one for each stream, and one for each consumer
+    source_by_stream = _stream_sources(cluster, holders, streams)
+    consumers_by_node = {node.name: _stored_consumers(node) for node in holders}
+    consumer_sources = {
+        key: _consumer_sources((source, *holders), key, consumers_by_node) for key, source in source_by_stream.items()
+    }
 
     stop_heading = "1. Stop all nodes, and copy each store"
     commands = [*step(stop_heading, *on_each(all_nodes, STOP))]
     for node in holders:
         copy = CopyFiles(storage_of(node), to=node.name, target=_saved_path(node))
-        counts = [_require_consumers(node, keys, consumers[node.name]) for keys in per_command(streams)]
-        commands += step(stop_heading, copy, *counts, node=node.name)
+        consumer_checks = [
+            _require_consumers(node, keys, consumers_by_node[node.name]) for keys in per_command(streams)
+        ]
+        commands += step(stop_heading, copy, *consumer_checks, node=node.name)
     commands += step("2. Start all nodes", *on_each(all_nodes, PREPARED_START))
     commands += step("3. Wait until the servers have deleted these streams", WAIT, Pause(40))
-    for key, source in sources.items():
+    for key, source in source_by_stream.items():
         commands += step(
-            # Symphony creates its own buckets when it starts
+            # a stream may exist by then, because Symphony creates its buckets when it starts
             "4. Create them again, or scale them to 1 replica if they exist, before any client writes to them. "
             f"Use credentials of account {account_label(cluster, key.account)}",
             _create_stream(source, key, replicated_configs.get(key) or config_of(cluster, key)),
@@ -78,11 +84,12 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
     commands += step("5. Stop all nodes", *on_each(all_nodes, STOP))
     commands += step(
         "6. Put the data back on all nodes",
-        *_copy_streams(cluster, sources),
-        *_copy_consumers(cluster, sources, consumer_sources),
+        *_copy_streams(cluster, source_by_stream),
+        *_copy_consumers(cluster, source_by_stream, consumer_sources),
     )
     commands += step("7. Start all nodes", *on_each(all_nodes, PREPARED_START))
     commands += step("8. Wait until the cluster is healthy", WAIT)
+    # step 4 has left each stream with 1 replica
     replica_counts = [(key, 1) for key in streams if key in replicated_configs]
     commands += scale_later("9. Add the replicas", replica_counts, replicas_wanted(cluster.size))
     return Remedy(
@@ -94,15 +101,15 @@ def adopt(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ..
 
 
 def _stream_sources(cluster: Cluster, holders: Sequence[Node], streams: Sequence[StreamKey]) -> dict[StreamKey, Node]:
-    """Return the holder with the most complete copy of each stream. One of the ``holders`` must have it on its disk.
+    """Return the node with the most complete copy of each stream. One of the ``holders`` must have it on its disk.
 
     The doctor reads only a sample of the streams from the disks. Among equal or unread copies, the node that is behind
     in the fewest streams wins.
     """
     copies = Copies(cluster)
-    known_copies = {StreamKey(stream.account, stream.name): copies.of(stream) for stream in cluster.streams}
+    copies_by_stream = {StreamKey(stream.account, stream.name): copies.of(stream) for stream in cluster.streams}
     times_behind: Counter[str] = Counter()
-    for copies_by_node in known_copies.values():
+    for copies_by_node in copies_by_stream.values():
         last_sequence = max((copy.last for copy in copies_by_node.values()), default=0)
         times_behind.update(name for name, copy in copies_by_node.items() if copy.last < last_sequence)
     least_behind_first = sorted(holders, key=lambda node: times_behind[node.name])
@@ -111,7 +118,7 @@ def _stream_sources(cluster: Cluster, holders: Sequence[Node], streams: Sequence
     sources = {}
     for key in streams:
         candidates = [node for node in least_behind_first if key in streams_by_node[node.name]]
-        sources[key] = _most_complete(candidates, known_copies.get(key, {}))
+        sources[key] = _most_complete(candidates, copies_by_stream.get(key, {}))
     return sources
 
 
@@ -128,7 +135,7 @@ def _most_complete(nodes: Sequence[Node], copies_by_node: Mapping[str, Copy]) ->
 
 
 def _saved_path(node: Node, below: str = "") -> Aside:
-    """Return a path in the copy of a node's store."""
+    """Return the path of the copy that ``adopt`` makes of a node's store_dir, or of the path ``below`` in that copy."""
     return Aside(storage_of(node), f"/{below}" if below else "")
 
 
@@ -155,21 +162,32 @@ def _consumer_sources(
 
 
 def _require_consumers(node: Node, streams: Sequence[StreamKey], consumers: _ConsumerNames) -> Run:
-    """Return a command that fails if a stopped node has more or fewer consumers than the report has seen."""
+    """Return a command that fails if the saved store of a node has an unexpected number of consumers of ``streams``.
+
+    ``consumers`` are those that the doctor has read on this node. The procedure would lose one that was added since.
+    """
     count = sum(len(consumers.get(key, ())) for key in streams)
     directories = map(_consumers_directory, streams)
     return Run(("sh", "-c", _COUNT_CONSUMERS, "sh", _saved_path(node), str(count), *directories), as_root=True)
 
 
 def _create_stream(source: Node, key: StreamKey, settings: StreamConfig | None) -> Nats:
-    """Return the command that creates a stream with one replica: several would have to agree with their Raft logs."""
-    config = _saved_path(source, f"{stream_directories(key)[0]}/meta.inf")
-    command = nats("stream", "add", name=key.name, options=("--config", config, "--replicas", "1"))
+    """Return the command that creates a stream from its configuration file in the saved store of ``source``.
+
+    The stream gets one replica, because several would have to agree with their Raft logs once the saved files are
+    copied in. ``settings`` only serve to make the command fail in a nats CLI that would drop one of them.
+    """
+    config_file = _saved_path(source, f"{stream_directories(key)[0]}/meta.inf")
+    command = nats("stream", "add", name=key.name, options=("--config", config_file, "--replicas", "1"))
     return replace(keeping_settings(command, settings), node=source.name)
 
 
 def _create_consumer(source: Node, key: StreamKey, consumer: str) -> Nats:
-    """Return the command that creates a consumer as it is in a saved store. The file contains its name."""
+    """Return the command that creates a consumer from its meta.inf in the saved store of ``source``.
+
+    That file contains the consumer's name. It is piped through a filter that makes a replicated consumer inherit the
+    stream's number of replicas.
+    """
     return replace(
         nats("consumer", "add", name=key.name, options=("--config", "/dev/stdin")),
         feed=_WITH_REPLICAS_OF_STREAM,
@@ -179,13 +197,13 @@ def _create_consumer(source: Node, key: StreamKey, consumer: str) -> Nats:
 
 
 def _copy_streams(cluster: Cluster, sources: Mapping[StreamKey, Node]) -> Iterator[CopyFiles]:
-    """Yield the steps that copy each saved stream from its source to all nodes, since any node may have the replica.
+    """Yield the steps that copy each saved stream from its node in ``sources`` to all nodes.
 
-    The steps declare the copies that they replace. So the title of the remedy gets a warning if one of these has other
-    messages, or cannot be compared.
+    The streams were created again with one replica, which may be on any node. A step declares the copies that it
+    replaces as ``discards``, so that the remedy gets a warning if one has other messages, or cannot be compared.
     """
-    for name, streams in by_key((source.name, key) for key, source in sources.items()).items():
-        source = node_of(cluster, name)
+    for source_name, streams in by_key((source.name, key) for key, source in sources.items()).items():
+        source = node_of(cluster, source_name)
         for target in cluster.nodes:
             on_target = held_streams(target)
             for keys in per_command(streams):
@@ -198,7 +216,11 @@ def _copy_streams(cluster: Cluster, sources: Mapping[StreamKey, Node]) -> Iterat
 def _copy_consumers(
     cluster: Cluster, sources: Mapping[StreamKey, Node], consumer_sources: Mapping[StreamKey, Mapping[str, Node]]
 ) -> Iterator[CopyFiles]:
-    """Yield the steps that copy the saved consumers which the source of their stream lacks to all nodes."""
+    """Yield the steps that give all nodes the saved consumers that were not copied together with their stream.
+
+    ``sources`` has the node from which each stream is copied. ``consumer_sources`` has the node that has each consumer,
+    by stream and then by consumer name.
+    """
     directories_by_node: dict[str, list[str]] = {}
     for key, source in sources.items():
         for consumer, node in consumer_sources[key].items():
@@ -206,8 +228,8 @@ def _copy_consumers(
                 directories_by_node.setdefault(node.name, []).append(f"{_consumers_directory(key)}/{consumer}")
     for name, directories in directories_by_node.items():
         for target in cluster.nodes:
-            for members in per_command(directories):
-                yield _copy_saved(node_of(cluster, name), target, members)
+            for batch in per_command(directories):
+                yield _copy_saved(node_of(cluster, name), target, batch)
 
 
 def _copy_saved(source: Node, target: Node, directories: tuple[str, ...]) -> CopyFiles:

@@ -45,8 +45,9 @@ def back_up_and_restore(
 ) -> Remedy:
     """Return the remedy that backs up streams unknown to the meta group, and restores them into the cluster.
 
-    All nodes are backed up before any of them starts as a member. With ``is_new``, no other stream exists, and all
-    nodes start with empty stores. Otherwise the stores stay, and the servers delete their copies before the restore.
+    All nodes are backed up before any of them joins the cluster. ``is_new`` means that the cluster has no other
+    streams: then all nodes start with empty stores. Otherwise the stores stay, and the servers delete their copies
+    before the restore. A stream that several nodes have is restored from the longest copy.
     """
     commands: list[AnyStep] = []
     for name, streams in streams_by_node.items():
@@ -56,18 +57,18 @@ def back_up_and_restore(
         commands += _start_with_empty_stores(cluster, streams_by_node)
         commands += step("6. Wait until the cluster is healthy", WAIT, Pause(10))
     else:
-        # the servers delete the streams once they are members
+        # a server deletes the streams once it has joined, so check its backups before its start
         for node in _holders_first(cluster, streams_by_node):
             backup_checks = require_backups(streams_by_node.get(node.name, ()))
             commands += step("5. Start all nodes", *backup_checks, PREPARED_START, node=node.name)
         commands += step("6. Wait until the cluster is healthy and the old copies are deleted", WAIT, Pause(40))
 
-    sources = _longest_copies(cluster, streams_by_node)
+    source_by_stream = _longest_copies(cluster, streams_by_node)
     for name, streams in streams_by_node.items():
-        commands += _restore_on(cluster, name, tuple(key for key in streams if sources[key] == name))
-        commands += _compare_duplicates(cluster, name, streams_by_node, sources)
-    commands += replicate_restored("8. Add the replicas", cluster, sources)
-    count = len(sources)
+        commands += _restore_on(cluster, name, tuple(key for key in streams if source_by_stream[key] == name))
+        commands += _compare_duplicates(cluster, name, streams_by_node, source_by_stream)
+    commands += replicate_restored("8. Add the replicas", cluster, source_by_stream)
+    count = len(source_by_stream)
     return Remedy(
         f"Back up {plural(count, 'stream')} of {listing(streams_by_node)}, and restore "
         f"{verb(count, 'it', 'them')} into the cluster",
@@ -77,14 +78,18 @@ def back_up_and_restore(
 
 
 def _holders_first(cluster: Cluster, holders: Collection[str]) -> list[Node]:
-    """Return all nodes, beginning with the ``holders``."""
+    """Return all nodes, beginning with those named in ``holders``."""
     return sorted(cluster.nodes, key=lambda node: node.name not in holders)
 
 
 def _compare_duplicates(
     cluster: Cluster, name: str, streams_by_node: Mapping[str, tuple[StreamKey, ...]], sources: Mapping[StreamKey, str]
 ) -> Iterator[AnyStep]:
-    """Yield a task for the operator about the streams of node ``name`` that are restored from another node's backup."""
+    """Yield tasks for the operator: compare the backups on node ``name`` that are not restored with those that are.
+
+    ``streams_by_node`` has the streams that each node backs up. ``sources`` has the node whose backup is restored, by
+    stream. There is one task for each such other node.
+    """
     for source in streams_by_node:
         if source == name:
             continue
@@ -112,7 +117,10 @@ def _longest_copies(cluster: Cluster, streams_by_node: Mapping[str, tuple[Stream
 
 
 def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, is_new: bool) -> Iterator[AnyStep]:
-    """Yield the commands that save the streams of one node while it runs alone, and stop it."""
+    """Yield the commands that save the streams of one node while it runs alone, and stop it.
+
+    ``is_new`` means that the cluster has no other streams. Then whole accounts are backed up instead of single streams.
+    """
     config = "nats.config"
     yield from step("1. Stop the server and remove the cluster block", STOP, edit_file(config), node=name)
     yield from step("2. Start it alone", PREPARED_START, Pause(10), node=name)
@@ -123,7 +131,10 @@ def _back_up_alone(cluster: Cluster, name: str, streams: tuple[StreamKey, ...], 
 def back_up_streams(
     heading_prefix: str, cluster: Cluster, node: Node, streams: Iterable[StreamKey], *, whole_accounts: bool
 ) -> Iterator[AnyStep]:
-    """Yield the commands that save streams which only one node serves. ``heading_prefix`` begins their headings."""
+    """Yield the commands that save streams which only one node serves. ``heading_prefix`` begins their headings.
+
+    With ``whole_accounts``, one command saves all streams of an account. Otherwise each stream has a command.
+    """
     for account, keys in by_key((key.account, key) for key in streams).items():
         if whole_accounts:
             command = _backup_command(("account", "backup"), ("backup", "account"), cluster, keys)
@@ -144,8 +155,8 @@ def _backup_command(
 ) -> Nats:
     """Return a backup or restore command of the nats CLI for some streams.
 
-    All versions accept ``old_syntax``. If an old version would drop a setting of a stream, the command has
-    ``new_syntax``, which such a version rejects.
+    Both syntaxes are the words of the same subcommand. All versions of the CLI accept ``old_syntax``. If an old version
+    would drop a setting of one of the streams ``keys``, the command has ``new_syntax``, which such a version rejects.
     """
     if any(has_newer_settings(config_of(cluster, key)) for key in keys):
         return Nats(new_syntax, version="0.5.1")
@@ -153,7 +164,7 @@ def _backup_command(
 
 
 def back_up_stream(cluster: Cluster, key: StreamKey, server: str | None = None) -> Nats:
-    """Return the command that saves a stream. ``server`` is the only one that has it."""
+    """Return the command that saves a stream. If only one server has the stream, pass its URL as ``server``."""
     command = _backup_command(("stream", "backup"), ("backup", "stream"), cluster, (key,))
     return replace(command, name=key.name, options=(_backup_directory(key),), server=server)
 
@@ -166,10 +177,11 @@ def require_backups(streams: Iterable[StreamKey]) -> Iterator[Run]:
 
 
 def restore_stream(cluster: Cluster, key: StreamKey, replicas: int = 0) -> Nats:
-    """Return the command that restores a stream from its backup, by default with the replicas that it should have.
+    """Return the command that restores a stream from its backup, with a number of ``replicas``.
 
-    A stream with one replica keeps it, and ``replicate_restored`` adds the others. During a replicated upload, an empty
-    replica can become the leader before NATS 2.15.
+    By default, the stream gets the number that suits the size of the cluster. But a stream that had one replica is
+    restored with one, and ``replicate_restored`` adds the others: before NATS 2.15, an empty replica can become the
+    leader during a replicated restore.
     """
     command = _backup_command(("stream", "restore"), ("backup", "restore", "stream"), cluster, (key,))
     if not replicas:
@@ -204,14 +216,15 @@ def _restore_on(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> 
 def _start_with_empty_stores(cluster: Cluster, backed_up: Mapping[str, tuple[StreamKey, ...]]) -> Iterator[AnyStep]:
     """Yield the commands that move every store aside and start all nodes.
 
-    ``backed_up`` has the saved streams by node. These nodes are already stopped, and all nodes get the identity of the
-    first one.
+    ``backed_up`` has the saved streams by node. These nodes are already stopped. A node with another identity (operator
+    or system account) than the first of them gets the configuration of that one.
     """
     heading = "5. Start all nodes with empty stores"
     primary = next(iter(backed_up))
     for node in _holders_first(cluster, backed_up):
         if isinstance(node.store, Seen):
             if node.name in backed_up:
+                # nothing is discarded, because the streams are restored from the backups
                 move = move_store_aside(node, discards=None)
                 yield from step(heading, *require_backups(backed_up[node.name]), move, node=node.name)
             else:

@@ -49,18 +49,19 @@ LIST_SERVERS = Nats(("server", "list"), changes=False, is_system=True)
 REPORT_JETSTREAM = Nats(("server", "report", "jetstream"), changes=False, is_system=True)
 
 _Changes = SettingChange | Mapping[str, Sequence[SettingChange]]
+"""One change for all nodes, or the changes by node name."""
 _HOST = re.compile(r"\w[\w.-]*")
 DURATION = re.compile(r"\d+[smh]")
 """A text that the server takes for a number, unless it is in quotation marks."""
 
 
 def nats(*words: str, name: str, options: tuple[str | Aside, ...] = ()) -> Nats:
-    """Return a command of the nats CLI that changes a stream, a bucket or a consumer."""
+    """Return ``nats WORDS NAME OPTIONS``, a command that changes the stream, bucket or consumer ``name``."""
     return Nats(words, name, options)
 
 
 def show(*words: str, name: str | None = None) -> Nats:
-    """Return a command of the nats CLI that shows something of an account."""
+    """Return ``nats WORDS NAME``, a read-only command that needs the credentials of an ordinary account."""
     return Nats(words, name, changes=False)
 
 
@@ -80,7 +81,10 @@ def option(name: str, value: str) -> tuple[str, ...]:
 
 
 def probe_address(address: str) -> AnyStep:
-    """Return the command that tries to connect to an address, ``HOST:PORT`` or ``[HOST]:PORT``."""
+    """Return the command that tries to connect to an address, ``HOST:PORT`` or ``[HOST]:PORT``.
+
+    If the node runs in a container, the command runs inside it.
+    """
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     # a host may begin with - in a configuration that is wrong
@@ -120,7 +124,10 @@ def one_by_one(nodes: Iterable[str], *commands: AnyStep, wait: AnyStep = WAIT) -
 
 
 def together(*remedies: Remedy) -> tuple[Remedy, ...]:
-    """Merge remedies that are all needed into one. Return a tuple with that remedy, or an empty one for no remedies."""
+    """Merge remedies that are all needed into one. Return a tuple with that remedy, or an empty one for no remedies.
+
+    It has all titles and commands in order, the highest risk, and the other fields of the first remedy.
+    """
     if not remedies:
         return ()
     title = ". ".join(remedy.title for remedy in remedies)
@@ -191,7 +198,10 @@ def set_key(nodes: Iterable[str], key: str, value: str, change: str = "") -> Rem
 
 
 def with_action(remedy: Remedy, *, is_choice: bool = False) -> Remedy:
-    """Add the action with which `fix` makes the edits of a remedy, provided that each edit has an exact change."""
+    """Add the action with which `fix` makes the edits of a remedy, provided that each edit has an exact change.
+
+    Otherwise return the remedy unchanged. With ``is_choice``, `fix` applies it only if the operator selects it.
+    """
     edits = [command for command in remedy.commands if isinstance(command, Edit)]
     action_with_parameters = action_of_edits(edits)
     if action_with_parameters is None:
@@ -223,8 +233,8 @@ def push_commands(file: str) -> tuple[AnyStep, ...]:
     A resolver ignores a JWT that it already knows, even if its file was deleted or damaged. So the first command
     appends a newline, which forces a rewrite, and the second one pushes the exact JWT.
     """
+    # without --force-stdin, older versions of nats send an empty request unless their output is a terminal
     words = ("req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin")
-    # without --force-stdin, older versions send an empty request unless their output is a terminal
     push = Nats(words, is_system=True, input=file, version="0.3.1")
     with_newline = replace(push, feed=("awk", "1"))
     without_newline = replace(push, feed=("tr", "-d", "[:space:]"))
@@ -252,8 +262,8 @@ def push_account(file: str, key: str, node: str | None) -> Remedy:
 def remove_peer(name: str, peer_id: str, label: str) -> Remedy:
     """Return the remedy that removes a stale peer from the meta group.
 
-    ``name`` is the name that the operator knows. ``label`` is sent to the leader, which accepts the name of the peer,
-    or only its id after a restart.
+    ``name`` is the name that the operator knows. ``label`` identifies the peer to the leader: its name, or its id if
+    the leader no longer knows the name after a restart.
     """
     return Remedy(
         f"Remove peer {label} from the meta group, but only if it will never return. Use system-account credentials",
@@ -265,11 +275,14 @@ def remove_peer(name: str, peer_id: str, label: str) -> Remedy:
 
 
 def rescue(quorum: int, lost: Iterable[MetaPeer]) -> Remedy:
-    """Return the remedy that forces a quorum among the remaining servers, and removes the permanently lost peers."""
+    """Return the remedy that forces a quorum among the remaining servers, and removes the permanently lost peers.
+
+    ``quorum`` is the number of votes that the meta group needs from then on.
+    """
     peers = tuple(lost)
     names = listing((peer.name for peer in peers), len(peers)) or "the other nodes"
     disks = "its disk" if len(peers) == 1 else "their disks"
-    # a server without contact to the peer since its start lists only its id
+    # remove each peer by its id: a server knows the name only if it has had contact with the peer since its start
     removals = [
         replace(peer_removal(peer.peer_id, peer.name), heading=f"Remove {peer.name}", is_prepared=True)
         for peer in peers
@@ -296,5 +309,8 @@ def lost_peers(cluster: Cluster) -> tuple[MetaPeer, ...]:
 
 
 def check_log(nodes: Sequence[str], lines: int, part: str = "from the time when the problem began") -> Remedy:
-    """Return the remedy that shows the last ``lines`` of Symphony's log on some nodes. ``part`` ends the title."""
+    """Return the remedy that shows the last ``lines`` of Symphony's log on some nodes.
+
+    ``part`` ends the title, and describes the part of the log that the operator should read.
+    """
     return Remedy(f"Check the log of {listing(nodes)} {part}", read_log(nodes, lines))

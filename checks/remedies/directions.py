@@ -19,7 +19,8 @@ _HTTP_SERVER_ERROR = 500
 def changed_on_purpose(cluster: Cluster, file: str, deviating: Iterable[str], usual: Iterable[str]) -> tuple[str, ...]:
     """Return the ``deviating`` nodes whose differing setting may be deliberate.
 
-    Such a node works, and its ``file`` is newer than that of at least one node with the ``usual`` value.
+    ``usual`` names the nodes with the usual value. A deviating node counts if it works, and its configuration ``file``
+    is newer than that of at least one usual node.
     """
     usual_times = (written_by_own_clock(node_of(cluster, name), file) for name in usual)
     oldest_usual = min((written_at for written_at in usual_times if written_at is not None), default=None)
@@ -53,7 +54,11 @@ def _has_failing_ui(cluster: Cluster, node: Node) -> bool:
 
 
 def _seems_clustered(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a node seems to be in the cluster: by its routes, else by the cluster name in its greeting."""
+    """Tell whether a node seems to be in the cluster.
+
+    If its routes are known, it must have one, unless no other node is up. Otherwise the INFO greeting of its server
+    must have the most common cluster name; a tie is enough. If neither is known, assume that it is in the cluster.
+    """
     if isinstance(node.routes, Seen):
         if node.routes.value:
             return True
@@ -74,32 +79,36 @@ def _serves_ui(cluster: Cluster) -> bool:
 
 
 def spread(cluster: Cluster, file: str, key: str, sources: Collection[str], targets: Iterable[str]) -> Remedy:
-    """Return the remedy that copies a setting from the ``sources`` to the ``targets``.
+    """Return the remedy that copies the setting ``key`` of ``file`` from the nodes ``sources`` to the ``targets``.
 
-    It also restarts each source, unless that is known to have loaded its file.
+    The sources have the same value. The remedy also restarts each of them, unless it is known to have loaded its file.
     """
     source = min(sources)
     remedy = edit(
         file, sorted(targets), f"set {key} to the value of {source}", setting=SettingChange(key, "copy", source)
     )
     title = f"If the change on {listing(sources)} is right: {remedy.title}"
+    # without_restart is a shorter title that would lack the condition; `fix --value-of` selects by values_of
     remedy = replace(remedy, title=title, without_restart="", values_of=tuple(sources))
-    unloaded = [name for name in sources if not has_loaded(cluster, node_of(cluster, name), file)]
-    if not unloaded:
+    sources_to_restart = [name for name in sources if not has_loaded(cluster, node_of(cluster, name), file)]
+    if not sources_to_restart:
         return remedy
     restarts: list[AnyStep] = []
-    for name in unloaded:
+    for name in sources_to_restart:
         restarts += (WAIT, replace(RESTART, node=name))
     return replace(
         remedy,
-        title=f"{title}. Restart {listing(unloaded)} too",
+        title=f"{title}. Restart {listing(sources_to_restart)} too",
         commands=(*remedy.commands, *restarts),
-        parameters=(*remedy.parameters, ("restart", ",".join(unloaded))),
+        parameters=(*remedy.parameters, ("restart", ",".join(sources_to_restart))),
     )
 
 
 def has_loaded(cluster: Cluster, node: Node, file: str) -> bool:
-    """Tell whether a node is known to run with the present content of a file."""
+    """Tell whether a node is known to run with the present content of a file.
+
+    It is if the server reports the digest of the present nats.config, or if the file was not written since the start.
+    """
     if file == "nats.config" and isinstance(node.server, Seen) and isinstance(node.nats_config, Seen):
         digest = node.nats_config.value.digest
         if digest and digest == node.server.value.config_digest:

@@ -48,15 +48,23 @@ class DataWeight(NamedTuple):
     """The amount of data on some nodes. Comparisons use the fields in this order."""
 
     user_streams: int
+    """the number of streams without Symphony's system buckets"""
     all_streams: int
     user_messages: int
+    """the sum of the last sequences of the user streams"""
 
 
 def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str, ...]:
-    """Return the group of nodes whose identity all nodes should get.
+    """Return the group of nodes whose identity (operator and system account) all nodes should get.
 
-    ``grouped`` has two or more groups of nodes with the same identity, the largest first. The group with the most data
-    wins, even against a majority. But groups that share streams were one cluster, and then the largest group wins.
+    ``grouped`` has two or more groups of nodes with the same identity, the largest first. The first rule that applies
+    decides:
+
+    1. If system_account was changed on some nodes, all from the same account: the group that still has that account.
+    2. The group with the most data, if it has streams and shares none with the largest group. Groups that share streams
+       were one cluster.
+    3. The group with the most data, if the two largest groups have the same size.
+    4. The largest group.
     """
     former_accounts = {former_system_account(node) for node in cluster.nodes} - {None}
     if len(former_accounts) == 1:
@@ -87,7 +95,10 @@ def weight(cluster: Cluster, names: Iterable[str]) -> DataWeight:
 
 
 def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the nodes whose operator is kept, and those with another one. Both are empty if all nodes agree."""
+    """Return the nodes with the NATS operator that the cluster should keep, and the nodes with another one.
+
+    Both are empty if all nodes agree. A node whose operator is unknown is in neither.
+    """
     operators, _ = known(cluster, lambda node: node.operator)
     grouped = groups(operators, lambda operator: frozenset(operator.keys))
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
@@ -99,7 +110,9 @@ def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]
 def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
     """Return the node directories for `symphony-doctor join`, that of ``primary`` first; ``None`` if it cannot be used.
 
-    It needs the directories of all nodes, and does not take over the meta group of a cluster that lost its quorum.
+    `join` needs the directories of all nodes, outside containers, and must know the streams of each. It cannot be used
+    if servers of another cluster were found, or if a meta group already has streams, as in a cluster that lost its
+    quorum.
     """
     directories = {
         node.name: directory_argument(node) for node in cluster.nodes if node.directory and pod_of(node) is None
@@ -116,12 +129,14 @@ def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
 def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], directories: tuple[str, ...]) -> Remedy:
     """Return the remedy that joins all nodes to ``primary``, whose data stays in the cluster.
 
-    The ``foreign`` nodes have another identity. Accounts cannot be merged, so their data only stays on their disks.
+    The ``foreign`` nodes have another identity (operator and accounts). Accounts cannot be merged, so their data only
+    stays on their disks. ``directories`` are the node directories for `symphony-doctor join`, that of ``primary``
+    first.
     """
     primary_node = node_of(cluster, primary)
     foreign_nodes = [node_of(cluster, name) for name in foreign]
     commands: list[AnyStep] = []
-    # a temporary key needs a response from every connected server, and those of another identity give none
+    # join uses temporary signing keys, which every connected server must confirm; one of another identity does not
     for node in cluster.nodes:
         if node.name != primary and node.is_up:
             commands += step("Stop the other nodes", STOP, node=node.name)
@@ -134,12 +149,13 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], directories
             node=primary,
         )
 
-    # credentials that the doctor was given can be those of another identity
+    # the doctor's credentials may belong to another identity; then join needs those of the primary's system account
     rejects_credentials = primary_node.is_up and isinstance(primary_node.server, Missing)
-    account = _system_account(cluster, primary) if rejects_credentials else None
+    login_account = _system_account(cluster, primary) if rejects_credentials else None
     heading = "The data of the first node stays. Give system credentials of that node with --creds"
+    # these steps have no command: they declare the discarded streams, for the check for data loss
     commands += [ByHand(heading=heading, discards=discard(node, held_streams(node))) for node in foreign_nodes]
-    commands.append(Doctor("join", directories, account, heading=heading))
+    commands.append(Doctor("join", directories, login_account, heading=heading))
     return Remedy(
         f"Keep the data of {primary}, and join the other nodes to it. "
         f"The data of {listing(node.name for node in foreign_nodes)} is moved aside and stays on the disk",
@@ -195,8 +211,11 @@ def _system_account(cluster: Cluster, name: str) -> str | None:
 def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str]) -> Remedy:
     """Return the remedy that gives the ``others`` the identity of the ``kept`` nodes, without deleting their data.
 
-    ``accounts/`` is replaced, or the discarded accounts would spread to all nodes. ``storage/`` is moved aside unless
-    it belongs to the meta group that is kept. Streams that only the others have are backed up before and restored.
+    The identity is the operator and the system account. ``accounts/`` is replaced, or the discarded accounts would
+    spread to all nodes. ``storage/`` is moved aside unless it belongs to the meta group that is kept. Streams that only
+    the others have are backed up before and restored.
+
+    If the streams of one of these nodes are unknown, the remedy only asks for access to its store.
     """
     source = source_of(cluster, kept)
     targets = tuple(others)
@@ -205,21 +224,22 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
         return _read_stores(cluster, unread_nodes)
     to_save = _streams_to_save(cluster, kept, targets)
     emptied = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
-    # a majority of empty stores would outvote the only copy of the data
-    copies_storage = len(emptied) >= cluster.majority and bool(held_by(cluster, *kept))
+    # a majority of empty stores would outvote the only copy of the data, so they get a copy before any of them starts
+    must_copy_storage = len(emptied) >= cluster.majority and bool(held_by(cluster, *kept))
 
     commands = list(_back_up(cluster, targets, to_save))
+    # each backup is on the first target that has the stream, and is checked there before the data is moved aside
     unchecked_backups = set(to_save)
     for name in targets:
         node = node_of(cluster, name)
         saved_here = unchecked_backups & held_streams(node)
         unchecked_backups -= saved_here
-        commands += _replace_identity(cluster, source, node, to_save, saved_here, starts=not copies_storage)
-    if copies_storage:
+        commands += _replace_identity(cluster, source, node, to_save, saved_here, starts=not must_copy_storage)
+    if must_copy_storage:
         commands += _start_with_copies(cluster, source, emptied)
     commands += _restore(cluster, source, targets, to_save)
     commands += replicate_restored("Add the replicas", cluster, to_save)
-    title = _sharing_title(source, targets, len(to_save), copies_storage=copies_storage)
+    title = _sharing_title(source, targets, len(to_save), copies_storage=must_copy_storage)
     return Remedy(title, tuple(commands), Risk.DISRUPTIVE)
 
 
@@ -231,7 +251,11 @@ def _streams_to_save(cluster: Cluster, kept: tuple[str, ...], targets: tuple[str
 
 
 def _sharing_title(source: str, targets: tuple[str, ...], backup_count: int, *, copies_storage: bool) -> str:
-    """Return the title of the remedy that gives the ``targets`` the identity of ``source``."""
+    """Return the title of the remedy that gives the ``targets`` the identity of ``source``.
+
+    ``backup_count`` streams are backed up first. With ``copies_storage``, the store of ``source`` is copied too, and
+    the nodes start together.
+    """
     opening = "Copy"
     if backup_count:
         opening = f"Back up {plural(backup_count, 'stream')} of {listing(targets)} first. Then copy"
@@ -302,22 +326,24 @@ def _replace_identity(
 def _move_data_aside(cluster: Cluster, source: str, node: Node, saved: Iterable[StreamKey]) -> Iterator[AnyStep]:
     """Yield the steps that move aside the directories of a node that do not fit the identity of ``source``.
 
-    The ``saved`` streams have a backup, so they do not count as discarded.
+    These are its account JWTs and its store. If the store belongs to the meta group of ``source``, it stays, and only
+    the directory of a differing system account leaves it. The ``saved`` streams have a backup, so they do not count as
+    discarded.
     """
-    destinations: dict[str, Aside] = {}
+    destination_by_path: dict[str, Aside] = {}
     if keeps_store(cluster, source, node):
-        account = _system_account(cluster, node.name)
-        if account != _system_account(cluster, source) and account in _stored_accounts(node):
+        system_account = _system_account(cluster, node.name)
+        if system_account != _system_account(cluster, source) and system_account in _stored_accounts(node):
             # the node has started with this system account, and has begun a second meta group
             storage = storage_of(node)
-            destinations[f"{storage}/jetstream/{account}"] = Aside(f"{storage}.{account}")
+            destination_by_path[f"{storage}/jetstream/{system_account}"] = Aside(f"{storage}.{system_account}")
     elif not is_absent(node.store):
         unsaved = user_streams_on(cluster, (node.name,)).difference(saved)
         yield move_store_aside(node, discard(node, unsaved))
     if not is_absent(node.account_files):
         jwt_directory = accounts_of(node)
-        destinations[jwt_directory] = Aside(jwt_directory)
-    for path, destination in destinations.items():
+        destination_by_path[jwt_directory] = Aside(jwt_directory)
+    for path, destination in destination_by_path.items():
         yield MoveAside(path, destination)
 
 
@@ -334,7 +360,10 @@ def _start_with_copies(cluster: Cluster, source: str, targets: list[str]) -> Ite
 
 
 def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[StreamKey]) -> Iterator[AnyStep]:
-    """Yield the commands that back up each stream on the first target that has it, before its identity changes."""
+    """Yield the commands that back up each stream on the first target that has it, before its identity changes.
+
+    ``targets`` are the nodes that get another identity. One that does not serve its streams is first started alone.
+    """
     unsaved = set(streams)
     for name in targets:
         node = node_of(cluster, name)
@@ -359,21 +388,23 @@ def _back_up(cluster: Cluster, targets: Iterable[str], streams: Collection[Strea
 def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Iterable[StreamKey]) -> Iterator[AnyStep]:
     """Yield the commands that restore streams, each on the host that has its backup.
 
-    Accounts of two identities are matched by their names. A stream whose name is then in use stays in its backup.
+    That is the first of the nodes ``targets`` that has the stream. By then they have the accounts of the node
+    ``source``, which are matched to their previous accounts by name. A stream whose name is in use in that account is
+    not restored.
     """
     names_in_use = {(account_label(cluster, key.account), key.name) for key in held_by(cluster, source)}
     streams_by_node = {name: held_streams(node_of(cluster, name)) for name in targets}
     for key in streams:
         holder = next(name for name, node_streams in streams_by_node.items() if key in node_streams)
-        account = account_label(cluster, key.account)
-        if (account, key.name) in names_in_use:
+        account_name = account_label(cluster, key.account)
+        if (account_name, key.name) in names_in_use:
             yield from step(
-                f"Account {account} has another {key.name}. That of {holder} stays in its backup", node=holder
+                f"Account {account_name} has another {key.name}. That of {holder} stays in its backup", node=holder
             )
             continue
-        names_in_use.add((account, key.name))
+        names_in_use.add((account_name, key.name))
         yield from step(
-            f"Restore, with credentials that {source} accepts for account {account}",
+            f"Restore, with credentials that {source} accepts for account {account_name}",
             restore_stream(cluster, key),
             node=holder,
             account=key.account,

@@ -19,34 +19,38 @@ _SSH_LOGIN = re.compile(r"ssh://(?P<user>[^/@]+@)?[^/]*?(?P<port>:\d+)?/")
 def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str = "") -> tuple[Remedy, ...]:
     """Return the remedy that replaces lost peers with `join --replace`; nothing if none is lost or `join` would refuse.
 
-    A peer is lost if its host is unreachable, if it has a successor, or if it is one of the ``emptied`` nodes.
-    ``loss`` is a sentence about the data that would be lost.
+    A peer of the meta group is lost if its host is unreachable, if it has a successor (a node that can take its place),
+    or if it is one of the ``emptied`` nodes, whose disks are blank. For a peer without a successor, the command has a
+    placeholder for a new host. ``loss`` is a sentence for the title about the data that would be lost.
     """
     peers = stored_peers(cluster)
+    # the peers that run and still have their stores
     members = voters(cluster)
-    missing = peers - {peer_id(node.peer_name) for node in members}
-    if not missing or not _can_join_replace(members, len(missing)):
+    missing_peers = peers - {peer_id(node.peer_name) for node in members}
+    if not missing_peers or not _can_join_replace(members, len(missing_peers)):
         return ()
 
+    # each other node must be either a lost machine or a successor
     non_members = [node for node in cluster.nodes if node not in members]
     unreachable = [node for node in non_members if node.directory is not None and is_host_unreachable(cluster, node)]
     successors = [node for node in non_members if node not in unreachable]
     if not all(_can_be_successor(node, peers, emptied, is_any_unreachable=bool(unreachable)) for node in successors):
         return ()
-    vacancies = len(missing) - len(successors)
+    vacancies = len(missing_peers) - len(successors)
     if vacancies < 0:
         return ()
-    successors += _added_later(cluster, members, missing)[:vacancies]
+    successors += _added_later(cluster, members, missing_peers)[:vacancies]
     if not successors and not unreachable:
         return ()  # the peer was removed from the routes on purpose
 
+    # join takes the directories of all nodes of the future cluster
     staying = _local_first(node for node in members if node not in successors)
     directories = [directory_argument(node) for node in (*staying, *successors)]
-    placeholders = _host_placeholders(len(missing) - len(successors))
+    placeholders = _host_placeholders(len(missing_peers) - len(successors))
     for host in placeholders:
         model = unreachable[0] if unreachable else staying[-1]
         directories.append(_directory_on_host(host, model))
-    lost_names = sorted(name_of(cluster, peer) or "NAME" for peer in missing)
+    lost_names = sorted(name_of(cluster, peer) or "NAME" for peer in missing_peers)
     title = _title(lost_names, [node.name for node in successors], placeholders, is_any_unreachable=bool(unreachable))
     if loss:
         title += f". {loss}"
@@ -54,13 +58,17 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
 
 
 def _can_join_replace(members: Collection[Node], missing_count: int) -> bool:
-    """Tell whether `join --replace` can work with the remaining ``members`` of the meta group."""
+    """Tell whether `join --replace` can work with the remaining ``members`` of the meta group.
+
+    They must run outside containers, with known directories and usable configuration files. If there are several, they
+    must outnumber the missing peers. A single survivor needs no majority.
+    """
     if not all(_is_on_host(node) for node in members):
         return False
     are_majority = len(members) > missing_count
     if len(members) > 1 and not are_majority:
         return False
-    # join reads these files, so their rebuild comes first
+    # join reads these files, so an unusable one must be repaired first
     return not any(is_unusable(node.nats_config) or is_unusable(node.symphony_config) for node in members)
 
 
@@ -87,6 +95,7 @@ def follow_moved_node(cluster: Cluster) -> tuple[Remedy, ...]:
     node = moved[0]
     others = _local_first(other for other in cluster.nodes if other is not node)
     directories = [directory_argument(other) for other in others]
+    # if its files were read, the doctor already has the directory on the new machine
     if isinstance(node.nats_config, Seen):
         destination = "a new machine"
         directories.append(directory_argument(node))
@@ -102,6 +111,7 @@ def _join_command(cluster: Cluster, directories: list[str], replaced: list[str])
     options: list[str] = []
     for name in replaced:
         options += option("--replace", name)
+    # without a report, the doctor has no access to the system account, so let join add a signing key to it
     has_server_reports = any(isinstance(node.server, Seen) for node in cluster.nodes)
     if not has_server_reports:
         options.append("--system-key")
@@ -123,7 +133,12 @@ def _directory_on_host(host: str, model: Node) -> str:
 def _can_be_successor(
     node: Node, peers: Collection[str], emptied: Collection[str], *, is_any_unreachable: bool
 ) -> bool:
-    """Tell whether a node can replace a lost peer: it has no data, and is not a peer that only needs a start."""
+    """Tell whether a node can take the place of a lost peer.
+
+    It must have a known directory outside a container, and no streams. It could then still be a peer that only needs a
+    start, so one more sign is required: it is one of the ``emptied`` nodes, its id is not among the meta group's
+    ``peers``, or the host of another node is unreachable (``is_any_unreachable``).
+    """
     directories = node.stream_directories
     is_blank = not directories.value if isinstance(directories, Seen) else directories.is_absence
     has_new_name = isinstance(node.server_name, Seen) and peer_id(node.peer_name) not in peers
@@ -133,9 +148,10 @@ def _can_be_successor(
 
 
 def _added_later(cluster: Cluster, members: Collection[Node], missing: frozenset[str]) -> list[Node]:
-    """Return the members that share no stream with the ``missing`` peers, and so were added by hand after the loss.
+    """Return the ``members`` of the meta group that seem to have been added by hand after some peers were lost.
 
-    Return none unless the original members outnumber the missing peers.
+    ``missing`` are the ids of the lost peers. A member that shares a stream with one of them is an original one; the
+    others count as added. Return none unless the original members outnumber the missing peers.
     """
     assignments = Prediction(cluster).assignments or {}
     original_peers: set[str] = set()
@@ -148,14 +164,19 @@ def _added_later(cluster: Cluster, members: Collection[Node], missing: frozenset
 
 
 def _title(lost: list[str], successors: list[str], placeholders: list[str], *, is_any_unreachable: bool) -> str:
-    """Return the title for replacing the ``lost`` peers. ``placeholders`` stand for machines that do not exist yet."""
+    """Return the title for replacing the ``lost`` peers.
+
+    ``successors`` are the existing nodes that take their places; a node with a blank disk can succeed itself.
+    ``placeholders`` stand for machines that do not exist yet. With ``is_any_unreachable``, a lost machine may only be
+    switched off, so a title with placeholders first asks to start it.
+    """
     if not placeholders:
         if successors == lost:
             disks_are = verb(len(lost), "disk is", "disks are")
             return f"If the old {disks_are} lost, fill {listing(successors)} from the other nodes"
         condition = f"If {listing(lost)} {verb(len(lost), 'is', 'are')} permanently lost"
         return f"{condition}, replace {verb(len(lost), 'it', 'them')} with {listing(successors)}"
-    # a blank machine at its old address needs no start and no installation
+    # a peer that succeeds itself still has its machine
     absent = [name for name in lost if name not in successors]
     machines = verb(len(absent), f"the machine of {absent[0]}", f"the machines of {listing(absent)}")
     if is_any_unreachable:

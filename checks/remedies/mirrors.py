@@ -36,7 +36,7 @@ def copy_again(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
 def purge_removed(cluster: Cluster, mirror: Stream, origin: Stream, first_sequence: int) -> Remedy:
     """Return the remedy that purges the messages before ``first_sequence``, which the origin lacks, from a mirror.
 
-    It sends a raw request, because `nats stream purge` would ask a question for a bucket.
+    It sends a raw request, because for a bucket `nats stream purge` would prompt for a confirmation.
     """
     remedy = Remedy(
         f"If the messages were removed from {origin.name} on purpose, purge them from the mirror too. It may have "
@@ -66,16 +66,18 @@ def expire_alike(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
 def set_ttl(mirror: StreamConfig, nanoseconds: int) -> Nats:
     """Return the command that sets max_age of a mirror.
 
-    It prefers `nats kv edit` for a bucket, because `nats stream edit` would ask a question.
+    For a bucket, `nats stream edit` would prompt for a confirmation. So the command is `nats kv edit` if that keeps all
+    settings of the mirror.
     """
     seconds = nanoseconds / timing.NANOSECONDS
     ttl = f"{seconds:f}".rstrip("0").rstrip(".") + "s"
+    # the `kv edit` below passes --metadata, which could replace that of the mirror
     has_metadata = any(path.startswith("metadata.") for path, _ in mirror.settings)
     if is_plain_bucket(mirror) and not has_metadata:
         bucket = mirror.name[len("KV_") :]
         return Nats(("kv", "edit"), bucket, ("--ttl", ttl, *_ONLY_NEW_VERSIONS), version="0.3.2")
     command = edit_stream(mirror.name, mirror, "--max-age", ttl)
-    # the server refuses a duplicate window that is longer than max_age
+    # the server refuses a duplicate window that is longer than max_age; inf means that none is set
     if nanoseconds < retention.limit(mirror, "duplicate_window") < inf:
         return replace(command, options=(*command.options, "--dupe-window", ttl))
     return command

@@ -20,7 +20,8 @@ _ADVICE = {
 def dial_failure(node: str, peer: str, cause: str = "no such host") -> tuple[str, Remedy]:
     """Return the reason why ``node`` cannot connect to the route address ``peer``, and the remedy.
 
-    ``cause`` is the error of the connection. After a failed DNS lookup, ``peer`` is a host without a port.
+    ``cause`` is the error of the connection, and is returned as the reason. But a ``peer`` without a port means that
+    the DNS lookup of that host failed: then the reason distinguishes an unknown name from a failing DNS server.
     """
     has_port = peer.rpartition(":")[2].isdigit()
     if has_port:

@@ -36,9 +36,9 @@ def storage_of(node: Node) -> str:
     """Return the store_dir of a node, which contains jetstream/. If it is unknown, return the default name."""
     if isinstance(node.store, Seen):
         return parent(node.store.value.path)
-    # the location of missing evidence can also be the node's directory or a file
-    names_absent_store = node.store.is_absence and node.store.where.endswith("/jetstream")
-    return parent(node.store.where) if names_absent_store else "storage"
+    # for an absent store, `where` is the path that was tried; that can also be the node's directory or a file
+    is_store_path_known = node.store.is_absence and node.store.where.endswith("/jetstream")
+    return parent(node.store.where) if is_store_path_known else "storage"
 
 
 def accounts_of(node: Node) -> str:
@@ -52,10 +52,12 @@ def account_keys(node: Node) -> set[str]:
 
 
 def copy_accounts(heading: str, source: Node, target: Node, *, kept: Aside | None = None) -> tuple[AnyStep, ...]:
-    """Return the commands that give a stopped node the account JWTs of another; its own are moved to ``kept``.
+    """Return the commands that give a stopped node the account JWTs of another; nothing if that has none.
 
-    A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a lookup
-    that failed, so without the JWTs it can lack streams until its next start.
+    If ``kept`` is a path, the target's present JWTs are first moved there.
+
+    A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a lookup that
+    failed, so without the JWTs it can lack streams until its next start.
     """
     if not account_keys(source):
         return ()
@@ -98,22 +100,32 @@ def stream_directories(*keys: StreamKey) -> tuple[str, ...]:
 
 
 def copy_store(source: Node, target: Node, *, has_store: bool = False) -> Iterator[AnyStep]:
-    """Yield the steps that replace one store by a copy of another. With ``has_store``, move the former one aside."""
+    """Yield the steps that copy the store of ``source`` to ``target``.
+
+    ``has_store`` means that the target already has a store, which is first moved aside.
+    """
     if has_store:
         yield move_store_aside(target, replaced_by(source, target))
+    # a mount point cannot be replaced, so only its content is copied
     below = "/jetstream" if _is_volume(target) else ""
     yield CopyFiles(storage_of(source) + below, to=target.name, target=storage_of(target) + below, node=source.name)
 
 
 def replaced_by(source: Node, target: Node) -> Discard:
-    """Return the copies that ``target`` discards if it gets the store of ``source``: the streams that both have."""
+    """Return the declaration that ``target`` discards its copies of the streams that ``source`` has too.
+
+    It belongs on a step that replaces the store of ``target`` with that of ``source``.
+    """
     return discard(target, held_streams(target) & held_streams(source), source)
 
 
 def copy_directory(
     source: Node, target: Node, source_path: str, target_path: str, *, kept: Aside | None
 ) -> Iterator[AnyStep]:
-    """Yield the steps that copy a directory of one node to another; a former one is moved to ``kept``."""
+    """Yield the steps that copy a directory of one node to another.
+
+    If ``kept`` is a path, the directory that is at ``target_path`` is first moved there.
+    """
     if kept is not None:
         yield MoveAside(target_path, kept, node=target.name)
     yield CopyFiles(source_path, to=target.name, target=target_path, node=source.name)

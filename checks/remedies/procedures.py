@@ -69,7 +69,8 @@ def step(heading: str, *steps: AnyStep, node: str | None = None, account: str | 
 def discard(node: Node, streams: Iterable[StreamKey], source: Node | None = None) -> Discard:
     """Return the declaration that a step discards a node's copies of some streams, in favour of those on ``source``.
 
-    The doctor checks these declarations of every remedy for data loss.
+    Without ``source``, the copy of each stream's leader stays. The doctor checks these declarations of every remedy for
+    data loss.
     """
     keys = tuple(sorted((key.account, key.name) for key in streams))
     return Discard(keys, node.name, source.name if source is not None else None)
@@ -86,8 +87,8 @@ def while_stopped(
 ) -> tuple[AnyStep, ...]:
     """Return a procedure that stops some nodes, makes the ``changes`` as its step 2, starts the nodes, and waits.
 
-    All nodes stop first, because a server with a former store must not meet one with a new store. ``stop``, ``start``
-    and ``wait`` are the endings of the headings.
+    All nodes stop first, because a server whose store was changed must not meet one whose store was not. ``stop`` and
+    ``start`` replace the name or number of the nodes in those headings, and ``wait`` is appended to the last heading.
     """
     nodes = tuple(names)
     return (

@@ -23,12 +23,13 @@ def recreate_consumer(cluster: Cluster, consumer: Consumer) -> tuple[AnyStep, ..
 
 
 def recreate_mirror(cluster: Cluster, mirror: Stream) -> tuple[AnyStep, ...]:
-    """Return the steps after which a mirror copies its origin again. A mirror on disk is backed up first."""
+    """Return the steps that delete a mirror and create it again. A mirror with file storage is backed up first."""
     file = _config_file_name(cluster, "mirror", mirror.account, mirror.name)
     add = keeping_settings(nats("stream", "add", name=mirror.name, options=("--config", file)), mirror.config)
     steps: list[AnyStep] = []
     if add.version:
-        # a nats CLI that would drop a setting rejects the last option, and must do so before the mirror is deleted
+        # An older nats CLI would drop a setting of this mirror, so `add` ends with an option that such a CLI rejects.
+        # Try that option with --help, to fail before the mirror is deleted.
         steps.append(replace(add, options=(add.options[-1], "--help")))
     if mirror.config.is_file:
         key = StreamKey(mirror.account, mirror.name)
@@ -41,7 +42,10 @@ def recreate_mirror(cluster: Cluster, mirror: Stream) -> tuple[AnyStep, ...]:
 
 
 def _config_file_name(cluster: Cluster, kind: str, *names: str) -> str:
-    """Return a file name for the configuration of a consumer or mirror, unique to that object and this report."""
+    """Return a file name for the configuration of a consumer or mirror, unique to that object and this report.
+
+    ``kind`` is "consumer" or "mirror". ``names`` identify the object: its account, its stream, and any consumer name.
+    """
     digest = crc32(repr((names, cluster.observed_at)).encode("ascii", "backslashreplace"))
     return f"{kind}-{digest:08x}.json"
 
@@ -49,7 +53,8 @@ def _config_file_name(cluster: Cluster, kind: str, *names: str) -> str:
 def _save_config(info: Nats, file: str) -> tuple[AnyStep, ...]:
     """Return the steps that write the output of an ``info`` command to a file, and check that it has a configuration.
 
-    They fail if the file already has content: pasted again after the deletion, they must not overwrite the only copy.
+    The caller deletes the stream or consumer next. The steps fail if the file already has content: pasted again after
+    the deletion, they must not overwrite the only copy of the configuration.
     """
     # none is marked read-only, so they are joined to the deletion by && and a failure prevents it
     return (

@@ -17,7 +17,11 @@ _RESET_API_LEVEL = 4
 
 
 def deliver_again(cluster: Cluster, reader: Reader, prefix: str = "") -> Iterator[Remedy]:
-    """Yield alternative remedies that deliver a stream from its first message. Each title begins with ``prefix``."""
+    """Yield alternative remedies that deliver the messages of a consumer again, from the first one of its stream.
+
+    Each is offered if it can work, in this order: reset the consumer, recreate it, add a second one. ``reader`` has the
+    consumer with its stream. Each title begins with ``prefix``.
+    """
     consumer = reader.consumer
     retention_policy = retention.setting(reader.stream.config, "retention")
     login_hint = login(cluster, consumer.account)
@@ -48,6 +52,7 @@ def deliver_again(cluster: Cluster, reader: Reader, prefix: str = "") -> Iterato
             Risk.DESTRUCTIVE,
         )
         yield with_request(recreate, "recreate-consumer", consumer)
+    # a work queue allows no second consumer for the same subjects
     if retention_policy != "workqueue":
         yield Remedy(
             f"{prefix}Create a second consumer that starts at the first message, and process the missed messages "

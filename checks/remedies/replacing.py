@@ -54,6 +54,8 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
 
     A replica is elected only by others with no newer messages. Started in this order, the newest replica of a stream
     always belongs to its first majority.
+
+    A new machine, which has no nats.config, first gets the configuration of the first node.
     """
     commands = [*step("1. Stop all nodes", *on_each(names, STOP))]
     for name in names:
@@ -71,46 +73,55 @@ def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
 
 
 def _give_identity(node: Node, source: str) -> Iterator[AnyStep]:
-    """Yield the command that gives a node the two configuration files of another one, if it is a new machine."""
+    """Yield the step that copies nats.config and symphony.config from ``source``, if the node has no nats.config."""
     if is_absent(node.nats_config):
         heading = f"2. Give {node.name} the identity of {source}. Set its own server_name, ports and cluster block"
         yield from step(heading, CopyConfiguration(source), node=node.name)
 
 
 def copy_storage(cluster: Cluster, source: str, targets: Iterable[str]) -> Remedy:
-    """Return the remedy that copies the store of ``source`` to the ``targets``, and then starts all of these nodes."""
+    """Return the remedy that copies the store of ``source`` to the ``targets``, and then starts all of these nodes.
+
+    A target keeps the streams that the source lacks. One without streams also gets the account JWTs that it lacks, and
+    one without nats.config gets the configuration.
+    """
     source_node = cluster.node(source)
     target_nodes = [node for node in map(cluster.node, targets) if node is not None]
-    names = tuple(node.name for node in target_nodes)
-    commands = [*step("1. Stop these nodes", *on_each((*names, source), STOP))]
+    target_names = tuple(node.name for node in target_nodes)
+    commands = [*step("1. Stop these nodes", *on_each((*target_names, source), STOP))]
     for node in target_nodes:
         if source_node is not None:
             commands += step(
                 f"2. Copy the storage to {node.name}",
                 *copy_store(source_node, node, has_store=isinstance(node.store, Seen)),
             )
-            # a stream is on as many nodes as it has replicas: the source need not be one of them
+            # the source need not have a replica of every stream of this node
             commands += _keep_streams(cluster, node, source)
             has_only_some_jwts = account_keys(node) < account_keys(source_node)
             if not held_streams(node) and has_only_some_jwts:
-                kept = Aside(accounts_of(node)) if isinstance(node.account_files, Seen) else None
-                commands += copy_accounts(f"2. Copy the account JWTs to {node.name}", source_node, node, kept=kept)
+                old_jwts_path = Aside(accounts_of(node)) if isinstance(node.account_files, Seen) else None
+                commands += copy_accounts(
+                    f"2. Copy the account JWTs to {node.name}", source_node, node, kept=old_jwts_path
+                )
         commands += _give_identity(node, source)
     commands += step(
         # nodes with empty stores would outvote the data
         "4. Only if all copies succeeded: start all nodes",
-        *on_each((source, *names), PREPARED_START),
+        *on_each((source, *target_names), PREPARED_START),
     )
     commands += step("5. Wait until the cluster is healthy", WAIT)
     return Remedy(
-        f"Copy the storage of {source} to {listing(names)} before any of them starts",
+        f"Copy the storage of {source} to {listing(target_names)} before any of them starts",
         tuple(commands),
         Risk.DISRUPTIVE,
     )
 
 
 def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep]:
-    """Yield the commands that copy the streams which ``source`` lacks from a node's former store into its new one."""
+    """Yield the commands that bring back the streams of a node that ``source`` lacks.
+
+    Earlier steps have moved the node's store aside, and replaced it with a copy of the store of ``source``.
+    """
     storage = storage_of(node)
     source_node = cluster.node(source)
     if source_node is None:
@@ -137,11 +148,11 @@ def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
     names = tuple(node.name for node in target_nodes)
     commands = [*step(f"1. Stop {source.name}, because the other nodes are down", STOP, node=source.name)]
     for node in target_nodes:
-        # outside _js_, because a server takes each directory there for a Raft group
-        kept = Aside(f"{storage_of(node)}/damaged-meta-group")
+        # keep the damaged state outside _js_, because a server takes each directory there for a Raft group
+        damaged_state_path = Aside(f"{storage_of(node)}/damaged-meta-group")
         commands += step(
             f"2. Copy the state of the meta group to {node.name}",
-            *copy_directory(source, node, _meta_directory(source), _meta_directory(node), kept=kept),
+            *copy_directory(source, node, _meta_directory(source), _meta_directory(node), kept=damaged_state_path),
         )
     commands += step("3. Start these nodes", *on_each((source.name, *names), PREPARED_START))
     commands += step("4. Wait until the cluster is healthy", WAIT)
@@ -176,11 +187,11 @@ def form_again(nodes: Iterable[Node]) -> Remedy:
     for node in readable_nodes:
         store = node.store.get().path
         raft_directory = f"{store}/{node.system_account.get()}/_js_"
-        kept = f"{beside_store(node, store)}/former-meta-group"
+        old_state_path = f"{beside_store(node, store)}/former-meta-group"
         commands += step(
             "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
             edit_file("nats.config"),
-            MoveAside(raft_directory, Aside(kept)),
+            MoveAside(raft_directory, Aside(old_state_path)),
             node=node.name,
         )
     steps = while_stopped((node.name for node in readable_nodes), *commands, stop="all nodes", start="all nodes")

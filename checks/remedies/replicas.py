@@ -47,16 +47,19 @@ _MAX_REMEDIES = 5
 
 
 def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> Remedy:
-    """Return the remedy that starts the nodes with the last copies of some streams, and adds replicas on others."""
+    """Return the remedy that starts the nodes with the last copies of some streams, and adds replicas on others.
+
+    ``names`` are these nodes. One that was already removed from the cluster is removed again afterwards.
+    """
     available = [node for node in cluster.nodes if node.name not in names and not node.is_down]
-    wanted = replicas_wanted(len(available) + len(names))
+    replicas = replicas_wanted(len(available) + len(names))
     includes_removed_node = any(cluster.node(name) is None for name in names)
     if includes_removed_node:
-        wanted = min(wanted, 3)  # a removed node leaves again: not every other node has to be a replica
+        replicas = min(replicas, 3)  # a removed node leaves again: not every other node has to be a replica
     commands = [*step(f"1. Start {listing(names)}", *on_each(names, START))]
     commands += step("2. Wait until the cluster is healthy", WAIT)
-    if wanted > 1:
-        commands += _replicate(cluster, names, streams, wanted)
+    if replicas > 1:
+        commands += _replicate(cluster, names, streams, replicas)
     return Remedy(
         f"Start {listing(names)} and add replicas on other nodes. Only then replace or remove "
         f"{verb(len(names), 'it', 'them')}",
@@ -72,15 +75,15 @@ def _replicate(
 
     Nodes that no longer belong to the cluster are then removed again, unless a stream cannot be replicated.
     """
-    replica_counts: list[tuple[StreamKey, int]] = []
+    current_replicas: list[tuple[StreamKey, int]] = []
     unreplicable: list[str] = []
     for key in streams:
         config = config_of(cluster, key)
         if can_replicate(config):
-            replica_counts.append((key, config.num_replicas if config is not None else 1))
+            current_replicas.append((key, config.num_replicas if config is not None else 1))
         else:
             unreplicable.append(key.name)
-    yield from scale_later("3. Add replicas", replica_counts, wanted)
+    yield from scale_later("3. Add replicas", current_replicas, wanted)
     if unreplicable:
         yield from step(
             f"Keep {listing(names)} until you have a backup of {listing(unreplicable)}: "
@@ -93,8 +96,8 @@ def _replicate(
 
 
 def _remove_again(name: str) -> Iterator[AnyStep]:
-    """Yield the commands that remove a node again that was started for its data."""
-    # the state of consumers follows that of their stream
+    """Yield the commands that remove a node again, which had left the cluster and was started only for its data."""
+    # the pause is for the consumers, which are replicated after their stream
     yield from step("4. Wait until all replicas are current", Pause(15), _ALL_REPLICATED)
     yield from step(f"5. Stop {name} again, and remove it immediately", STOP, node=name)
     yield from step(
@@ -104,7 +107,10 @@ def _remove_again(name: str) -> Iterator[AnyStep]:
 
 
 def _discard_replicas(cluster: Cluster, node: Node) -> Discard:
-    """Return the copies that a node discards with its Raft logs: each replicated stream's leader overrules its copy."""
+    """Return the declaration that a node discards its copies of all replicated streams.
+
+    That is the effect of moving its Raft logs aside: the leader of each stream then overrules the node's copy.
+    """
     replicated = [
         stream for stream in cluster.streams if node.name in stream.listed_by and stream.config.num_replicas > 1
     ]
@@ -147,7 +153,8 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
 def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Remedy:
     """Return the remedy that rebuilds the replicas of a stream from its leader, by scaling to 1 replica and back.
 
-    If ``source`` is given, that node is made the leader first.
+    If ``source`` is given, that node is made the leader first. If the account's JWT has limits by number of replicas
+    (tiers), but none for 1 replica, the remedy only asks to add that tier.
     """
     goal = f"Scale {stream.name} to 1 replica, which deletes the other copies, and then back"
     if need := missing_tier(cluster, stream, 1):
@@ -159,7 +166,7 @@ def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Reme
         commands.append(_step_down(stream, leader))
         # servers before 2.11 elect any replica
         commands += step(f"Repeat that until {leader} is the leader")
-    # a server that is given the stream again before it has deleted its copy keeps the old messages
+    # pause, because a server that gets the stream again before it has deleted its copy keeps the old messages
     commands += (scale_down, Pause(10), scale_back)
     return Remedy(
         f"{goal}. Use credentials of account {account_label(cluster, stream.account)}",
@@ -172,9 +179,17 @@ def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Reme
 
 
 def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> tuple[Remedy, ...]:
-    """Return the next remedies for a node with diverged replicas. Each vote names the copies of a stream to keep.
+    """Return the next remedies for a node with diverged replicas.
 
-    A new replica gets its messages from the leader, so a copy that is kept must lead first.
+    ``copies`` compares the replicas of all streams. Each vote divides those of one diverged stream into the ones to
+    keep and the ``odd`` ones. A new replica gets its messages from the leader, so a kept copy must lead first. In order
+    of preference:
+
+    1. The node fetches all these streams again, if no leader must be moved and no other stream is endangered.
+    2. Move the leaders whose copies are not kept.
+    3. Scale each stream down and back.
+
+    The first and the third need a quorum without this node, and its system account. If none applies, return nothing.
     """
     wrongly_led = [vote for vote in votes if not vote.is_leader_kept]
     # if the node leads and only its copy differs, stopping it is enough to get a good leader
@@ -185,19 +200,26 @@ def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> 
         return tuple(_move_leaders(cluster, wrongly_led[:_MAX_REMEDIES]))
     if not _can_fetch(cluster, node):
         return ()
-    # one stream at a time: with its Raft logs the node would give up the best copy of another stream
+    # one stream at a time, because discarding the node's Raft logs would lose the best copy of another stream
     return tuple(refill(cluster, vote.stream) for vote in votes[:_MAX_REMEDIES])
 
 
 def _can_discard_raft_logs(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> bool:
-    """Tell whether discarding the Raft logs of a node endangers only the diverged streams in ``votes``."""
+    """Tell whether discarding the Raft logs of a node endangers only the diverged streams in ``votes``.
+
+    ``copies`` compares the replicas of all streams. It reports a conflict if a discarded one has messages that would be
+    lost.
+    """
     diverged = {(vote.stream.account, vote.stream.name) for vote in votes}
     cost = copies.cost((_discard_replicas(cluster, node),))
     return all((conflict.stream.account, conflict.stream.name) in diverged for conflict in cost.conflicts)
 
 
 def _move_leaders(cluster: Cluster, votes: list[Vote]) -> Iterator[Remedy]:
-    """Yield a remedy for each stream that makes the first of its kept and current copies the leader, if it has one."""
+    """Yield a remedy for each diverged stream that makes a replica with the right messages its leader.
+
+    That is the first current one among the copies that the stream's vote keeps. A stream without one is skipped.
+    """
     for vote in votes:
         candidates = [copy.node for copy in vote.kept if copy.is_current]
         if not candidates:

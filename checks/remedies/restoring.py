@@ -17,7 +17,7 @@ _MAX_COMMANDS = 50
 
 
 def is_saved(cluster: Cluster, streams: Iterable[StreamKey]) -> bool:
-    """Tell whether the inventory's backups have any of some streams."""
+    """Tell whether at least one of the streams is in a backup that the doctor has read."""
     return any(_newest_backup(cluster, key) for key in streams)
 
 
@@ -26,8 +26,10 @@ def restore_from_backup(
 ) -> Remedy:
     """Return the remedy that restores streams, each from the newest backup that has it.
 
-    ``lead`` and ``then`` are sentences before and after the title. Without ``replaces``, the streams must be gone or
-    empty. The command has no option that confirms anything, so it shows its plan and asks.
+    If only some streams have a known backup, the others are just named in the title. ``lead`` and ``then`` are
+    sentences before and after the title. ``replaces`` means that the restore overwrites messages, which makes the
+    remedy destructive; otherwise the streams must be gone or empty. Each command shows its plan and asks for
+    confirmation.
     """
     keys = sorted(set(streams))
     backups: dict[StreamKey, StreamBackup] = {}
@@ -49,6 +51,7 @@ def restore_from_backup(
 def _title(cluster: Cluster, streams: list[StreamKey], backups: Mapping[StreamKey, StreamBackup]) -> str:
     """Return the title of a restore, which names the backups to use and the streams that have none."""
     if not backups:
+        # "another" if the doctor has read backups, and none has these streams
         backup_words = "another backup" if isinstance(cluster.backups, Seen) else "a backup"
         names = _names(streams)
         return f"If you have {backup_words}, restore {names} from it. Replace {_ANY_DIRECTORY} with its directory"
@@ -74,12 +77,12 @@ def _newest_backup(cluster: Cluster, key: StreamKey) -> StreamBackup | None:
 def _restore_command(cluster: Cluster, key: StreamKey, backup: StreamBackup | None) -> Doctor:
     """Return the command that restores one stream. Without a known backup, its directory is a placeholder."""
     if backup is not None:
-        # name the exact backup: in the parent directory, one that is saved after the loss would be the newest
+        # name this very backup: from the directory of all backups, the command could pick one made after the loss
         directory = path_argument(backup.folder)
-        name = backup.account_name
+        account_name = backup.account_name
     else:
         account = cluster.account(key.account)
         directory = _ANY_DIRECTORY
-        name = account.name if account is not None else ""
-    arguments = ("restore", directory, *option("--account", name or key.account), *option("--stream", key.name))
+        account_name = account.name if account is not None else ""
+    arguments = ("restore", directory, *option("--account", account_name or key.account), *option("--stream", key.name))
     return Doctor("backup", arguments, key.account)

@@ -15,7 +15,9 @@ from .commands import edit, set_key
 def correct_route(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...]) -> Remedy | None:
     """Return the remedy that corrects a route of some nodes, or the port of its target.
 
-    Return ``None`` if the intended target or its right address is unknown.
+    ``nodes`` have the broken ``route`` in their nats.config. It must be meant for exactly one node; those on the
+    route's host are preferred. If another address of that node works, it replaces the route. Otherwise, if the host is
+    right, the port is corrected. Return ``None`` if the intended target or its right address is unknown.
     """
     candidates = _possible_targets(cluster, route, nodes)
     candidates_on_host = [node for node in candidates if _names_host_of(cluster, route, node)]
@@ -38,8 +40,8 @@ def _possible_targets(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str
         return [node_of(cluster, name) for name in route.targets]
     names: set[str] = set()
     for node in nodes:
-        _, without_route = wrong_routes(cluster, node_of(cluster, node))
-        names.update(without_route)
+        _, unrouted_nodes = wrong_routes(cluster, node_of(cluster, node))
+        names.update(unrouted_nodes)
     return [node_of(cluster, name) for name in names]
 
 
@@ -52,7 +54,8 @@ def _names_host_of(cluster: Cluster, route: ConfiguredRoute, node: Node) -> bool
 def _correct_port(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...], target: Node) -> Remedy | None:
     """Return the remedy for a route of ``nodes`` that has the host of ``target``, but not its port.
 
-    It changes either the route or the port of the target. Return ``None`` unless the ports are proven to mismatch.
+    If the route's port is free on the target, and all other nodes use that port, the target gets it too. Otherwise the
+    route gets the target's port. Return ``None`` unless the ports are proven to mismatch.
     """
     host, _, port = route.address.rpartition(":")
     target_port = _port(target)

@@ -36,6 +36,7 @@ def scale(stream: Stream, current_replicas: int, replicas: int, goal: str) -> Sc
 
     ``goal`` is the beginning of the remedy's title.
     """
+    # declared for the check for data loss, because scaling down deletes copies
     discards = Discard(((stream.account, stream.name),), replicas=replicas)
     return ScaleStream(
         stream.account, stream.name, current_replicas, replicas, is_room_proven=True, goal=goal, discards=discards
@@ -45,7 +46,10 @@ def scale(stream: Stream, current_replicas: int, replicas: int, goal: str) -> Sc
 def scale_down_and_back(
     stream: Stream, current_replicas: int, lowest: int, goal: str
 ) -> tuple[ScaleStream, ScaleStream]:
-    """Return the steps that scale a stream to ``lowest`` replicas, and then to those that it is configured with."""
+    """Return the steps that scale a stream to ``lowest`` replicas, and then to those that it is configured with.
+
+    ``goal`` is the beginning of the remedy's title.
+    """
     down = replace(scale(stream, current_replicas, lowest, goal), is_temporary=True)
     return down, scale(stream, lowest, stream.config.num_replicas, goal)
 
@@ -56,9 +60,10 @@ def can_replicate(config: StreamConfig | None) -> bool:
 
 
 def scale_later(heading: str, streams: Iterable[tuple[StreamKey, int]], replicas: int) -> tuple[AnyStep, ...]:
-    """Return the steps that add replicas late in a procedure, when the present room proves nothing.
+    """Return the steps that scale streams up to ``replicas`` at the end of a longer procedure.
 
-    ``streams`` are pairs of a stream and the replicas that it has by then.
+    ``streams`` are pairs of a stream and the replicas that it has by then. The steps do not claim that the new replicas
+    fit, because the free space will have changed by then.
     """
     steps = [
         ScaleStream(key.account, key.name, current_replicas, replicas)
@@ -71,10 +76,12 @@ def scale_later(heading: str, streams: Iterable[tuple[StreamKey, int]], replicas
 def missing_tier(cluster: Cluster, stream: Stream, replicas: int) -> Need | None:
     """Return the tier that the account of a stream lacks for a number of replicas, or ``None``.
 
-    Without that tier in the account's JWT, every write fails.
+    A tier is the set of limits in an account's JWT for the streams with one number of replicas. If the account has
+    tiers but not this one, every write fails.
     """
     account = cluster.account(stream.account)
     tiers = {tier.replicas for tier in account.token.tiers} if account is not None else set()
+    # tier 0 stands for limits that apply to any number of replicas
     is_untiered = not tiers or 0 in tiers
     if is_untiered or replicas in tiers:
         return None
@@ -83,15 +90,19 @@ def missing_tier(cluster: Cluster, stream: Stream, replicas: int) -> Need | None
 
 
 def _describe_shortages(verdict: Verdict) -> str:
-    """Return a sentence for each known shortage of a preflight. The checks themselves report nodes that are down."""
+    """Return a sentence for each known reason why new replicas do not fit; an empty string if there are none.
+
+    A shortage of nodes is omitted, because the checks report nodes that are down separately.
+    """
     needs = (need for need in verdict.needs if need.shortage not in {Shortage.UNKNOWN, Shortage.NODES})
     return "".join(f"{need.sentence}. " for need in needs)
 
 
 def _if_it_fits(remedy: Remedy, goal: str, verdict: Verdict) -> Remedy:
-    """Return ``remedy`` as it is if the preflight has proven that its new replicas fit.
+    """Return a scaling ``remedy`` unchanged if ``verdict`` proves that the servers and the account have room for it.
 
-    Otherwise drop its printed commands, and explain the next step in the title.
+    Otherwise drop its printed commands, and explain the next step in a new title. ``goal`` is the phrase for the
+    scaling in that title, such as "Scale to 3 replicas".
     """
     if verdict.fits:
         return remedy
@@ -112,7 +123,10 @@ def _to_replicas(cluster: Cluster, stream: Stream, replicas: int) -> tuple[Remed
 
 
 def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
-    """Return the remedy that scales a stream to the number of replicas that the preflight ``verdict`` is about."""
+    """Return the remedy that scales a stream to the number of replicas that the preflight ``verdict`` is about.
+
+    Unless the verdict proves that the replicas fit, the remedy has no commands to run by hand.
+    """
     remedy, goal = _to_replicas(cluster, stream, verdict.change.replicas)
     return _if_it_fits(remedy, goal, verdict)
 
@@ -120,7 +134,8 @@ def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
 def add_missing_replicas(cluster: Cluster, stream: Stream, current_replicas: int, verdict: Verdict) -> Remedy:
     """Return the remedy that scales a stream down to the replicas that exist, and back to the configured number.
 
-    Servers place new replicas only when the number grows.
+    Servers place new replicas only when the number grows. Unless the preflight ``verdict`` proves that they fit, the
+    remedy has no commands to run by hand.
     """
     goal = f"Scale to the replicas that exist, then back to {stream.config.num_replicas}"
     remedy = Remedy(
@@ -130,7 +145,7 @@ def add_missing_replicas(cluster: Cluster, stream: Stream, current_replicas: int
         action="stream.add-missing-replicas",
         parameters=(("account", stream.account), ("stream", stream.name)),
     )
-    # between the two steps, the stream counts against the tier of fewer replicas
+    # between the two steps, the account needs limits (a tier) for the lower number of replicas
     if need := missing_tier(cluster, stream, current_replicas):
         verdict = replace(verdict, needs=(*verdict.needs, need))
     return _if_it_fits(remedy, goal, verdict)
@@ -139,7 +154,8 @@ def add_missing_replicas(cluster: Cluster, stream: Stream, current_replicas: int
 def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
     """Return the remedy that scales a stream down, which the operator must choose.
 
-    In an account with tiers, the stream then counts against another limit, which may have to be raised first.
+    The preflight ``verdict`` has the new number of replicas. An account can have separate limits for each number. If
+    the stream would exceed those, the remedy only asks to raise them.
     """
     remedy, goal = _to_replicas(cluster, stream, verdict.change.replicas)
     if shortages := _describe_shortages(verdict):
@@ -150,7 +166,7 @@ def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy
 def resubmit(cluster: Cluster, stream: Stream) -> Remedy:
     """Return the remedy that reapplies a stream's configuration, so that a server creates its missing replica."""
     command = edit_stream(stream.name, stream.config, "--replicas", stream.config.num_replicas)
-    # `stream edit` sends nothing if it sees no difference
+    # only `kv edit` can do it by hand: `stream edit` sends nothing if it sees no difference
     commands = [command] if command.words[0] == "kv" else []
     return Remedy(
         f"Reapply the stream configuration, with credentials of account {account_words(cluster, stream.account)}",

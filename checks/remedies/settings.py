@@ -61,18 +61,19 @@ def restore_named_storage(cluster: Cluster, former_names: Mapping[str, str]) -> 
 def keep_system_account(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remedy, ...]:
     """Return the remedies for nodes whose system_account was changed; nothing unless they had the same one before.
 
-    The state of the meta group is in the directory of the system account. So either that directory is renamed, or the
-    nodes start with the former account again.
+    The state of the meta group is in a directory that is named after the system account. So the first remedy renames
+    that directory, and the second one restores the previous nats.config. The rename is offered only if all changed
+    nodes have the same new account, and both accounts are valid public keys.
     """
-    former_accounts: dict[str, str] = {}
+    old_account_by_node: dict[str, str] = {}
     for name in names:
         account = former_system_account(node_of(cluster, name))
         if account is not None:
-            former_accounts[name] = account
-    if len(set(former_accounts.values())) != 1:
+            old_account_by_node[name] = account
+    if len(set(old_account_by_node.values())) != 1:
         return ()
-    changed = tuple(former_accounts)
-    old_account = former_accounts[changed[0]]
+    changed = tuple(old_account_by_node)
+    old_account = old_account_by_node[changed[0]]
     revert = Remedy(
         f"Or restore the former nats.config of {listing(changed)} before the next start, with system_account "
         f"{old_account} and its operator and resolver_preload",
@@ -126,8 +127,8 @@ def restore_setting(node: Node, key: str, value: str | None) -> Remedy:
 def restore_in_file(node: Node, keys: str, former: str, change: SettingChange | None = None) -> Remedy:
     """Return the remedy that reverts keys of nats.config without a restart.
 
-    ``keys`` and ``former`` are for the title: the latter is a value, or describes where to find it. With an exact
-    ``change``, `fix` can make the edit.
+    ``keys`` and ``former`` are texts for the title. ``former`` is the previous value, or describes where to find it.
+    With an exact ``change``, `fix` can make the edit.
     """
     title = f"Set {keys} back to {former} in nats.config on {node.name} before the next start"
     return with_action(Remedy(title, on_each((node.name,), edit_file("nats.config", change=change))))
@@ -136,12 +137,13 @@ def restore_in_file(node: Node, keys: str, former: str, change: SettingChange | 
 def raise_limit(cluster: Cluster, name: str, limit: str, used_bytes: int, advice: str) -> Remedy:
     """Return the remedy that raises ``limit``, max_mem or max_file, on a node to the highest value of any node.
 
-    If that value is not high enough, the operator must choose one, and ``advice`` describes it.
+    That value must exceed both the present limit of node ``name`` and its ``used_bytes``. Otherwise the operator must
+    choose one, and ``advice`` describes it in the title, such as "above 2 GiB".
     """
-    sizes = _configured_limits(cluster, limit)
+    limit_by_node = _configured_limits(cluster, limit)
     key = f"jetstream.{limit}"
-    largest = max(sizes.values(), default=0)
-    is_increase = name in sizes and largest > sizes[name]
+    largest = max(limit_by_node.values(), default=0)
+    is_increase = name in limit_by_node and largest > limit_by_node[name]
     if is_increase and largest > used_bytes:
         change = f"set {limit} in the jetstream block to {size_setting(largest)}"
         return edit("nats.config", (name,), change, setting=SettingChange(key, "set", size_setting(largest)))

@@ -39,7 +39,11 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
     """Return at most one remedy that gets some nodes running again.
 
     It skips a node whose configuration or file permissions prevent a start, because those are repaired first. It only
-    waits for a server that still loads its streams. A node with a torn store is rebuilt once the others have started.
+    waits for a server that still loads its streams.
+
+    A node is torn if its store lacks files of some streams. Such nodes are skipped while an intact one can start. If
+    only torn nodes remain, the first that can be rebuilt from its peers gets that remedy; if none can, they are
+    started.
     """
     down = [node for node in map(cluster.node, nodes) if node is not None]
     loading = [node.name for node in down if node.loading]
@@ -60,7 +64,11 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
 
 
 def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
-    """Yield the remedies that start stopped nodes, restart hung ones, and repair those with a fatal line in the log."""
+    """Yield the remedies that start stopped nodes, restart hung ones, and repair those with a fatal line in the log.
+
+    If several have a damaged snapshot of the meta group while only a minority runs, they first get the state of a
+    running node.
+    """
     fatal_lines = _fatal_lines(nodes)
     failed = [node for node in nodes if node.name in fatal_lines]
     with_damaged_meta = [node for node in failed if fatal_lines[node.name].reason is FatalReason.SNAPSHOT]
@@ -114,6 +122,7 @@ def wait_until_loaded(nodes: Iterable[str]) -> Remedy:
 def lacks_store_key(node: Node) -> bool:
     """Tell whether the store of a node is encrypted, and its nats.config is known to have no key for it."""
     config = node.nats_config
+    # the key could be in a file, or a part of it, that was not read
     if isinstance(config, Missing) or config.value.lacking("jetstream.key", "jetstream.tpm") is not None:
         return False
     key_paths = {("jetstream", "key"), ("jetstream", "tpm")}
@@ -235,14 +244,15 @@ def _permission_preparation(node: Node, fatal: FatalLine) -> _Preparation:
         description += ". If findmnt shows `ro`, make the file system writable instead"
         commands.append(Inspect(("findmnt", "--target", NodePath(path))))
 
-    reference = NodePath(_path_owned_by_server(node))
+    # chown copies the owner of this path, so the name of the user is not needed
+    owner_reference = NodePath(_path_owned_by_server(node))
     if path == store and store.endswith("/jetstream"):
         # the server makes the directory jetstream in store_dir, and both must belong to it
-        commands.append(Inspect(("ls", "-ld", reference, NodePath(store_dir), NodePath(path))))
-        commands.append(Run(("chown", "--reference", reference, NodePath(store_dir)), as_root=True))
+        commands.append(Inspect(("ls", "-ld", owner_reference, NodePath(store_dir), NodePath(path))))
+        commands.append(Run(("chown", "--reference", owner_reference, NodePath(store_dir)), as_root=True))
     else:
-        commands.append(Inspect(("ls", "-ld", reference, NodePath(path))))
-    commands.append(Run(("chown", "-R", "--reference", reference, NodePath(path)), as_root=True))
+        commands.append(Inspect(("ls", "-ld", owner_reference, NodePath(path))))
+    commands.append(Run(("chown", "-R", "--reference", owner_reference, NodePath(path)), as_root=True))
     return description, tuple(commands)
 
 

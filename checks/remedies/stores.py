@@ -90,7 +90,11 @@ def _store_dir(node: Node) -> str:
 
 
 def replace_former_store(name: str, used_store: str, former_store: str, store_dir: str) -> Remedy:
-    """Return the remedy that moves the outdated ``former_store`` aside, and the store in use into its place."""
+    """Return the remedy that moves the outdated ``former_store`` aside, and the store in use into its place.
+
+    Both are paths of jetstream directories on node ``name``. ``store_dir`` is the value for nats.config that leads to
+    ``former_store``.
+    """
     edit = edit_file("nats.config", change=SettingChange("jetstream.store_dir", "set", store_dir))
     return Remedy(
         f"Move the store of {name} to {store_dir}, and set store_dir to it. The former store is kept",
@@ -106,14 +110,18 @@ def replace_former_store(name: str, used_store: str, former_store: str, store_di
 
 
 def use_former_store(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> Remedy:
-    """Return the remedy that brings back the streams of former stores, given by node, and keeps the newer data.
+    """Return the remedy that brings back the streams of stores that were in use before store_dir changed.
 
-    If that is not safe, the remedy only asks the operator to keep the directories.
+    ``former_stores`` has these stores by node. Using them is safe if every node has one, or if each of their streams is
+    assigned to its node alone. Otherwise the remedy only asks the operator to keep the directories.
+
+    Normally store_dir is set back. But a majority of former stores would conflict with the newer stores of the
+    remaining nodes, so then the streams are copied into the stores in use. Newer data stays on the disk either way.
     """
     names = tuple(sorted(former_stores))
     # beside newer stores, a server keeps its messages only in streams that are assigned to it alone
     if not _are_single_copies(cluster, former_stores) and len(names) < cluster.size:
-        # a server that is catching up does not list its streams yet
+        # the streams may only seem to be missing: a server that is catching up does not list them yet
         if any(isinstance(node.health, Seen) and not node.health.value.ok for node in cluster.nodes):
             return Remedy("Keep these directories. Run symphony-doctor again when all nodes are healthy", (WAIT,))
         return _keep_both(cluster, names, "directories")
@@ -131,7 +139,10 @@ def use_former_store(cluster: Cluster, former_stores: Mapping[str, FormerStore])
 
 
 def _are_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> bool:
-    """Tell whether the meta group assigns every stream of the former stores to the node of that store alone."""
+    """Tell whether the meta group assigns every stream of the former stores to the node of that store alone.
+
+    ``former_stores`` are the stores that the servers no longer use, by node name.
+    """
     prediction = Prediction(cluster)
     assignments = prediction.assignments or {}
     for name, store in former_stores.items():
@@ -148,15 +159,18 @@ _META_GROUP_KNOWS_STREAMS = Wait(
 
 
 def _has_two_histories(cluster: Cluster, names: tuple[str, ...]) -> bool:
-    """Return whether a majority of the nodes has former stores, and the others continued with newer ones.
+    """Tell whether the nodes ``names``, which would return to older stores, are a majority but not all nodes.
 
-    Whichever side wins deletes the streams of the other.
+    The others continue with newer stores. Whichever side then wins deletes the streams of the other.
     """
     return cluster.majority <= len(names) < cluster.size
 
 
 def _keep_both(cluster: Cluster, names: tuple[str, ...], noun: str) -> Remedy:
-    """Return the advice to keep the former stores of some nodes unused. ``noun`` is "directories" or "disks"."""
+    """Return the advice to neither delete nor use the older stores of the nodes ``names``.
+
+    ``noun`` is the word for these stores in the title: "directories" or "disks".
+    """
     others = listing(node.name for node in cluster.nodes if node.name not in names)
     return Remedy(
         f"Keep these {noun}. Do not use them while {others} {verb(cluster.size - len(names), 'uses', 'use')} "
@@ -169,8 +183,10 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
     """Return the remedy that mounts the disks on which the stores should be.
 
     ``places`` has the mount point and the path of the store, by node. Data written without the disk is kept beside the
-    mount point. A disk that never had a store gets a copy of it. A minority of the nodes is changed one at a time;
-    otherwise they all stop together.
+    mount point. A disk that never had a store gets a copy of it.
+
+    A minority of the nodes is changed one at a time. If all nodes are affected, they stop together. Any other majority
+    only gets the advice to keep the disks, because their older stores would conflict with those of the remaining nodes.
     """
     names = tuple(sorted(places))
     if _has_two_histories(cluster, names):
@@ -203,7 +219,8 @@ _COPY_STORE_IF_ABSENT = '[ -e "$1" ] || { mkdir -p "${1%/*}" && cp -a "$2" "$1";
 def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> Remedy:
     """Return the remedy that copies streams with one replica from the former store of each node into its present one.
 
-    This is safe because no other node has a copy that could differ.
+    ``former_stores`` are the stores that were in use before store_dir changed, by node. Copying is safe because no
+    other node has a replica that could differ.
     """
     names = tuple(sorted(former_stores))
     commands: list[AnyStep] = []
@@ -212,11 +229,11 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
         node = node_of(cluster, name)
         changes: list[AnyStep] = []
         for key in former.streams:
-            below = f"/{key.account}/streams/{key.name}"
-            path_in_use = f"{storage_of(node)}/jetstream{below}"
-            aside = replace(store_aside(node), below=below)
+            stream_path = f"/{key.account}/streams/{key.name}"
+            path_in_use = f"{storage_of(node)}/jetstream{stream_path}"
+            aside = replace(store_aside(node), below=stream_path)
             changes.append(MoveAside(path_in_use, aside, discards=discard(node, (key,))))
-            changes.append(CopyFiles(former.path + below, to=name, target=path_in_use))
+            changes.append(CopyFiles(former.path + stream_path, to=name, target=path_in_use))
         commands += _change_one_node(f"Put the streams of {name} back while it is stopped", name, *changes)
     order = ", one node at a time" if len(names) > 1 else ""
     title = (
@@ -233,9 +250,10 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
 
 
 def _uncompared_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> list[StreamKey]:
-    """Return the further streams with one replica that may have more messages in a former store than in the cluster.
+    """Return the streams with one replica that could not be compared between a former store and the cluster.
 
-    The doctor reads the last message only of a sample of the streams in such a store.
+    ``former_stores`` are the stores that the servers no longer use, by node. The doctor reads the last message only of
+    a sample of their streams, so any other may have more messages there. Streams that are known to differ are omitted.
     """
     prediction = Prediction(cluster)
     assignments = prediction.assignments or {}
@@ -243,6 +261,7 @@ def _uncompared_single_copies(cluster: Cluster, former_stores: Mapping[str, Form
     for name, (store, known_to_differ) in prediction.unused.items():
         if name not in former_stores:
             continue
+        # a negative sequence means that the last message was not read
         unread = {
             StreamKey(position.account, position.stream) for position in store.streams if position.last_sequence < 0
         }
@@ -260,7 +279,11 @@ def _change_one_node(heading: str, name: str, *changes: AnyStep) -> tuple[AnySte
 
 
 def _set_store_dir(heading_prefix: str, name: str, path: str, discards: Discard | None = None) -> AnyStep:
-    """Return the step that sets jetstream.store_dir to ``path`` in the nats.config of a node."""
+    """Return the step that sets jetstream.store_dir to ``path`` in the nats.config of a node.
+
+    ``heading_prefix`` is the number of the step, such as "2. ". ``discards`` declares the streams that stay behind in
+    the present store, for the check for data loss.
+    """
     edit = edit_file("nats.config", change=SettingChange("jetstream.store_dir", "set", path))
     return replace(edit, heading=f"{heading_prefix}Set jetstream.store_dir to {path}", node=name, discards=discards)
 

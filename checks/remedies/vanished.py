@@ -42,9 +42,14 @@ _MAX_NAMED = 3
 
 
 def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Iterator[Remedy]:
-    """Yield the remedies for vanished stores, the least harmful first.
+    """Yield the remedies for stores that vanished under running servers, the least harmful first.
 
-    A remedy that loses data comes after the search for the store and the attempt to back up its streams.
+    The first case that applies decides:
+
+    1. A disk is not mounted: mount it.
+    2. The store of a running node was not read: read it.
+    3. A copy of an intact store is needed, and is not known to lose data: restart with it.
+    4. Otherwise: search for the store, try to back up the streams that only it had, restart, and restore them.
     """
     unmounted = [node for node in vanished.nodes if _mount_point(node)]
     if unmounted:
@@ -55,12 +60,14 @@ def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Itera
         yield from read_other_stores
         return
 
+    # the streams and consumers that no other node has
     only_copies = vanished.only_copies()
     # an intact store is copied only if replication cannot refill the nodes
     source = None if vanished.can_peers_refill else vanished.source()
     losses = _describe_losses(vanished, only_copies, source)
     if source is not None and not losses:
         yield _restart_with_copy(vanished, source, losses)
+        # some streams of the source could not be compared with the vanished ones
         may_be_behind = bool(vanished.unknown(source))
         if may_be_behind:
             yield _find_store(vanished)
@@ -73,13 +80,18 @@ def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Itera
     if source is not None:
         yield _restart_with_copy(vanished, source, losses)
     elif vanished.can_peers_refill or not vanished.others:
+        # empty stores cannot outvote any data: the other nodes have a quorum, or all stores have vanished
         yield _restart_empty(vanished, losses)
     if lost_streams:
         yield restore_from_backup(cluster, lost_streams, lead="After that restart")
 
 
 def _describe_losses(vanished: VanishedStores, only_copies: Iterable[OnlyCopy], source: Node | None) -> list[str]:
-    """Describe the data that a restart loses: the only copies, and messages that the store of ``source`` lacks."""
+    """Return a phrase for each loss that a restart of the nodes with vanished stores causes.
+
+    ``only_copies`` are the streams and consumers that no other node has. ``source`` is the node whose store they get,
+    if any; the messages that it lacks are lost too.
+    """
     losses = [copy.words for copy in only_copies]
     if source is None:
         return losses
@@ -95,7 +107,7 @@ def _store_path(node: Node) -> str:
 
 
 def _staging_path(node: Node) -> str:
-    """Return the path at which the copy of a store waits until all nodes have theirs."""
+    """Return the temporary path to which a store is copied on a node. It is renamed once all copies have succeeded."""
     return f"{_store_path(node)}.new"
 
 
@@ -142,7 +154,10 @@ def _try_backup(cluster: Cluster, streams: list[StreamKey]) -> Remedy:
 
 
 def _set_remains_aside(node: Node) -> MoveTorn:
-    """Return the step that moves aside the files written since a store vanished, and the copy of an earlier attempt."""
+    """Return the step that moves aside the remains of a vanished store, as far as they exist.
+
+    jetstream/ has the files that the server wrote since. jetstream.new/ is a copy from an interrupted repair.
+    """
     return MoveTorn(storage_of(node), ("./jetstream", "./jetstream.new"), Aside(_store_path(node)), node=node.name)
 
 
@@ -152,20 +167,20 @@ def _last_resort(title: str, losses: list[str]) -> str:
 
 
 def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]) -> Remedy:
-    """Return the remedy that restarts the nodes with a copy of the intact store of ``source``.
+    """Return the remedy that restarts the nodes whose stores vanished with a copy of the intact store of ``source``.
 
-    With the copies, no election has a majority of empty stores. ``losses`` describe the data that is lost all the same.
+    Started empty, they could outvote the data. ``losses`` describe the data that is lost all the same.
     """
     *first_nodes, last_node = vanished.names
     steps: list[AnyStep] = []
     if first_nodes:
-        # from then on, no write is acknowledged without the source
+        # with only one of these nodes left, no write is acknowledged without the source, so the source can catch up
         steps += step(f"1. Stop {listing(first_nodes)}", *on_each(first_nodes, STOP))
         steps += step(f"1. Wait until {source.name} has the newest messages", Pause(CATCH_UP_SECONDS))
     steps += step(f"1. Stop {last_node}, and then {source.name}", *on_each((last_node, source.name), STOP))
     for node in vanished.nodes:
         steps += step(f"2. Copy the store to {node.name}", *_copy_store(source, node))
-    # with only some copies in place, the other nodes could start empty, and drop messages of interest streams
+    # rename last: if only some nodes had their copy, the others could start empty and drop messages of interest streams
     renames = (Move(_staging_path(node), _store_path(node), node=node.name) for node in vanished.nodes)
     steps += step("3. Only if all copies succeeded: put them in place", *renames)
     steps += step("4. Start the nodes", *on_each((*vanished.names, source.name), PREPARED_START))
@@ -183,6 +198,7 @@ def _copy_store(source: Node, node: Node) -> Iterator[AnyStep]:
     """Yield the steps that copy the store of ``source`` to a staging path on a node, whose store_dir may be gone."""
     yield _set_remains_aside(node)
     if not isinstance(node.store, Seen):
+        # store_dir may be gone too: create it for the user that runs Symphony
         yield MakeDirectory(storage_of(node), node=node.name)
         if isinstance(node.instance, Seen) and node.instance.value.user:
             yield ChangeOwner(storage_of(node), node.instance.value.user, is_tree=False, node=node.name)
@@ -190,7 +206,10 @@ def _copy_store(source: Node, node: Node) -> Iterator[AnyStep]:
 
 
 def _restart_empty(vanished: VanishedStores, losses: list[str]) -> Remedy:
-    """Return the remedy that restarts the nodes with empty stores. ``losses`` describe the data that this loses."""
+    """Return the remedy that restarts the nodes whose stores vanished, with empty stores.
+
+    ``losses`` describe the data that this loses.
+    """
     changes = [*step("2. Move the remains of the store aside", *map(_set_remains_aside, vanished.nodes))]
     if vanished.others:
         changes += step("2. Wait until the other nodes have elected their leaders", Pause(int(timing.ELECTION)))

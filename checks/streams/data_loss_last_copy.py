@@ -76,6 +76,7 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     """
     yield from gaps_of(cluster, Kind.STREAMS, Kind.RUNNING)
     prediction = Prediction(cluster)
+    # every copy is reachable if all peers run under their usual names
     if prediction.is_whole:
         return
     yield from _unreachable_findings(cluster, prediction, restart_seconds)
@@ -99,19 +100,21 @@ def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seco
 
     If those peers run under new names and no disk has the streams, they are already deleted. One last finding has
     all such streams.
+
+    A node that went down less than ``restart_seconds`` ago is expected to return.
     """
     streams_by_holders = _unreachable_streams(cluster, prediction, restart_seconds)
-    renamed = _renamed_servers(cluster, prediction)
+    renamed_by_peer_name = _renamed_servers(cluster, prediction)
     on_any_disk = held_by(cluster, *(node.name for node in cluster.nodes))
     deleted: list[StreamKey] = []
     for holders, streams in sorted(streams_by_holders.items()):
-        are_all_renamed = all(holder in renamed for holder in holders)
+        are_all_renamed = all(holder in renamed_by_peer_name for holder in holders)
         if are_all_renamed and on_any_disk.isdisjoint(streams):
             deleted += streams
         else:
-            yield _only_copy_finding(cluster, holders, tuple(sorted(streams)), renamed)
+            yield _only_copy_finding(cluster, holders, tuple(sorted(streams)), renamed_by_peer_name)
     if deleted:
-        former_names = {server.node: server.former_name for server in renamed.values()}
+        former_names = {server.node: server.former_name for server in renamed_by_peer_name.values()}
         yield _deleted_by_renaming(cluster, former_names, tuple(sorted(deleted)))
 
 
@@ -120,21 +123,23 @@ def _only_copy_finding(
 ) -> Finding:
     """Return the finding that some streams are only on the ``holders``, which are down, removed or renamed.
 
-    If a relevant store was not read, the remedy is to read it. Otherwise it is to replace or start the holders.
+    ``renamed`` has the running servers that may have been renamed, by their previous peer name. If a relevant store was
+    not read, the title only claims that the streams are placed there, and the remedy is to read it. Otherwise the
+    remedy is to replace or start the holders.
     """
     # the disk of a holder may have been replaced; and if one server was renamed, any other may have been too
     is_any_renamed = any(holder in renamed for holder in holders)
     nodes_to_read = [name for name in unread(cluster, Kind.STORE) if name in holders or is_any_renamed]
     if nodes_to_read:
-        state = f"{verb(len(streams), 'is', 'are')} placed"
+        verb_phrase = f"{verb(len(streams), 'is', 'are')} placed"
         nodes = tuple(renamed[holder].node if holder in renamed else holder for holder in holders)
         remedies = [find_out(cluster, nodes_to_read, "whether the data is still there")]
     else:
-        state = verb(len(streams), "exists", "exist")
+        verb_phrase = verb(len(streams), "exists", "exist")
         nodes = holders
         remedies = [*_replace_holders(cluster, holders), bring_back(cluster, holders, streams)]
     return node_finding(
-        title=f"{plural(len(streams), 'stream')} {state} only on {listing(holders)}",
+        title=f"{plural(len(streams), 'stream')} {verb_phrase} only on {listing(holders)}",
         detail=f"Do not replace, rename or remove {listing(holders)}: {stream_names(streams)} would be lost.",
         subject=Subject("node", ", ".join(holders)),
         nodes=nodes,
@@ -174,7 +179,11 @@ def _pending_rename_finding(cluster: Cluster, name: str, streams: tuple[StreamKe
 
 
 def _replace_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy, ...]:
-    """Return the remedy that replaces lost machines; nothing if the host of one of the ``holders`` may be reachable."""
+    """Return the remedy that replaces lost machines; nothing if the host of one of the ``holders`` may be reachable.
+
+    ``holders`` are the names of the absent peers with the only copies of some streams. One that is no longer a node of
+    the cluster counts as unreachable.
+    """
     for name in holders:
         node = cluster.node(name)
         if node is not None and not is_host_unreachable(cluster, node):
@@ -185,7 +194,8 @@ def _replace_holders(cluster: Cluster, holders: tuple[str, ...]) -> tuple[Remedy
 def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, _RenamedServer]:
     """Return the running servers that may have had another name, by the name of the peer that they were then.
 
-    The candidates for a former name are those in the node's log, and the name of its directory.
+    The candidates for a former name are the server names in the node's log, and the name of its directory. A peer id is
+    a hash of the server name, so a candidate counts if it gives another id than the node has.
     """
     renamed = {}
     for node in cluster.nodes:
@@ -203,7 +213,10 @@ def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, _Ren
 
 
 def _deleted_by_renaming(cluster: Cluster, former_names: dict[str, str], streams: tuple[StreamKey, ...]) -> Finding:
-    """Return the finding that servers deleted streams when they started under new names."""
+    """Return the finding that servers deleted streams when they started under new names.
+
+    ``former_names`` has the previous server_name by node.
+    """
     nodes = tuple(sorted(former_names))
     return node_finding(
         title=f"{listing(nodes)} deleted {plural(len(streams), 'stream')}, because {verb(len(nodes), 'it', 'they')} "
@@ -241,16 +254,19 @@ def _start_without(name: str, streams: tuple[StreamKey, ...]) -> Remedy:
 def _unreachable_streams(
     cluster: Cluster, prediction: Prediction, restart_seconds: int
 ) -> dict[tuple[str, ...], list[StreamKey]]:
-    """Return the streams whose whole copies are all on nodes that are down or no longer configured, by these nodes."""
+    """Return the streams whose complete copies are all on nodes that are down or no longer configured.
+
+    Each key is the sorted names of the nodes with these copies. A stream is omitted if all those nodes are expected to
+    return: they went down less than ``restart_seconds`` ago, or the whole cluster is stopped.
+    """
     configured_peers = {prediction.peer(node.name) for node in cluster.nodes}
-    # a node that is known by its address alone may be any peer
+    # a peer counts as removed only if all server names are known: a node without one could be that peer
     are_all_names_known = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
-    down_nodes = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
-    # these peers are expected to return with their streams
+    down_name_by_peer = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
     is_cluster_stopped = not any(node.is_up for node in cluster.nodes)
     returning_peers = {
         peer
-        for peer, name in down_nodes.items()
+        for peer, name in down_name_by_peer.items()
         if prediction.is_restarting(name, restart_seconds) or is_cluster_stopped
     }
     # a pending rename has a separate finding
@@ -258,7 +274,7 @@ def _unreachable_streams(
 
     def is_unreachable(peer: str) -> bool:
         is_removed = are_all_names_known and peer not in configured_peers
-        return is_removed or peer in down_nodes
+        return is_removed or peer in down_name_by_peer
 
     streams_by_holders: dict[tuple[str, ...], list[StreamKey]] = {}
     for key, peers in prediction.copies.items():
@@ -266,6 +282,6 @@ def _unreachable_streams(
             continue
         if peers <= returning_peers or key in streams_of_renamed:
             continue
-        holders = tuple(sorted(down_nodes.get(peer) or prediction.peer_name(peer) for peer in peers))
+        holders = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
         streams_by_holders.setdefault(holders, []).append(key)
     return streams_by_holders

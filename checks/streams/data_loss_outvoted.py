@@ -85,7 +85,11 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding:
-    """Return the finding that the nodes with empty stores would outvote those that hold the data."""
+    """Return the finding that the nodes with empty stores would outvote those that hold the data.
+
+    If the first node with data has all replicated streams, its store is copied to the empty nodes. Otherwise the nodes
+    start in order, the empty ones last. For new machines, `join --replace` is offered before either.
+    """
     empty = prediction.empty_majority
     holders = prediction.holders
     not_started = [name for name in empty if not node_of(cluster, name).is_up]
@@ -197,6 +201,7 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
     if len(running) >= cluster.majority:
         return
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
+    # the copies with data that the majority lacks, by node and then by stream
     newer_copies: dict[str, dict[StreamKey, _NewerCopy]] = {}
     for copy in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
         # the data of a running server is safe, because it votes in the next election
@@ -205,6 +210,7 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
     if not newer_copies:
         return
 
+    # report the node with the most such copies
     newest_node = max(newer_copies, key=lambda name: (len(newer_copies[name]), name))
     others = tuple(name for name in sorted(stores) if name != newest_node)
     streams = sorted(newer_copies[newest_node])
@@ -235,7 +241,11 @@ class _NewerCopy(NamedTuple):
 
 
 def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart: float) -> Iterator[_NewerCopy]:
-    """Yield the newest copy of each stream whose last message a majority of the replicas has never received."""
+    """Yield the newest copy of each stream whose last message a majority of the replicas has never received.
+
+    ``stores`` are by node name. A shorter replica has missed the message if its last one is more than ``seconds_apart``
+    older, or if its Raft log shows that.
+    """
     for key, positions in _positions_by_stream(stores).items():
         stream = cluster.stream(key.account, key.name)
         replicas = stream.config.num_replicas if stream is not None else len(positions)
@@ -271,8 +281,9 @@ def _positions_by_stream(stores: Mapping[str, Store]) -> dict[StreamKey, dict[st
 def _lacks_newest(copy: Position, newest: Position, seconds_apart: float, *, keeps_messages: bool) -> bool:
     """Tell whether a replica has the newest message neither in its store nor in its Raft log.
 
-    A shorter copy counts if its last message is more than ``seconds_apart`` older. In a stream that keeps acknowledged
-    messages, it also counts if its Raft log ends before the newest message was written.
+    ``copy`` is the last message of this replica, and ``newest`` that of the longest one. A shorter replica lacks it if
+    its last message is more than ``seconds_apart`` older. With ``keeps_messages``, for a stream that keeps acknowledged
+    messages, it also lacks it if its Raft log ends (``logged_at``) before the newest message was written.
     """
     if copy.last_sequence >= newest.last_sequence:
         return False
@@ -285,7 +296,11 @@ def _lacks_newest(copy: Position, newest: Position, seconds_apart: float, *, kee
 
 
 def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_NewerCopy]:
-    """Yield the copies of streams that were created after the newest state of the meta group that a majority has."""
+    """Yield the copies of streams that were created after the newest state of the meta group that a majority has.
+
+    ``stores`` are by node name. Yield nothing if they belong to different meta groups, or if fewer than a quorum of the
+    states were read.
+    """
     meta_states = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
     system_accounts = {state.system_account for state in meta_states.values()}
     if len(system_accounts) != 1:
@@ -295,6 +310,7 @@ def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_N
     quorum = newest_state.size // 2 + 1
     if len(newest_first) < quorum:
         return
+    # the first quorum - 1 nodes are too few to decide; the next one has the newest state that a quorum has reached
     newer_minority = newest_first[: quorum - 1]
     older_nodes = newest_first[quorum - 1 :]
     majority_state = meta_states[older_nodes[0]]
@@ -303,7 +319,7 @@ def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_N
     later_streams = {StreamKey(assigned.account, assigned.stream) for assigned in newest_state.assignments or ()}
     later_streams -= {StreamKey(assigned.account, assigned.stream) for assigned in majority_state.assignments}
     for name in newer_minority:
-        # a server creates the directory only after a majority has stored the assignment
+        # a directory proves that the stream existed: it is created only after a majority has stored the assignment
         for key in later_streams & held_by(cluster, name):
             expected = f"{key.name} is known, as on {name}"
             evidence = tuple(

@@ -64,6 +64,7 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server request jetstream` shows the new store_dir, and every stream is current on that node.
     """
     yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.JETSTREAM)
+    # by node: the path of the store in use, and that of the configured one
     changes = Prediction(cluster).store_changes
     if not changes:
         return
@@ -166,7 +167,10 @@ def _unused_store_finding(cluster: Cluster, former_stores: Mapping[str, FormerSt
 
 
 def _unused_store_remedies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> tuple[Remedy, ...]:
-    """Return the remedy for former stores. If a running node's store or nats.config is unread, ask for that first."""
+    """Return the remedy that brings back the streams of stores that no server uses, given by node.
+
+    If the store or the nats.config of a running node was not read, return the remedy that reads it instead.
+    """
     read_stores = read_first(cluster, Kind.STORE, "which nodes have changed their store")
     if read_stores:
         return read_stores
@@ -177,7 +181,10 @@ def _unused_store_remedies(cluster: Cluster, former_stores: Mapping[str, FormerS
 
 
 def _misspelt_store_finding(cluster: Cluster, node: Node) -> Finding | None:
-    """Return a warning if a running node has filled a new store because its store_dir is misspelt; else ``None``."""
+    """Return a warning if a running node has filled a new store because its store_dir is misspelt; else ``None``.
+
+    The node must still have an unused store under the right spelling, which is the store_dir of the other nodes.
+    """
     intended = intended_store_dir(cluster, node)
     if not intended or not node.is_up:
         return None

@@ -86,11 +86,12 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` lists the streams, and they have replicas on all nodes.
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
-    at_risk = Prediction(cluster).unassigned
-    if not at_risk:
+    unassigned_by_node = Prediction(cluster).unassigned
+    if not unassigned_by_node:
         return
-    names = tuple(sorted(at_risk))
-    streams = distinct_streams(at_risk.values())
+    names = tuple(sorted(unassigned_by_node))
+    streams = distinct_streams(unassigned_by_node.values())
+    # if the nodes have different NATS operators: those with the one to keep, and the others
     kept, foreign = kept_and_foreign(cluster)
     has_mixed_identities = any(name in kept for name in names) and any(name in foreign for name in names)
     detail = _deletion_warning(cluster, names, streams)
@@ -99,7 +100,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     evidence: list[EvidenceEntry] = []
     for name in names:
         evidence += stream_evidence(
-            name, node_of(cluster, name).store.where, "assigned by the meta group", at_risk[name]
+            name, node_of(cluster, name).store.where, "assigned by the meta group", unassigned_by_node[name]
         )
     finding = node_finding(
         title=f"{plural(len(streams), 'stream')} on {listing(names)} will be deleted: the meta group does not know "
@@ -113,6 +114,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
     nodes_to_read = _nodes_to_read(cluster, names, streams)
     if nodes_to_read:
+        # files that were not read could show that the streams are safe, so claim less and ask for them
         finding = replace(
             finding,
             title=f"{plural(len(streams), 'stream')} on {listing(names)} may be deleted at the next start",
@@ -139,7 +141,11 @@ def _deletion_warning(cluster: Cluster, names: tuple[str, ...], streams: tuple[S
 
 
 def _nodes_to_read(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> tuple[str, ...]:
-    """Return the unread nodes whose files could show that the unassigned ``streams`` on ``names`` are safe."""
+    """Return the unread nodes whose files could show that the unassigned ``streams`` on ``names`` are safe.
+
+    Return none if one of the nodes ``names`` has a meta leader, because the assignments are then certain. Otherwise an
+    unread store may have the assignments, or unread account JWTs may show that the server ignores the streams.
+    """
     if any(meta_leader(node_of(cluster, name)) for name in names):
         return ()
     meta_states = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
@@ -169,8 +175,14 @@ def _saving_remedies(
 ) -> tuple[Remedy, ...]:
     """Choose the procedure that saves the unassigned ``streams`` on the nodes ``names``.
 
-    The cluster keeps the operator of the ``kept`` nodes. The ``foreign`` nodes have another one, so their accounts will
-    not exist in the cluster.
+    The cluster keeps the NATS operator of the ``kept`` nodes. The ``foreign`` nodes have another one, so their accounts
+    will not exist in the cluster. Both are empty if all nodes agree. The first case that applies decides:
+
+    1. system_account was changed: keep the meta group of the previous one.
+    2. Only foreign nodes have the streams: give them the identity of the kept nodes.
+    3. Foreign nodes and one kept node have streams, and `join` can be used: keep the data of that node.
+    4. A stream is replicated: save the files, create the streams again, and copy the files back.
+    5. Otherwise: back up the streams and restore them.
     """
     system_account_remedies = keep_system_account(cluster, names)
     if system_account_remedies:
@@ -182,7 +194,7 @@ def _saving_remedies(
         return (share_identity(cluster, kept, foreign),)
     if foreign_holders:
         primary = source_of(cluster, kept_holders)
-        # with a second node of its identity, a start of the primary would delete its streams
+        # join needs the primary running; started beside another kept node, it would get a leader and delete its streams
         can_primary_run = len(kept) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
         if len(kept_holders) == 1 and can_primary_run:
             directories = join_arguments(cluster, primary)
@@ -202,7 +214,10 @@ def _saving_remedies(
 def _backup_remedy(
     cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...], *, is_new_cluster: bool
 ) -> Remedy:
-    """Return the remedy that backs up streams on the nodes that have them, and restores them into the cluster."""
+    """Return the remedy that backs up streams on the nodes that have them, and restores them into the cluster.
+
+    ``names`` are these nodes. ``is_new_cluster`` means that the meta group has no streams yet.
+    """
     streams_by_node = {}
     for name in names:
         on_disk = held_by(cluster, name)
@@ -240,15 +255,15 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     logs = yield from require(cluster, lambda node: node.log)
     existing = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
-    events: list[tuple[str, LogEvent]] = []
+    node_events: list[tuple[str, LogEvent]] = []
     for name, node_logs in sorted(logs.items()):
         for log in node_logs.value:
             deletions = _deletions(node_of(cluster, name), log)
-            events += [(name, event) for event in deletions if logged_stream(event.about) not in existing]
-    if not events:
+            node_events += [(name, event) for event in deletions if logged_stream(event.about) not in existing]
+    if not node_events:
         return
-    nodes = tuple(dict.fromkeys(name for name, _ in events))
-    deleted = {event.about for _, event in events}
+    nodes = tuple(dict.fromkeys(name for name, _ in node_events))
+    deleted = {event.about for _, event in node_events}  # labels from the log: ACCOUNT > STREAM [> CONSUMER]
     names = stream_names(sorted(logged_stream(label) for label in deleted))
     yield node_finding(
         title=f"{listing(nodes)} deleted {_count_deleted(deleted)} that the new meta group did not know",
@@ -256,7 +271,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
         "again. It can be in a backup, in a disk snapshot, or on a node that has not started since.",
         subject=Subject("cluster", "deleted streams"),
         nodes=nodes,
-        evidence=logged_lines(events[:MAX_EVIDENCE], "the stream is kept"),
+        evidence=logged_lines(node_events[:MAX_EVIDENCE], "the stream is kept"),
         remedies=_deleted_remedies(cluster, deleted),
     )
 
@@ -284,6 +299,7 @@ def _deletions(node: Node, log: Log) -> Iterator[LogEvent]:
     """
     logged_deletions = {}
     for event in log.events:
+        # for a deletion, the log parser uses `peer` to mark that the meta group was new
         if event.kind is LogKind.STREAM_DELETED and event.peer == NEW_META_GROUP:
             logged_deletions[event.about] = event
     yield from logged_deletions.values()
@@ -349,6 +365,7 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
         if isinstance(jetstream, Missing) or isinstance(directories, Missing) or jetstream.lacking is not None:
             continue
         is_standalone = jetstream.value.enabled and jetstream.value.meta is None
+        # once nats.config has its cluster block again, DL001 reports the streams that the restart endangers
         if not is_standalone or will_be_clustered(node, cluster):
             continue
         served = {StreamKey(state.account, state.config.name) for state in jetstream.value.streams}

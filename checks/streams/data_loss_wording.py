@@ -27,7 +27,10 @@ def stream_names(streams: Iterable[StreamKey]) -> str:
 
 
 def stream_evidence(node: str, where: str, expected: str, streams: tuple[StreamKey, ...]) -> tuple[EvidenceEntry, ...]:
-    """Return an evidence entry for each stream on a node, sorted and limited to ``MAX_EVIDENCE``."""
+    """Return an evidence entry for each stream on a node, sorted and limited to ``MAX_EVIDENCE``.
+
+    ``where`` is the source of the evidence, such as a path. ``expected`` describes the healthy state.
+    """
     return tuple(
         EvidenceEntry(node, where, expected, f"{key.name} of account {key.account}")
         for key in sorted(streams)[:MAX_EVIDENCE]
