@@ -17,9 +17,13 @@ from symphony_doctor.polling import poll
 
 
 class ActionRequests:
-    """Untyped requests through a client. ``before_change`` raises if the step may not change anything yet."""
+    """Untyped requests through a client."""
 
     def __init__(self, client: JetStream | None, seconds: float, before_change: Callable[[], None]) -> None:
+        """Use ``client`` with a timeout of ``seconds``. It is ``None`` for a step that needs no NATS login.
+
+        ``before_change`` is called before each changing request, and raises if the step may not change anything yet.
+        """
         self._client = None if client is None else replace(client, seconds=seconds, before_change=before_change)
         self._before_change = before_change
 
@@ -36,7 +40,8 @@ class ActionRequests:
             response = await self.client.request(subject, encode(body))
             return msgspec.json.decode(response, type=dict[str, Any])
         except RequestUncertain as error:
-            raise RepairUncertain(str(error)) from None  # for a plugin, it must not be a RepairFailed too
+            # ``RequestUncertain`` is also a ``RepairFailed``, which a plugin would take for a certain failure
+            raise RepairUncertain(str(error)) from None
         except (msgspec.DecodeError, ValueError, RecursionError):
             raise RepairUncertain(f"the response to {subject} is not a JSON object") from None
 
@@ -49,12 +54,12 @@ class ActionRequests:
         return tuple(responses)
 
     async def change(self, subject: str, body: object) -> dict[str, Any]:
-        """Send a change."""
+        """Send a request that changes something, and return the response. Raises if the step may not do so yet."""
         self._before_change()
         return await self.ask(subject, body)
 
     async def change_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
-        """Send a change to every server."""
+        """Send a change to every server, and return up to ``expect`` responses. Raises if it is not permitted yet."""
         self._before_change()
         return await self.ask_all(subject, body, expect)
 

@@ -18,6 +18,7 @@ _MAX_SCALING_STEPS = 1000
 """Maximum streams in one scaling batch. Its user lasts longer, and each diagnosis between batches reads all streams."""
 
 _MAX_SUBJECTS = 8
+"""Maximum subjects that the permissions of a temporary user list without wildcards."""
 
 _SMALL_STREAM_BYTES = 1_000_000
 
@@ -28,6 +29,7 @@ def batches(steps: Iterable[PlannedStep], actions: Mapping[str, Action]) -> list
     Every other step is alone in its batch. The batches are in the order of their first steps.
     """
     all_batches: list[list[PlannedStep]] = []
+    # the batch that is being filled, by action, account and ID of the root cause
     open_batches: dict[tuple[str, str | None, str | None], list[PlannedStep]] = {}
     for planned in steps:
         step = planned.step
@@ -49,14 +51,22 @@ def batches(steps: Iterable[PlannedStep], actions: Mapping[str, Action]) -> list
 
 
 def _can_share_batch(step: Step, action: Action) -> bool:
-    """Tell whether the verification of a step can wait until similar steps are applied too."""
+    """Tell whether the verification of a step can wait until similar steps are applied too.
+
+    It must be safe. It must also work through a NATS login (``access``), or take effect only at a later restart
+    (``waits``), or belong to an action that permits batches.
+    """
     if step.risk is not Risk.SAFE:
         return False
     return step.access is not None or step.waits or action.is_batchable
 
 
 def scaled_at_once(batch: Iterable[PlannedStep], cluster: Cluster) -> int:
-    """Return how many streams to scale concurrently. Small ones mostly wait for timers, so more of them fit."""
+    """Return how many streams to scale concurrently.
+
+    Small streams mostly wait for timers. So the usual limit ``AT_ONCE`` is doubled, unless more than that many large
+    streams could then be copied at once.
+    """
     large_streams = 0
     for planned in batch:
         stream = cluster.stream(planned.step["account"], planned.step["stream"])
@@ -74,13 +84,16 @@ def merge_access(accesses: Sequence[Access]) -> Access:
         all_subjects.extend(access.publish)
     subjects = tuple(dict.fromkeys(all_subjects))
     if len(subjects) > _MAX_SUBJECTS:
-        # a server accepts no login that is longer than a control line
+        # the subjects go into the user's JWT, which must fit into the server's max_control_line
         subjects = tuple(dict.fromkeys(_with_stream_wildcard(subject) for subject in subjects))
     return Access(accesses[0].account, subjects)
 
 
 def _with_stream_wildcard(subject: str) -> str:
-    """Replace the stream name in an API subject by ``*``. It is the last token, or the one before a final ``.*``."""
+    """Replace the stream name in an API subject by ``*``. It is the last token, or the one before a final ``.*``.
+
+    The subject for account information names no stream, and stays unchanged.
+    """
     if subject == ledger.ACCOUNT_INFO:
         return subject
     consumer_wildcard = ".*" if subject.endswith(".*") else ""

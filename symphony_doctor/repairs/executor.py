@@ -104,7 +104,10 @@ def _is_unrepaired(finding_id: str | None, outcomes: Iterable[Outcome]) -> bool:
 def _steps_at_once(
     batch: Sequence[PlannedStep], cluster: Cluster, client: JetStream | None, guard: ScalingGuard | None
 ) -> int:
-    """Return how many steps of a batch may run concurrently. Without a client they change files, one at a time."""
+    """Return how many steps of a batch may run concurrently.
+
+    Steps without a ``client`` change files, one at a time. Only steps that scale streams have a ``guard``.
+    """
     if client is None:
         return 1
     if guard is not None:
@@ -113,7 +116,7 @@ def _steps_at_once(
 
 
 def _with_audit(undone: Undone, audit: Audit | None) -> Undone:
-    """Add the comparison of a stream to the result of its undo, which has failed if differences remain."""
+    """Add the ``audit`` of a stream's data to the result of undoing its scaling. Differences make it a failure."""
     if audit is None:
         return undone
     return Undone(undone.step, f"{undone.message}; {audit.message}", has_failed=bool(audit.differences))
@@ -127,12 +130,13 @@ class Executor(Struct, frozen=True):
     repair_access: RepairAccess
     tell_outcome: Callable[[Outcome], None] = lambda _: None
     settle: float = SETTLE_SECONDS
+    """seconds within which a diagnosis must show the effect of a batch"""
     compose: Compose | None = None
     join: Join | None = None
 
     @property
     def session(self) -> ChangeSession:
-        """Return the session. Its diagnosis after one batch is the one before the next."""
+        """Return the session, which holds the journal and the latest diagnosis."""
         return self.change.session
 
     async def carry_out(self, plan: Plan) -> tuple[Outcome, ...]:
@@ -158,6 +162,7 @@ class Executor(Struct, frozen=True):
         if _is_unrepaired(batch[0].cause, earlier):
             return {planned.id: Outcome(planned, Verdict.LEFT_OUT, "its cause is not repaired") for planned in batch}
 
+        # steps are of one kind if they share their check, action and account
         verdicts_by_kind = by_key((_kind_of(outcome.planned), outcome.verdict) for outcome in earlier)
         outcomes: dict[str, Outcome] = {}
         steps_to_run = []
@@ -174,7 +179,7 @@ class Executor(Struct, frozen=True):
     async def _apply_and_verify(self, batch: Sequence[PlannedStep], *, is_proven: bool) -> dict[str, Outcome]:
         """Apply the steps that are still valid, and verify them. Return the outcomes of all steps, by id.
 
-        With ``is_proven``, an earlier step of the same kind has worked.
+        With ``is_proven``, a similar step has worked before, so the batch needs no trial with a single step.
         """
         report_before = self.session.report
         cluster_before = self.session.cluster
@@ -242,6 +247,7 @@ class Executor(Struct, frozen=True):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
         if planned.step in steps:
             return None
+        # the step is for a symptom, which the repair of its cause may well have changed
         if planned.cause is not None:
             return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
         has_same_action = any(step.action == planned.step.action for step in steps)
@@ -251,7 +257,11 @@ class Executor(Struct, frozen=True):
     async def _apply_batch(
         self, batch: Sequence[PlannedStep], cluster: Cluster, *, is_proven: bool
     ) -> list[AppliedStep | Outcome]:
-        """Log in once, apply the steps, and audit the scaled streams. A refused or skipped step gets its outcome."""
+        """Log in once, and apply the steps. If they scale streams, also check that these have lost no data.
+
+        A refused or skipped step gets its final ``Outcome``; an ``AppliedStep`` must still be verified. With
+        ``is_proven``, a similar step has worked before, so the batch needs no trial with a single step.
+        """
         if not batch:
             return []
         steps = [planned.step for planned in batch]
@@ -262,10 +272,11 @@ class Executor(Struct, frozen=True):
                 return [self._refuse(planned, str(error)) for planned in batch]
 
             results = await self._attempt_all(batch, cluster, client, guard, is_proven=is_proven)
+            # only steps that scale streams have a guard
             if guard is None:
                 return results
             if client is not None and client.is_closed:
-                # requests sent before the connection closed may have taken effect, so the audit needs a new one
+                # requests sent before the connection closed may have taken effect, so log in again for the audit
                 with suppress(RepairRefused, DoctorError):
                     guard.ledger = await self._open_ledger(stack, steps, cluster)
             return await self._audit_streams(results, guard)
@@ -283,6 +294,8 @@ class Executor(Struct, frozen=True):
 
         Until then they are tried one at a time, because the cause of one failure often affects all steps.
         After repeated failures the rest is skipped.
+
+        ``client`` is ``None`` for steps that need no login. Only steps that scale streams have a ``guard``.
         """
         semaphore = asyncio.Semaphore(_steps_at_once(batch, cluster, client, guard))
 
@@ -298,6 +311,7 @@ class Executor(Struct, frozen=True):
                 break
             result = await attempt_in_turn(planned)
             results.append(result)
+            # a result that is not an ``AppliedStep`` is a refusal
             is_proven = not result.has_failed if isinstance(result, AppliedStep) else is_refusal_harmless
 
         remaining = batch[len(results) :]
@@ -310,7 +324,11 @@ class Executor(Struct, frozen=True):
     async def _attempt(
         self, planned: PlannedStep, client: JetStream | None, guard: ScalingGuard | None
     ) -> AppliedStep | Outcome:
-        """Apply one step, and write its result to the journal. Return a refusal as an outcome if it changed nothing."""
+        """Apply one step, and write its result to the journal. Return a refusal as an outcome if it changed nothing.
+
+        ``client`` is ``None`` if the step needs no login. Only a step that scales a stream has a ``guard``, which
+        records the stream for a comparison afterwards.
+        """
         step = planned.step
         action = self.actions[step.action]
         action_io = self._action_io(client, self._record(planned))
@@ -324,7 +342,8 @@ class Executor(Struct, frozen=True):
                 guard.copied_from(step["stream"], step["leader"])
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             message = str(error)
-            # a refused operation changes nothing, but an earlier one of the step may have replaced a file
+            # The step counts as refused only if it surely changed nothing. Once it has begun, a failed or unanswered
+            # request may have had an effect. And even before a refusal, it may have replaced a file.
             may_have_changed = action_io.has_begun and isinstance(error, RepairFailed | RepairUncertain)
             if not may_have_changed and not action_io.has_replaced_file:
                 return self._refuse(planned, message)
@@ -370,9 +389,10 @@ class Executor(Struct, frozen=True):
         return audited
 
     async def undo(self, entries: Sequence[tuple[JournalEntry, JournalEntry]]) -> list[Undone]:
-        """Undo steps of one action and one account. Each is a pair of its last journal entry and its ``began`` entry.
+        """Undo steps of one action and one account concurrently. If they scaled streams, check the data afterwards.
 
-        Raises ``RepairRefused`` if none can be undone.
+        ``entries`` has two journal entries for each step: its last one, and the ``began`` entry with the state to
+        restore. Raises ``RepairRefused`` if none can be undone.
         """
         cluster = self.session.cluster
         steps = [step_of(last) for last, _ in entries]
@@ -386,6 +406,7 @@ class Executor(Struct, frozen=True):
                 client, guard = await self._connect(stack, steps, cluster)
             undos = [self._undo_step(last, began, undo_function, client, guard, semaphore) for last, began in entries]
             results = await asyncio.gather(*undos)
+            # only steps that scale streams have a guard
             if guard is None:
                 return results
             stream_results = [(step["stream"], undone) for step, undone in zip(steps, results, strict=True)]
@@ -399,6 +420,7 @@ class Executor(Struct, frozen=True):
             raise RepairRefused(f"unknown action {action_name}. Install its package, or use --checks-dir")
         if action.undo is None:
             raise RepairRefused(action.why_no_undo)
+        # an undo that only restores files has not read the cluster, so its snapshot has no nodes
         if cluster.nodes:
             prediction = Prediction(cluster)
             obstacle = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
@@ -415,7 +437,11 @@ class Executor(Struct, frozen=True):
         guard: ScalingGuard | None,
         semaphore: asyncio.Semaphore,
     ) -> Undone:
-        """Undo the step with these journal entries, and mark it as undone. The undo is a separate journal step."""
+        """Undo one step, and mark it as undone. The undo is a separate step in the journal.
+
+        ``last`` is the step's last journal entry, and ``began`` the one with the state to restore. Only a step that
+        scaled a stream has a ``guard``, which records the stream for a comparison afterwards.
+        """
         journal = self.session.journal
         step = step_of(last)
         undo_id = f"undo-{last.step}-{secrets.token_hex(2)}"
@@ -436,10 +462,15 @@ class Executor(Struct, frozen=True):
     async def _connect(
         self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
     ) -> tuple[JetStream | None, ScalingGuard | None]:
-        """Log in for steps of one action and one account, if they need it. Those that scale streams get a guard."""
+        """Log in for steps of one action and one account. The connections are closed with ``stack``.
+
+        Return the client, or ``None`` if no step needs one. For steps that scale streams, also return a guard, which
+        compares their data before and after.
+        """
         if self.actions[steps[0].action].scales:
             account_ledger = await self._open_ledger(stack, steps, cluster)
             client = account_ledger.account
+            # the scaling is not to blame for storage limits that are reached already
             reached_limits = await ledger.read_full(client, account_ledger.servers)
             return client, ScalingGuard(account_ledger, steps[0]["account"], reached_limits)
 
@@ -475,7 +506,10 @@ class Executor(Struct, frozen=True):
         return await stack.enter_async_context(clients.client(access))
 
     def _action_io(self, client: JetStream | None, record: StepRecord, stopped_together: Sequence[str] = ()) -> StepIO:
-        """Return the requests, files and services that an action gets for the step of a journal record."""
+        """Return the requests, files and services that an action gets for the step of a journal record.
+
+        ``stopped_together`` are the nodes that an undo needs down at once; the stop of one stops them all.
+        """
         action = self.actions[record.template.action]
         return StepIO(
             client,

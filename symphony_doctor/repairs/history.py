@@ -35,7 +35,10 @@ class PastStep(Struct, frozen=True):
 
     @property
     def can_be_undone(self) -> bool:
-        """Tell whether the step made a change that has not been undone."""
+        """Tell whether the step made a change that has not been undone.
+
+        A failed or interrupted step counts too. The journal must have the state ``before`` it.
+        """
         has_begun = self.last.phase in {journals.DONE, journals.FAILED, journals.BEGAN}
         return self.before is not None and has_begun and not self.is_unchanged
 
@@ -71,10 +74,10 @@ def plan_of(step: str) -> str:
 
 
 def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, irreversible: frozenset[str]) -> list[PastStep]:
-    """Return the named step or plan's steps, else those of the last plan that can be undone. Raises ``UsageError``.
+    """Return the steps to undo, the last applied one first. Raises ``UsageError`` if nothing can be undone.
 
-    The steps are in the order in which to undo them. ``irreversible`` are the actions without an undo. For a plan,
-    their steps are returned too.
+    ``wanted`` is the id of a step or of a plan; ``None`` selects the last plan that can be undone. ``irreversible`` are
+    the actions without an undo. A plan needs a step of another action, but its irreversible steps are returned too.
     """
     all_steps = list(past)
     for step in all_steps:
@@ -84,13 +87,13 @@ def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, irreversi
             return [step]
 
     newest_first = [step for step in reversed(all_steps) if step.can_be_undone]
-    plans = [plan_of(step.last.step) for step in newest_first if step.last.action not in irreversible]
-    has_plan = bool(plans) if wanted is None else wanted in plans
+    undoable_plans = [plan_of(step.last.step) for step in newest_first if step.last.action not in irreversible]
+    has_plan = bool(undoable_plans) if wanted is None else wanted in undoable_plans
     if not has_plan:
         raise UsageError(_why_nothing_to_undo(all_steps, wanted))
-    plan = wanted or plans[0]
+    plan = wanted or undoable_plans[0]
     steps = [step for step in newest_first if plan_of(step.last.step) == plan]
-    # batches do not keep the order of the plan
+    # steps can run in another order than planned, so sort by the journal line in which each began
     return sorted(steps, key=lambda step: step.position, reverse=True)
 
 
@@ -132,11 +135,11 @@ def remote_folders_of(began: JournalEntry) -> tuple[NodeDirectory, ...]:
 
 
 def _ssh_host(url: str, began: JournalEntry) -> SshHost:
-    """Return a host with the sudo and the jump host by which a step has reached it."""
+    """Return the host at ``url``, with the sudo setting and the jump host that a step's ``began`` entry records."""
     sudo_urls = began.before.get("sudo") or ()
-    jumps = began.before.get("jump") or {}
+    jump_by_url = began.before.get("jump") or {}
     host, _ = parse(url, sudo=url in sudo_urls)
-    jump = jumps.get(url)
+    jump = jump_by_url.get(url)
     if not jump:
         return host
     jump_host, _ = parse(f"{SCHEME}{jump}")
@@ -144,7 +147,7 @@ def _ssh_host(url: str, began: JournalEntry) -> SshHost:
 
 
 def _replaced_files(began: JournalEntry) -> list[str]:
-    """Return the locations that a journal entry has under ``file``, and as the keys of ``files``."""
+    """Return the files that a step replaced. Its ``began`` entry has one as ``file``, or several as ``files``."""
     locations = [began.before.get("file")]
     files = began.before.get("files")
     if isinstance(files, dict):
@@ -173,7 +176,10 @@ def _has_old_content(began: JournalEntry | None) -> bool:
 
 
 def _describe_interrupted_file(began: JournalEntry) -> str:
-    """Describe which content an interrupted step has left in its file, and the effect of an undo on the backup."""
+    """Describe which content an interrupted step has left in its file, and the effect of an undo on the backup.
+
+    A file on another host is not read; the text then asks the user to compare it.
+    """
     path = str(began.before.get("file"))
     old_digest = str(began.before.get("digest"))
     new_digest = str(began.before.get("new_digest"))

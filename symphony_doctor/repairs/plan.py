@@ -48,11 +48,11 @@ def make_plan(
     *,
     extra: Mapping[str, str] | None = None,
 ) -> Plan:
-    """Plan the first action of each finding that has one: root causes first, then by ascending risk.
+    """Plan the repair of each finding that the doctor can repair: causes before symptoms, and safer repairs first.
 
-    A finding that another one explains is planned after its cause, and is skipped if it is gone by then. It is not
-    planned if the repair of its cause waits for a person. ``extra`` are parameters from the user, such as the lost
-    nodes.
+    A symptom is a finding that another one explains. It is not planned if the repair of its cause is declined, is
+    destructive or waits for a restart. ``name`` becomes the id of the plan. ``extra`` are parameters from the user for
+    all actions, such as the lost nodes.
     """
     actions_by_name = {action.name: action for action in actions}
     repairs, declined = _plan_findings(report, cluster, actions_by_name, repair_access, extra or {})
@@ -70,7 +70,8 @@ def _plan_findings(
 ) -> tuple[list[_Repair], list[DeclinedStep]]:
     """Return the accepted repairs, and the root causes whose repair is declined.
 
-    A symptom is planned only if its root cause is repaired without a restart and without a destructive step.
+    A symptom is planned only if its root cause, which comes earlier in the report, is repaired at once: no step for it
+    is destructive or waits for a restart. ``extra`` are parameters from the user for all actions.
     """
     findings = {reported.id: reported for reported in report.findings}
     root_ids = {reported.id: _root_cause_id(reported, findings) for reported in report.findings}
@@ -113,15 +114,20 @@ def _root_cause_id(reported: ReportedFinding, findings: Mapping[str, ReportedFin
 def _fit_into_room(
     repairs: Sequence[_Repair], cluster: Cluster, actions: Mapping[str, Action]
 ) -> tuple[list[_Repair], list[DeclinedStep]]:
-    """Drop the repairs whose new replicas do not fit, with their symptoms. Return the others and the refusals."""
+    """Drop the repairs whose new replicas lack room on the servers or in their account, and those of their symptoms.
+
+    Return the remaining repairs, and a refusal for each step that does not fit.
+    """
     all_steps: list[Step] = []
     for repair in repairs:
         all_steps.extend(repair.steps)
-    shortages = lack_of_room(all_steps, cluster, actions)
+    shortage_by_step = lack_of_room(all_steps, cluster, actions)
 
     declined: list[DeclinedStep] = []
     for reported, _, steps in repairs:
-        declined.extend(decline(reported, shortages[step], step.action) for step in steps if step in shortages)
+        declined.extend(
+            decline(reported, shortage_by_step[step], step.action) for step in steps if step in shortage_by_step
+        )
     declined_ids = {refusal.finding for refusal in declined}
     fitting = [repair for repair in repairs if declined_ids.isdisjoint((repair.reported.id, repair.root_id))]
     return fitting, declined
@@ -170,7 +176,10 @@ def decline_step(planned: PlannedStep, reason: str) -> DeclinedStep:
 
 
 def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, Action]) -> dict[Step, str]:
-    """Return the scaling steps whose replicas do not fit after those of the earlier ones, each with the reason."""
+    """Return the scaling steps whose replicas do not fit after those of the earlier ones, each with the reason.
+
+    The buckets of Symphony get the free room first. If several steps scale one stream, the highest number counts.
+    """
     scaling_steps = [step for step in steps if actions[step.action].scales]
     if not scaling_steps:
         return {}
@@ -181,6 +190,7 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
     for key in sorted(steps_by_stream, key=_symphony_buckets_first):
         stream = room.streams[key]
         replicas = max(int(step["replicas"]) for step in steps_by_stream[key])
+        # the configured number changes, or it stays and some replicas have no server yet
         if replicas != stream.replicas or replicas > len(stream.nodes):
             changes.append(Change(stream, replicas))
 
@@ -190,7 +200,7 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
             continue
         stream = verdict.change.stream
         for step in steps_by_stream[stream.account, stream.name]:
-            # a provisional step is planned again once the state of its stream is known
+            # a provisional step was planned without the state of its stream, and is judged again with that state
             if not (step.is_provisional and verdict.is_unknown):
                 shortages[step] = verdict.reason
     return shortages
@@ -203,12 +213,13 @@ def _symphony_buckets_first(account_and_stream: tuple[str, str]) -> int:
 
 
 def first_remedy(reported: ReportedFinding) -> Remedy | None:
-    """Return the rebuild for a finding, else its first remedy without the restarts that only other findings need."""
+    """Return the preferred remedy of a finding: the one that rebuilds a node from its peers, else the first one."""
     if rebuild := _rebuild_of(reported):
         return rebuild
     if not reported.finding.remedies:
         return None
     remedy = reported.finding.remedies[0]
+    # if several findings share their restarts, ``alone`` is the variant with only those that this finding needs
     return remedy.alone or remedy
 
 
@@ -221,10 +232,13 @@ def _rebuild_of(reported: ReportedFinding) -> Remedy | None:
 
 
 def proposals(reported: ReportedFinding, value_of: str = "") -> list[Remedy]:
-    """Return the remedies to try in turn. Those that use the values of the node ``value_of`` win, and then a rebuild.
+    """Return the remedies of a finding that the doctor tries in turn. The first rule that yields any applies.
 
-    Otherwise the doctor never falls back from a repair or a restart to a remedy that the operator must choose.
+    1. The remedies that copy the values of the node ``value_of``, which the user has named with ``--value-of``.
+    2. The remedy that rebuilds a node from its peers.
+    3. The remedies that the doctor can apply. One that the operator must choose (``is_choice``) is never a fallback.
     """
+    # if several findings share their restarts, ``alone`` is the variant with only those that this finding needs
     remedies = [remedy.alone or remedy for remedy in reported.finding.remedies]
     chosen = [remedy for remedy in remedies if value_of in remedy.values_of]
     if chosen:
@@ -237,15 +251,21 @@ def proposals(reported: ReportedFinding, value_of: str = "") -> list[Remedy]:
         return []
     preferred = candidates[0]
     fallbacks = [remedy for remedy in candidates[1:] if not remedy.is_choice]
+    # A plain restart is not among the candidates, because it is planned separately. If the finding recommends it first,
+    # a choice would only be its fallback, and is dropped. It stays if the finding demands a decision in any case.
     restart_comes_first = preferred != remedies[0] and any(step.operation for step in remedies[0].procedure)
-    # if the finding is a decision, its restart is a choice too
     if preferred.is_choice and restart_comes_first and not reported.finding.decision:
         return fallbacks
     return [preferred, *fallbacks]
 
 
 def _automatic_remedies(remedies: Sequence[Remedy]) -> list[Remedy]:
-    """Return the first remedy if it is a procedure, then the first one with an action, then further safe actions."""
+    """Return the remedies that the doctor can try to apply, in this order of preference.
+
+    1. The first remedy, if it names no action but is a procedure, whose steps the doctor executes itself.
+    2. The first remedy that names an action, even one that its check has refused.
+    3. The further remedies that name an action, if they are safe.
+    """
     if not remedies:
         return []
     with_action = [remedy for remedy in remedies if remedy.action or remedy.refused_action]
@@ -272,12 +292,13 @@ def repair_of(
 ) -> tuple[Step, ...] | DeclinedStep:
     """Return the steps of the first remedy that is accepted; no steps if the finding has no remedy to try.
 
-    If all are refused, return the first refusal. That of a remedy which names an action is preferred.
+    If none is accepted, return the first refusal of a remedy that names an action, else the first refusal at all.
+    ``extra`` are parameters from the user for all actions.
     """
     refusals: list[DeclinedStep] = []
     for remedy in proposals(reported, extra.get("value_of", "")):
         if remedy.refused_action is not None:
-            # the check has refused it already, and the title has the reason
+            # the check has found that the action would destroy data, as its title explains; no other remedy is tried
             refusals.append(decline(reported, remedy.title, remedy.refused_action))
             break
         steps = steps_of(remedy, cluster, actions, repair_access, extra)
@@ -298,7 +319,12 @@ def steps_of(
     repair_access: RepairAccess,
     extra: Mapping[str, str],
 ) -> tuple[Step, ...] | Refusal:
-    """Return the steps for a remedy, or the reason why it is refused. A remedy without an action is a procedure."""
+    """Return the steps for a remedy, with their side effects described, or the reason why it is refused.
+
+    A remedy that names no action is planned by the generic action ``PROCEDURE``. Any remedy can be refused, in this
+    order, for the state of the cluster, by its action, for missing access, or because a step endangers data.
+    ``extra`` are parameters from the user; those of the remedy override them.
+    """
     action = actions.get(remedy.action or PROCEDURE)
     if action is None:
         return Refusal(f"unknown action {remedy.action}")
@@ -317,6 +343,7 @@ def steps_of(
         if obstacle := _access_obstacle(step, remedy, cluster, repair_access):
             return Refusal(obstacle)
 
+    # a named action replaces the remedy's own steps, so their stops and restarts cost nothing
     procedure = () if remedy.action else remedy.procedure
     accepted = []
     for step in steps:
@@ -331,6 +358,7 @@ def steps_of(
 def _access_obstacle(step: Step, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
     """Return why the doctor cannot reach the files, the account or the services of a step; empty if it can."""
     if step.access is None:
+        # a step without a NATS login works on files
         edited_node = dict(step.parameters).get("node")
         source_node = dict(remedy.parameters).get("from")
         for name in (edited_node, source_node):
@@ -341,6 +369,7 @@ def _access_obstacle(step: Step, remedy: Remedy, cluster: Cluster, repair_access
     elif not repair_access.can_log_in(step.access.account, cluster):
         return missing_credentials(step.access.account, cluster)
 
+    # ``shells`` has only the nodes that the doctor may stop and start
     uncontrolled = [name for name in step.stops if name not in repair_access.shells]
     return _why_cannot_stop(uncontrolled, repair_access) if uncontrolled else ""
 
@@ -395,6 +424,7 @@ def _container_obstacle(remedy: Remedy, cluster: Cluster) -> str:
 
 def _why_cannot_stop(names: list[str], repair_access: RepairAccess) -> str:
     """Return the refusal for nodes that the repair must stop, with the option that is missing."""
+    # without --restart no node has a shell; with it, only a node whose directory is known has one
     if not repair_access.shells:
         return "the repair stops nodes or their replicas. Use --restart"
     return f"the directory of {', '.join(sorted(names))} is missing. Use --ssh or --node"
@@ -403,7 +433,8 @@ def _why_cannot_stop(names: list[str], repair_access: RepairAccess) -> str:
 def _with_costs(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]) -> Step | Refusal:
     """Add to a step's changes the streams that suffer when it stops, restarts or removes nodes.
 
-    If such an operation endangers data, refuse the step with the same message as a report.
+    The operations are those of the step itself, of the commands that must follow it, and of the ``procedure`` that it
+    executes. If one endangers data, refuse the step.
     """
     nodes_by_operation = operations((*typed(step.afterwards), *procedure))
     if step.operation is not None:

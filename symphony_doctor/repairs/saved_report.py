@@ -55,7 +55,8 @@ def read_saved(path: Path) -> SavedReport:
 def limit_to_saved(report: Report, saved: SavedReport) -> tuple[Report, tuple[DeclinedStep, ...]]:
     """Limit a fresh report to the findings of the saved one that still need the same repair.
 
-    Also return why the other saved findings with an action are not repaired.
+    A saved finding without an action has no repair to compare, and stays if it still exists. Also return why the other
+    saved findings are not repaired.
     """
     fresh_findings = {reported.id: reported for reported in report.findings}
     kept_ids: set[str] = set()

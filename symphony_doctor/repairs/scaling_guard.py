@@ -31,16 +31,20 @@ class Audit(Struct, frozen=True):
 
 
 class ScalingGuard:
-    """A guard of streams in the account with the public key ``account``.
-
-    ``reached_limits`` are the limits that were already reached before any scaling.
-    """
+    """A guard that checks that the streams of one account lose no data when they are scaled."""
 
     def __init__(self, ledger: Ledger, account: str, reached_limits: tuple[str, ...]) -> None:
+        """Guard the streams of the account with the public key ``account``. The ``ledger`` reads and compares them.
+
+        ``reached_limits`` are the storage limits that were already reached before any scaling.
+        """
         self.ledger = ledger
         self._empty_record = Record(account, (), reached_limits)
+        """the account's state before the scaling, without streams; each comparison adds those that it needs"""
         self._before: dict[str, StreamCopy] = {}
+        """by stream name, its state before the scaling"""
         self._target_replicas: dict[str, int] = {}
+        """by stream name, the number of replicas that it is scaled to"""
 
     async def record(self, stream: str, replicas: int) -> None:
         """Record a stream before it is scaled to ``replicas``.
@@ -49,6 +53,7 @@ class ScalingGuard:
         """
         before = await record_stream(self.ledger.account, stream, _AGREE_SECONDS)
         if replicas < len(before.members):
+            # only the system account can ask each server for its copy
             if self.ledger.servers is None:
                 raise RepairRefused(
                     "replicas are removed only after they were compared with the leader. Use --creds with "
@@ -56,6 +61,7 @@ class ScalingGuard:
                 )
             quick_ledger = replace(self.ledger, seconds=_AGREE_SECONDS)
             for difference in await quick_ledger.compare(self._record_of([before]), {}):
+                # refuse if a server's copy could not be compared, or if the leader's copy is the incomplete one
                 is_replica_unknown = difference.server and difference.kind is Kind.UNKNOWN
                 if difference.leader_lacks or is_replica_unknown:
                     raise RepairRefused(f"{difference.text}. Only the leader's copy is sure to stay")
@@ -63,7 +69,10 @@ class ScalingGuard:
         self._target_replicas[stream] = replicas
 
     def copied_from(self, stream: str, server: str) -> None:
-        """Note that one server's copy has replaced all others, so the ledger may repeat that."""
+        """Record a server as the only original holder of a stream, because its copy has replaced all others.
+
+        If the replicas differ afterwards, the ledger may then copy from that server again.
+        """
         self._before[stream] = replace(self._before[stream], leader=server, members=(server,))
 
     async def audit(
@@ -90,7 +99,11 @@ class ScalingGuard:
     async def _roll_back_all(
         self, streams: Sequence[StreamCopy], differences: Sequence[Difference], audits: Mapping[str, Audit]
     ) -> dict[str, Audit]:
-        """Roll back the streams for which that helps, and compare them again. Return new audits for only these."""
+        """Remove the new replicas of those streams for which that helps, and compare them again.
+
+        ``streams`` are the states before the scaling. ``differences`` and ``audits``, by stream name, are the results
+        of the comparison after it. Return new audits for only the streams that were scaled back.
+        """
         results = await for_each(lambda stream: self._roll_back(stream, _concerning(differences, stream.name)), streams)
         rolled_back = [stream for stream, is_rolled_back in zip(streams, results, strict=True) if is_rolled_back]
         if not rolled_back:
@@ -123,7 +136,10 @@ class ScalingGuard:
         return Audit("messages and consumers were compared on each")
 
     async def _has_changed(self, stream: str) -> bool:
-        """Tell whether the replica counts or the scaling mark of a stream differ from its record. True if unknown."""
+        """Tell whether a stream has changed since it was recorded. True if it cannot be read.
+
+        Compare its configured and its actual number of replicas, and the mark of an unfinished scaling in its metadata.
+        """
         before = self._before[stream]
         with suppress(RepairFailed):
             info = await self.ledger.account.stream(stream, _AGREE_SECONDS)
@@ -133,9 +149,9 @@ class ScalingGuard:
         return True
 
     async def _roll_back(self, before: StreamCopy, differences: Sequence[Difference]) -> bool:
-        """Remove the new replicas of a stream, if that helps and the remaining copy is complete.
+        """Remove the new replicas of a stream, if that helps and the remaining copy is complete. Return true if done.
 
-        Return true if done.
+        ``before`` is its state before the scaling, and ``differences`` are the deviations from that state afterwards.
         """
         former_replicas = before.config["num_replicas"]
         was_scaled_up = former_replicas < self._target_replicas[before.name]

@@ -47,11 +47,7 @@ class _Node(NodeShell, frozen=True, kw_only=True):
 
 
 class StepIO(ActionRequests):
-    """The input and output of one step (see ``model.action.ActionIO``).
-
-    It changes only the files and stops only the nodes of ``access``. ``stopped_together`` are the nodes that an undo
-    needs down at once. ``stops_are_gated`` is the property of the step's ``Action``.
-    """
+    """The input and output of one step (see ``model.action.ActionIO``)."""
 
     def __init__(
         self,
@@ -65,8 +61,16 @@ class StepIO(ActionRequests):
         join: Join | None = None,
         compose: Compose | None = None,
     ) -> None:
+        """Prepare one step, which may change only the files and stop only the nodes of ``access``.
+
+        ``client`` is its NATS login, if it needs one. ``change`` holds the locks and controls the nodes, and ``record``
+        writes the step's journal entries. ``stopped_together`` are the nodes that an undo needs down at once. With
+        ``stops_are_gated``, the plan has already judged the effect of the stops on the quorum. ``join`` makes a cluster
+        of nodes, and ``compose`` computes their configuration files; without these, such requests are refused.
+        """
         super().__init__(client, change.session.request.seconds, self._must_have_begun)
         self.has_begun = False
+        """the journal has the old state, so changes are permitted"""
         self.has_replaced_file = False
         self._change = change
         self._access = access
@@ -77,9 +81,11 @@ class StepIO(ActionRequests):
         folders = (*access.directories.values(), record.journal.directory, *local_resolvers)
         self._permitted_folders = tuple(Path(os.path.realpath(folder)) for folder in folders)
         self._gate_at_start = Gate(change.session.cluster, is_preview=True)
+        """judges the safety of stops by the state of the cluster before the step"""
         self._stopped_together = stopped_together
         self._stops_are_gated = stops_are_gated
         self._stopped = set[str]()
+        """the nodes that this step has stopped and not started again"""
 
     @property
     def now(self) -> float:
@@ -108,9 +114,13 @@ class StepIO(ActionRequests):
             await self._change.start(self.node(name))
 
     async def _stop(self, name: str) -> None:
-        """Stop a node, or the whole group that an undo stops together, if the gate agrees. Raises ``GateRefused``."""
+        """Stop a node. If it is one of the nodes that an undo needs down at once, stop all of them.
+
+        Raises ``GateRefused`` if the safety gate finds a danger that the user has not accepted with the step.
+        """
         names = self._stopped_together if name in self._stopped_together else [name]
-        # the plan has judged the stops of the step, but not those of its undo
+        # ``is_gated``: the plan has judged the effect on the quorum. It has not done so for an undo, and only an undo
+        # stops nodes together.
         is_gated = self._stops_are_gated and not self._stopped_together
         down_afterwards = sorted({*self._stopped, *names})
         consent = self._gate_at_start.consent_to_step(down_afterwards, is_gated=is_gated)
@@ -131,6 +141,7 @@ class StepIO(ActionRequests):
         others = [name for name in self._access.shells if name != source and name not in replaced]
         keeping_identity = [source, *others]
         names = [*keeping_identity, *sorted(replaced)]
+        # the number is that of the nodes at the start of the list that keep their identity
         files_of_nodes = await self._compose([self.node(name) for name in names], len(keeping_identity))
         return files_of_nodes[names.index(node)]
 
@@ -141,7 +152,11 @@ class StepIO(ActionRequests):
         return await self._join(self._change, [self.node(name) for name in nodes])
 
     async def until_healthy(self, codes: Sequence[str], seconds: float, node: str = "") -> None:
-        """Wait until the checks with these codes find nothing, or nothing on one ``node``."""
+        """Wait until the checks with these codes find nothing, or nothing on one ``node``.
+
+        For the duration of an election, a diagnosis with missing evidence does not count as healthy. Raises
+        ``RepairFailed`` after ``seconds``.
+        """
         session = self._change.session
         start = polling.now()
 
@@ -193,6 +208,10 @@ class StepIO(ActionRequests):
         self.has_replaced_file = True
 
     async def _replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool) -> None:
+        """Write ``content`` to a local or remote file that still has the ``expected`` content.
+
+        ``None`` stands for no file. With ``keep``, the old file stays as a backup, unless a remote file is deleted.
+        """
         host, remote_path = split_location(path)
         if not host:
             local_path = self._local_path(path)
@@ -260,5 +279,6 @@ class StepIO(ActionRequests):
         raise RepairRefused(f"{path} is not in the directory of a node on this machine")
 
     def _must_have_begun(self) -> None:
+        """Raise ``RepairRefused`` unless the action has called ``began``, which must precede every change."""
         if not self.has_begun:
             raise RepairRefused("the action did not write the change to the journal, which is a bug")

@@ -65,7 +65,12 @@ async def verify_batch(
 
 
 def _outcome_of(applied: AppliedStep, action: Action, *, is_finding_gone: bool, new_errors: str) -> Outcome:
-    """Return the outcome of an applied step. ``new_errors`` lists the errors that appeared after it."""
+    """Return the outcome of an applied step. ``new_errors`` lists the errors that appeared after it.
+
+    Only a step that scaled a stream has an audit of its data. A rollback or a difference in that audit decides first,
+    then new errors, then whether the finding is gone, even after a failure. ``WRITTEN`` means that the change ``waits``
+    for a restart.
+    """
     planned = applied.planned
     message = applied.message
     audit = applied.audit
@@ -112,9 +117,12 @@ class _NewErrors:
     """Recognises the errors for which some steps of one action are to blame."""
 
     def __init__(self, steps: Sequence[Step], action: Action, report_before: Report, cluster_before: Cluster) -> None:
+        """Note the facts from before the ``steps`` that can clear them of the blame for a later error."""
         self._earlier_ids = {reported.id for reported in report_before.findings}
         self._revealed = RevealedFaults(steps, report_before, cluster_before) if action.reveals_faults else None
+        """recognises old faults that become visible, if the action brings nodes or stores back"""
         self._nodes_to_restart = _nodes_to_restart_for_accounts(steps)
+        """the nodes that have errors until they restart with the changed JWT of an account"""
 
     def includes(self, reported: ReportedFinding, cluster: Cluster) -> bool:
         """Tell whether a finding from the diagnosis after the steps is an error that they have caused."""
@@ -152,6 +160,7 @@ class RevealedFaults:
                 self._faulty_nodes.update(reported.finding.nodes)
         for step in steps:
             self._faulty_nodes.difference_update(step.stops)
+        # the name of a node can change between diagnoses, but its directory stays
         self._faulty_directories = {node.directory for node in cluster_before.nodes if node.name in self._faulty_nodes}
         self._faulty_directories.discard(None)
 
@@ -166,7 +175,8 @@ class RevealedFaults:
             return True
         if reported.code in self._skipped_codes:
             return True
-        # a node without files is named after its host, until a peer that has started reports its server name
-        present_names = {node.name for node in cluster.nodes if node.directory in self._faulty_directories}
-        faulty_nodes = self._faulty_nodes | present_names
+        # Find the faulty nodes by directory too, because their names can have changed: a node without files is named
+        # after its host, until a peer that has started reports its server name.
+        current_names = {node.name for node in cluster.nodes if node.directory in self._faulty_directories}
+        faulty_nodes = self._faulty_nodes | current_names
         return bool(reported.finding.nodes) and faulty_nodes.issuperset(reported.finding.nodes)

@@ -83,7 +83,10 @@ def _edit_cached(step: Step, files: _FileCache) -> tuple[bytes, bytes]:
 
 
 def edited(content: bytes, path: str, change: SettingChange) -> bytes:
-    """Change one setting in the text of a nats.config. Raises ``RepairRefused`` if the result is uncertain."""
+    """Change one setting in the text of a nats.config. Raises ``RepairRefused`` if the result is uncertain.
+
+    Included files are not read. ``path`` only names the file for the parser and in errors.
+    """
 
     def refuse_include(name: str) -> bytes:
         raise FileNotFoundError(name)
@@ -100,6 +103,7 @@ def edited(content: bytes, path: str, change: SettingChange) -> bytes:
 def typed_value(key: str, value: str) -> nats_config.Value | None:
     """Parse a value into the type that its option in nats.config needs; ``None`` if the server would refuse it."""
     *blocks, name = key.split(".")
+    # descend to the table of the key's block, which has a validating function for each known option
     options = TOP
     for block in blocks:
         options = block_of(options, block) or {}
@@ -179,7 +183,11 @@ def _change_setting(
 
 
 def _change_list(text: str, path: str, change: SettingChange, items: tuple[str, ...]) -> tuple[str, tuple[str, ...]]:
-    """Add, remove or replace one of the ``items`` of a list. Return the new text, and the items that it must have."""
+    """Add, remove or replace one of the ``items`` of a list. Return the new text, and the items that it must have.
+
+    ``text`` is the content of the nats.config at ``path``. A replacement puts ``change.value`` in place of
+    ``change.old``.
+    """
     keys = tuple(change.key.split("."))
     value = change.value
     is_route = change.key == ROUTES
@@ -218,7 +226,10 @@ def _verify_edit(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, ..
 
 
 def _copy_setting(step: Step, content: bytes, files: _FileCache) -> bytes:
-    """Copy a key from another node's nats.config, or remove it if that lacks it. Return the verified result."""
+    """Copy a key from another node's nats.config, or remove it if that lacks it. Return the verified result.
+
+    The operation ``log-in`` copies only the user and password in the route URLs.
+    """
     keys = tuple(step["key"].split("."))
     location = step["path"]
     source_location = step["from"]
@@ -265,7 +276,10 @@ def _verify_store_directory(
 
 
 def _verify_tls_files(old: nats_config.Map, new: nats_config.Map, location: str, files: _FileCache) -> None:
-    """Raise ``EditError`` if a certificate or key file that the edit adds is missing on the node."""
+    """Raise ``EditError`` if a certificate or key file that the edit adds is missing on the node.
+
+    ``old`` and ``new`` are the nats.config at ``location``, before and after the edit.
+    """
     host, config_path = split_location(location)
     for block in (("tls",), ("cluster", "tls"), ("websocket", "tls")):
         for name in _TLS_FILE_KEYS:
@@ -281,7 +295,10 @@ def _verify_tls_files(old: nats_config.Map, new: nats_config.Map, location: str,
 def _copy_route_login(
     text: str, path: str, old_config: nats_config.Map, source_routes: tuple[str, ...], files: _FileCache
 ) -> bytes:
-    """Give all routes in a nats.config the user and password that the routes of another node have, or none."""
+    """Give all routes in a nats.config the user and password that the routes of another node have, or none.
+
+    ``text`` and ``old_config`` are the file at ``path``, raw and parsed. Return its new content, which is verified.
+    """
     keys = ("cluster", "routes")
     logins = {_login_of(url) for url in source_routes}
     routes_text = nats_edit.source_at(text, path, keys)

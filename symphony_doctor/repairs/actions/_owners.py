@@ -39,7 +39,7 @@ async def former_owners(node: NodeControl, step: ChangeOwner) -> bytes:
 
 
 async def change_owner(node: NodeControl, step: ChangeOwner) -> None:
-    """Give the entries to the user of the step. Their groups and modes stay."""
+    """Make ``step.user`` the owner of ``step.path``, and for a tree of its content too. Groups and modes stay."""
     action = ("-execdir", "chown", "-h", f"+{step.user}", "{}", "+")
     await _find(node, step, *action, what=f"change the owner of {step.path}")
 

@@ -72,6 +72,7 @@ async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> 
     """Compute the files that each step will write, by path. An edit builds on the result of the earlier steps."""
     nodes_with_new_identity = frozenset(step.node or "" for step in steps if isinstance(step, CopyConfiguration))
     files_of_steps = []
+    # by node and path, the content that the steps so far will have written
     latest_contents: dict[tuple[str | None, str], bytes] = {}
     for step in steps:
         files: Mapping[str, bytes] = {}
@@ -99,25 +100,28 @@ async def paths_to_replace(
 ) -> tuple[Replaced, ...]:
     """Return the paths that a procedure will move, write or copy to, with their backups, for its undo.
 
-    If several steps change one path on a host, the first one counts.
+    ``files_of_steps`` has the files that each step writes, by path. If several steps change one path on a host, the
+    first one counts.
     """
+    # by host and path
     replaced: dict[tuple[str, str], Replaced] = {}
-    mark = action_io.mark
+    step_id = action_io.mark
     for step, files in zip(steps, files_of_steps, strict=True):
         name = changed_node(step)
-        backups = {path: f"{path}.before-{mark}" for path in files}
+        backup_by_path = {path: f"{path}.before-{step_id}" for path in files}
         if isinstance(step, Move):
             node = action_io.node(name)
             path = node.path(step.path)
-            # a directory that is made only so that the move succeeds belongs to root, and must not come back
+            # A procedure can create a missing directory only so that its move succeeds. That directory belongs to root,
+            # so it counts as new, and an undo does not bring it back.
             is_new = MakeDirectory(step.path, node=name) in steps and not await node.exists(path)
-            target = node.path(marked_path(step.target, mark))
+            target = node.path(marked_path(step.target, step_id))
             replaced.setdefault((node.host, path), Replaced(name, path, kept=target, is_new=is_new))
         elif isinstance(step, CopyFiles):
-            target = action_io.node(name).path(marked_path(step.target, mark))
-            backups[target] = f"{target}.copy-{mark}"
+            target = action_io.node(name).path(marked_path(step.target, step_id))
+            backup_by_path[target] = f"{target}.copy-{step_id}"
 
-        for path, backup in backups.items():
+        for path, backup in backup_by_path.items():
             node = action_io.node(name)
             if (node.host, path) not in replaced:
                 is_new = not await node.exists(path)
@@ -167,7 +171,7 @@ async def _control_service(node: NodeControl, step: Stop | Start | Restart) -> N
 
 
 async def _move_torn(step: MoveTorn, action_io: ActionIO) -> None:
-    """Move aside the torn parts of a store that still exist, in chunks that fit on a command line."""
+    """Move aside those damaged files and directories of a store that still exist, in chunks of limited size."""
     node = action_io.node(step.node or "")
     store = node.path(step.store)
     target = node.path(step.target.marked(action_io.mark))

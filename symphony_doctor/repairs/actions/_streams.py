@@ -23,9 +23,10 @@ from symphony_doctor.repairs.actions._shared import (
 
 
 def find_stream(parameters: Mapping[str, str], cluster: Cluster, *required: str) -> Stream | Refusal:
-    """Return the stream that the parameters of a remedy name, without a state if its leader was not asked.
+    """Return the stream that the parameters of a remedy name. ``required`` are further parameters that must exist.
 
-    ``required`` are further parameters that the remedy must have.
+    Only a state reported by the stream's leader (``by_leader``) is reliable. If the leader was asked and did not
+    respond, refuse. If it could not be asked, return the stream without a state.
     """
     if lacking := missing_parameters(parameters, "stream", "account", *required):
         return Refusal(lacking)
@@ -40,7 +41,11 @@ def find_stream(parameters: Mapping[str, str], cluster: Cluster, *required: str)
 
 
 def _was_leader_asked(stream: Stream, cluster: Cluster) -> bool:
-    """Tell whether the diagnosis had an access through which the leader of a stream would have responded."""
+    """Tell whether the diagnosis had an access through which the leader of a stream would have responded.
+
+    That is a login to the system account, a listing of the streams of its account, or the JetStream state of every
+    running node.
+    """
     if any(access.means.is_system and access.failure is None for access in cluster.access):
         return True
     if any(listing.account == stream.account for listing in cluster.listings):
@@ -49,7 +54,10 @@ def _was_leader_asked(stream: Stream, cluster: Cluster) -> bool:
 
 
 def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> Step:
-    """Return a safe step that may read and update a stream. It is provisional without a report of the leader."""
+    """Return a safe step that may read and update a stream, for the caller to complete.
+
+    Without a report of the stream's leader, the step is provisional: it must be planned again before it is applied.
+    """
     subjects = tuple(f"$JS.API.STREAM.{verb}.{stream.name}" for verb in ("INFO", "UPDATE"))
     parameters = [("account", stream.account), ("stream", stream.name)]
     if not stream.by_leader:
@@ -66,7 +74,7 @@ def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> St
 
 
 async def stream_info(step: Step, action_io: ActionIO) -> StreamInfo:
-    """Ask the leader for the stream of a step. Raises ``RepairRefused`` for a provisional step."""
+    """Ask the leader for the stream of a step. Raises ``RepairRefused`` if the step was planned without its state."""
     if step.is_provisional:
         raise RepairRefused(f"the state of stream {step['stream']} was not read. Use --system-key, or --creds")
     return await client_of(action_io).stream(step["stream"], patience=RESPONSE)

@@ -72,17 +72,17 @@ def _servers_parameter(cluster: Cluster) -> tuple[str, str]:
 async def _reissue(step: Step, action_io: ActionIO) -> str:
     """Sign the unchanged claims of an account with a key of the operator, back up the old JWT, and push the new one."""
     async with editing(client_of(action_io), step["account"]) as edit:
-        copies = await edit.read()
-        texts = {text.rstrip(b"\r\n") for text in copies.held if text}
+        resolver_jwts = await edit.read()
+        texts = {text.rstrip(b"\r\n") for text in resolver_jwts.held if text}
         if {sha256(text).hexdigest() for text in texts} != {step["digest"]}:
             raise RepairRefused("the cluster changed since the plan: the account has another JWT")
         old_jwt = decode(texts.pop())
         seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
         try:
-            copies.require_all(int(step["servers"]))
-            new_jwt = reissued(old_jwt, claims_of(old_jwt), operator_seed(old_jwt, seeds, copies.trusted))
+            resolver_jwts.require_all(int(step["servers"]))
+            new_jwt = reissued(old_jwt, claims_of(old_jwt), operator_seed(old_jwt, seeds, resolver_jwts.trusted))
             action_io.began({"digest": step["digest"], "kept": action_io.keep(old_jwt.text.encode())})
-            await edit.push(new_jwt, copies.servers, seeds=seeds)
+            await edit.push(new_jwt, resolver_jwts.servers, seeds=seeds)
         except JwtChangeError as error:
             raise RepairFailed(str(error)) from None
     return f"all resolvers have the JWT, signed by {new_jwt.issuer}"
@@ -109,11 +109,11 @@ def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 async def _delete(step: Step, action_io: ActionIO) -> str:
     """Back up the JWT of an account, and send all resolvers a deletion request that the operator has signed."""
-    copies = await read_copies(client_of(action_io), step["account"])
+    resolver_jwts = await read_copies(client_of(action_io), step["account"])
     seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
     try:
-        old_jwt = copies.newest(int(step["servers"]))
-        seed = operator_seed(old_jwt, seeds, copies.trusted)
+        old_jwt = resolver_jwts.newest(int(step["servers"]))
+        seed = operator_seed(old_jwt, seeds, resolver_jwts.trusted)
     except JwtChangeError as error:
         raise RepairRefused(str(error)) from None
     claims = {
@@ -123,11 +123,11 @@ async def _delete(step: Step, action_io: ActionIO) -> str:
     request = jwt_make.encode(claims, seed, issued_at=int(action_io.now))
     backup = action_io.keep(old_jwt.text.encode())
     action_io.began({"kept": backup})
-    confirmed, refusals = await client_of(action_io).change_all(DELETE, request.encode(), copies.servers)
+    confirmed, refusals = await client_of(action_io).change_all(DELETE, request.encode(), resolver_jwts.servers)
     if refusals:
         raise RepairFailed(refusals[0])
-    if confirmed < copies.servers:
-        raise RepairFailed(f"{confirmed} of {copies.servers} servers responded")
+    if confirmed < resolver_jwts.servers:
+        raise RepairFailed(f"{confirmed} of {resolver_jwts.servers} servers responded")
     return f"all resolvers have deleted it; its JWT is kept as {backup}"
 
 
@@ -169,10 +169,10 @@ def _was_deleted(account: str, cluster: Cluster) -> bool:
 async def _purge(step: Step, action_io: ActionIO) -> str:
     """Delete all streams of an account, once every resolver has confirmed that it lacks the account."""
     account = step["account"]
-    servers = int(step["servers"])
-    responses = await look_up(client_of(action_io), account, servers)
+    server_count = int(step["servers"])
+    responses = await look_up(client_of(action_io), account, server_count)
     # a resolver without the account responds with an empty message
-    if responses != [b""] * servers:
+    if responses != [b""] * server_count:
         raise RepairRefused("not every resolver confirms that the account is deleted")
     action_io.began({"account": account})
     await client_of(action_io).change(_PURGE.format(account), object)

@@ -49,23 +49,27 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
         return Refusal("no server is known to be up")
 
     account = parameters["account"]
-    tokens = _tokens_by_node(account, cluster)
-    if not tokens and parameters.get("file") == "symphony.config":
-        source_files = _symphony_configs_by_token(cluster)
+    token_by_node = _tokens_by_node(account, cluster)
+    # if no resolver has the JWT, the remedy can name symphony.config as its source
+    if not token_by_node and parameters.get("file") == "symphony.config":
+        file_by_token = _symphony_configs_by_token(cluster)
     else:
-        source_files = _resolver_files_by_token(tokens, account, cluster)
-    newest = _newest_valid(tokens.values(), source_files, account, cluster)
+        file_by_token = _resolver_files_by_token(token_by_node, account, cluster)
+    newest = _newest_valid(token_by_node.values(), file_by_token, account, cluster)
     if isinstance(newest, Refusal):
         return newest
-    outdated_nodes = [node for node in cluster.nodes if _lacks_newest(node, account, tokens.get(node.name), newest)]
+    outdated_nodes = [
+        node for node in cluster.nodes if _lacks_newest(node, account, token_by_node.get(node.name), newest)
+    ]
     if not outdated_nodes:
         return Refusal("all resolvers already have the newest JWT of the account")
 
-    source_file = source_files.get(newest, "")
-    step = _push_step(account, newest, source_file, outdated_nodes, tokens, system, cluster)
+    source_file = file_by_token.get(newest, "")
+    step = _push_step(account, newest, source_file, outdated_nodes, token_by_node, system, cluster)
     if not source_file or not _can_copy_instead(cluster, account, newest):
         return (step,)
-    trusted_tokens = [token for token in tokens.values() if _is_trusted(token, account, cluster)]
+    # a newer JWT that is expired or not yet valid may lock the account on purpose, so a copy must not replace it
+    trusted_tokens = [token for token in token_by_node.values() if _is_trusted(token, account, cluster)]
     if any(_issue_time(token) > _issue_time(newest) for token in trusted_tokens):
         return Refusal("the newest JWT of the account is not valid now, which can be a lock. Reissue it if it is not")
     return (_as_copy(step, cluster, outdated_nodes),)
@@ -106,7 +110,11 @@ def _symphony_configs_by_token(cluster: Cluster) -> dict[Token, str]:
 def _newest_valid(
     node_tokens: Collection[Token], file_tokens: Iterable[Token], account: str, cluster: Cluster
 ) -> Token | Refusal:
-    """Return the newest JWT that may be pushed for an account. Refuse if none may, or if two are equally new."""
+    """Return the newest JWT that may be pushed for an account. Refuse if none may, or if two are equally new.
+
+    ``node_tokens`` are the account's JWTs in the resolvers. ``file_tokens`` come from files and can be of any account,
+    so a refusal does not list their flaws.
+    """
     valid = [token for token in (*node_tokens, *file_tokens) if push_obstacle(token, account, cluster) is None]
     if not valid:
         obstacles = {push_obstacle(token, account, cluster) for token in node_tokens}
@@ -132,7 +140,11 @@ def _push_step(
     system: str,
     cluster: Cluster,
 ) -> Step:
-    """Return the step that pushes the ``newest`` JWT as the ``system`` account. ``tokens`` has the JWT of each node."""
+    """Return the step that pushes the ``newest`` JWT of an account, with a login to the ``system`` account.
+
+    ``source_file`` contains that JWT; if it is empty, the step asks the resolvers for it. ``tokens`` has the present
+    JWT by node name. A node that has not loaded the account's streams must restart afterwards.
+    """
     new_description = _describe_token(newest, account, cluster)
     changes = []
     files = []
@@ -165,8 +177,12 @@ def _push_step(
 
 
 def _can_copy_instead(cluster: Cluster, account: str, newest: Token) -> bool:
-    """Tell whether a file copy can replace the push: the system account is missing, and the files show enough."""
-    # only the system account can ask a resolver
+    """Tell whether to copy the file with the ``newest`` JWT of an account, instead of pushing the JWT.
+
+    That holds if the doctor lacks the system account, which a push needs, the files rule out a later change of the
+    account, and some resolver directory that was read lacks this JWT.
+    """
+    # only the system account can list the accounts of a resolver, so such a list proves that access
     has_system_access = any(isinstance(node.resolver_accounts, Seen) for node in cluster.nodes)
     if has_system_access:
         return False
@@ -178,14 +194,15 @@ def _can_copy_instead(cluster: Cluster, account: str, newest: Token) -> bool:
 def _may_have_later_change(node: Node, account: str, newest: Token) -> bool:
     """Tell whether the files of a node leave it possible that it has a newer JWT, or has deleted the account."""
     if not isinstance(node.account_files, Seen) or not isinstance(node.nats_config, Seen):
-        # a push could not ask a node that is down either
+        # unread files rule nothing out; but a node that is down is ignored, as a push could not ask it either
         return not node.is_down
     jwt_files = [file for file in node.account_files.value if file.account == account]
     if jwt_files:
+        # a file that was read was already considered in the choice of ``newest``
         return any(file.is_unread for file in jwt_files)
 
     settings = node.nats_config.value.settings
-    # such a deletion leaves no file behind
+    # with hard_delete, the deletion of an account leaves no trace, so it cannot be ruled out
     if any(setting.key == "resolver.hard_delete" and setting.shown == "true" for setting in settings):
         return True
     deleted_tokens = node.store.value.deleted_accounts if isinstance(node.store, Seen) else ()
@@ -193,10 +210,11 @@ def _may_have_later_change(node: Node, account: str, newest: Token) -> bool:
 
 
 def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> Step:
-    """Turn a push into a copy of the file, which a server reads whenever it does not have the account in memory.
+    """Turn the step that pushes a JWT into one that copies its file to the ``outdated_nodes``.
 
-    Once the file is new, no exchange replaces an older JWT in memory (``saveIfNewer``), and no check sees it. So such
-    a server must restart after the copy. If the gate does not agree to that, the push is returned unchanged.
+    A server reads the file only if it does not have the account in memory. One that runs with an older trusted JWT
+    would keep that unnoticed (nats-server, ``saveIfNewer``), so it must restart after the copy. If the safety gate
+    objects to such a restart, the push is returned unchanged.
     """
     account = push["account"]
     changes_by_node = {}
@@ -210,6 +228,7 @@ def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> St
         if Gate(cluster, is_preview=True).objections((name,), Operation.RESTART):
             return push
 
+    # the planner checks the access to the files of ``node``, and the permission to stop the ``nodes``
     first_node = next(iter(changes_by_node))
     restarts = [Restart(node=name) for name in nodes_to_restart]
     return replace(
@@ -273,7 +292,8 @@ def _lacks_newest(node: Node, account: str, token: Token | None, newest: Token) 
     """Tell whether a node needs the ``newest`` JWT of an account. ``token`` is the one that was read from the node."""
     if token is not None:
         return token.digest != newest.digest
-    # a server that lists the account may have the JWT, unless its files were read and show that it is damaged
+    # No JWT was read. If the node lists the account and its files were not read, it may still have the JWT. If they
+    # were read, the JWT is missing or damaged.
     is_listed = isinstance(node.accounts, Seen) and account in node.accounts.value
     return not is_listed or isinstance(node.account_files, Seen)
 
@@ -300,32 +320,33 @@ def _describe_token(token: Token | None, account: str, cluster: Cluster) -> str:
 
 async def _push(step: Step, action_io: ActionIO) -> str:
     """Validate the planned JWT again, back up the files of the resolvers, and push it to all of them."""
-    servers = int(step["servers"])
+    server_count = int(step["servers"])
     client = client_of(action_io)
     accepted = 0
 
     async def send() -> None:
         """Send the JWT, and force a rewrite of the files if any resolver does not return it afterwards."""
         nonlocal accepted
-        accepted = await _send_to_resolvers(action_io, jwt_text, servers)
-        stored = await look_up(client, step["account"], servers)
-        if stored != [jwt_text] * servers:
+        accepted = await _send_to_resolvers(action_io, jwt_text, server_count)
+        stored = await look_up(client, step["account"], server_count)
+        if stored != [jwt_text] * server_count:
             # a resolver ignores the JWT that it wrote last, and the newline changes its hash
-            await _send_to_resolvers(action_io, jwt_text + b"\n", servers)
-            accepted = await _send_to_resolvers(action_io, jwt_text, servers)
+            await _send_to_resolvers(action_io, jwt_text + b"\n", server_count)
+            accepted = await _send_to_resolvers(action_io, jwt_text, server_count)
 
     async with editing(client, step["account"], _operator_keys(step)) as edit:
-        jwt_text = await _fetch_planned_jwt(step, action_io, servers)
+        jwt_text = await _fetch_planned_jwt(step, action_io, server_count)
         _require_valid(jwt_text, step, action_io.now)
         backups = await _back_up_files(step, action_io)
         action_io.began({"digest": step["digest"], "files": backups})
         try:
-            await edit.push(decode(jwt_text, kind="account"), servers, send=send)
+            await edit.push(decode(jwt_text, kind="account"), server_count, send=send)
         except JwtChangeError as error:
             raise RepairFailed(str(error)) from None
+    # ``edit.push`` has not called ``send``
     if not accepted:
         return "another program has pushed a JWT meanwhile"
-    return f"{accepted} of {servers} resolvers accepted the JWT"
+    return f"{accepted} of {server_count} resolvers accepted the JWT"
 
 
 async def _copy(step: Step, action_io: ActionIO) -> str:
@@ -353,22 +374,25 @@ def _operator_keys(step: Step) -> list[str]:
     return step["trusted"].split("\n")
 
 
-async def _fetch_planned_jwt(step: Step, action_io: ActionIO, servers: int) -> bytes:
+async def _fetch_planned_jwt(step: Step, action_io: ActionIO, server_count: int) -> bytes:
     """Return the exact JWT that was planned, from its source file or else from a resolver."""
     candidates = []
     if step["source"]:
         source_content = await _read_if_reachable(action_io, step["source"])
         if source_content is not None:
             candidates.append(source_content)
-    responses = await look_up(client_of(action_io), step["account"], servers)
-    if len(responses) < servers:
+    responses = await look_up(client_of(action_io), step["account"], server_count)
+    if len(responses) < server_count:
         # a resolver that did not respond may have a newer JWT, which a push would overwrite
-        raise RepairRefused(f"only {len(responses)} of {servers} resolvers reported their JWT")
+        raise RepairRefused(f"only {len(responses)} of {server_count} resolvers reported their JWT")
     return _select_planned_jwt([*candidates, *responses], step)
 
 
 def _select_planned_jwt(contents: Iterable[bytes], step: Step) -> bytes:
-    """Find the JWT with the step's digest in some contents. Refuse it if one with other claims is at least as new."""
+    """Return the JWT with the step's digest from the ``contents`` of files and resolver responses.
+
+    Raises ``RepairRefused`` if it is missing, or if a trusted JWT with other claims is at least as new.
+    """
     jwts = list(trusted_jwts(contents, step["account"], _operator_keys(step)))
     matching = [jwt for jwt in jwts if sha256(jwt.text.encode()).hexdigest() == step["digest"]]
     if not matching:
@@ -409,9 +433,9 @@ async def _back_up_files(step: Step, action_io: ActionIO) -> dict[str, str | Non
     return backups
 
 
-async def _send_to_resolvers(action_io: ActionIO, jwt_text: bytes, servers: int) -> int:
+async def _send_to_resolvers(action_io: ActionIO, jwt_text: bytes, server_count: int) -> int:
     """Send a JWT to all resolvers, and return how many have accepted it. Raises ``RepairFailed``."""
-    confirmed, refusals = await client_of(action_io).change_all(UPDATE, jwt_text, servers)
+    confirmed, refusals = await client_of(action_io).change_all(UPDATE, jwt_text, server_count)
     if refusals:
         raise RepairFailed(f"a resolver refused the JWT: {refusals[0]}")
     if not confirmed:
@@ -420,7 +444,10 @@ async def _send_to_resolvers(action_io: ActionIO, jwt_text: bytes, servers: int)
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    """Restore the files of the resolvers, and delete those that the step has created. Refuse if any changed since."""
+    """Restore the files of the resolvers, and delete those that the step has created. Refuse if any changed since.
+
+    ``before["files"]`` has the backup of each file by path; ``None`` if the file did not exist.
+    """
     backups: Mapping[str, str | None] = before.get("files") or {}
     if not backups:
         raise RepairRefused("resolvers keep the pushed JWT, and their files could not be read")
@@ -429,20 +456,20 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
         old_contents[path] = None if backup is None else await _read_backup(action_io, backup)
 
     # an undo that failed midway has already restored some files
-    unrestored = {}
+    unrestored_contents = {}
     for path in backups:
         content = await action_io.read(path)
         if content != old_contents[path]:
-            unrestored[path] = content
-    if not unrestored:
+            unrestored_contents[path] = content
+    if not unrestored_contents:
         raise RepairRefused("nothing to undo: all files have their former content")
-    for path, content in unrestored.items():
+    for path, content in unrestored_contents.items():
         has_pushed_jwt = content is not None and sha256(content.rstrip(b"\r\n")).hexdigest() == step["digest"]
         if not has_pushed_jwt:
             raise RepairRefused(f"{path} changed after the repair")
 
-    action_io.began({"files": dict.fromkeys(unrestored, step["digest"])})
-    for path, content in unrestored.items():
+    action_io.began({"files": dict.fromkeys(unrestored_contents, step["digest"])})
+    for path, content in unrestored_contents.items():
         await action_io.replace(path, content, old_contents[path], keep=False)
     return f"restored {', '.join(backups)}"
 

@@ -54,14 +54,14 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
     if file not in {NATS_CONFIG, SYMPHONY_CONFIG}:
         return Refusal(f"the doctor does not edit {file}")
     changes = _with_route_logins(changes_of(parameters))
-    # the user has chosen the value of this node, so it must keep it
+    # --value-of names the node whose value the others get, so that node must not lose it
     chosen_node = parameters.get("value_of")
     if any(name == chosen_node and change.operation in {"copy", "unset"} for name, change in changes):
         return Refusal(
             f"the repair changes {parameters['key']} on {chosen_node}. The doctor does not copy this value from it"
         )
 
-    # the node that has the new value may not have loaded it either
+    # further nodes to restart: one whose file has the right value already may still run with the old one
     restarts = [Restart(node=name) for name in split_names(parameters.get("restart", ""))]
     steps = []
     for name, change in dict.fromkeys(changes):
@@ -79,6 +79,8 @@ def _with_route_logins(changes: Sequence[tuple[str, SettingChange]]) -> list[tup
     """Add an edit of the route URLs for each node that gets the route credentials of another node.
 
     A server also uses its own route credentials to connect to the others.
+
+    Each change is paired with the name of its node. The value of a copy is the node to copy from.
     """
     all_changes = list(changes)
     for node_name, change in changes:
@@ -94,6 +96,8 @@ def _plan_edit(
     top_key, _, _ = change.key.partition(".")
     is_identity_key = top_key in IDENTITY
     copies_identity = action == COPY_IDENTITY and change.operation == "copy"
+    # the identity (operator, system account, preloaded accounts) changes only by such a copy, which changes nothing
+    # else
     if is_identity_key != copies_identity:
         return Refusal(f"{change.key} is part of the identity, which the doctor only copies as a whole")
     node = cluster.node(node_name)
@@ -136,7 +140,8 @@ def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Re
     if not old_value and operation == "set":
         old_value = _shown_values(_settings_under(config.settings, key))
     verb, difference = _describe_nats_edit(key, operation, old_value, value)
-    # if the key was changed after the server loaded the file, the server still uses the value that is restored
+    # Separating settings are harmful changes of the file that the running server has not loaded. The step reverts such
+    # a change to the value that the server still uses, so it needs no restart.
     needs_restart = all(setting.key != key for setting in separating_settings(cluster, node))
     return Step(
         action=SET,
@@ -160,9 +165,12 @@ def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Re
 
 
 def _nats_source_file(change: SettingChange, cluster: Cluster, node: Node) -> str | Refusal:
-    """Return the location of the nats.config from which a key is copied to ``node``. The change names its source."""
+    """Return the location of the nats.config from which a key is copied to ``node``, or refuse the copy.
+
+    ``change.value`` is the name of the node to copy from.
+    """
     source = cluster.node(change.value)
-    # the routes differ too, but their user and password can be copied
+    # the routes are specific to each node too, but their user and password can be copied
     is_node_specific = change.key in _NODE_SPECIFIC_KEYS and change.key != ROUTES
     if source is None or source is node or is_node_specific:
         return Refusal(f"{change.key} in nats.config must be different on each node")
@@ -202,7 +210,11 @@ def _shown_values(settings: Sequence[Setting]) -> str:
 
 
 def _refuse_unreachable_key(config: NatsConfig, key: str, node: str) -> Refusal | None:
-    """Refuse a key whose value does not come from nats.config itself, or whose block is missing."""
+    """Refuse a key that an edit of nats.config cannot change; return ``None`` if it can.
+
+    That is a port that is not set with this key, a key of a missing cluster block, or a key that comes from an included
+    file or a variable.
+    """
     settings = _settings_under(config.settings, key)
     block, _, name = key.rpartition(".")
     if name == "port" and not settings:
@@ -221,13 +233,14 @@ def _refuse_unreachable_key(config: NatsConfig, key: str, node: str) -> Refusal 
 
 def _is_permitted_edit(key: str, operation: str, value: str) -> bool:
     """Tell whether the doctor may make an edit of nats.config, other than a copy from another node."""
-    # another store or a lost encryption key costs the data, so only a procedure changes them
+    # with another store directory or encryption key, the server would lose its data
     if key.removeprefix("jetstream.") in {"store_dir", "key"}:
         return False
     if operation == "unset":
         return key not in _NODE_SPECIFIC_KEYS and key != "jetstream"
     if not value:
         return False
+    # only an inline map such as "{ a: 1 }" may contain whitespace
     has_whitespace = any(character.isspace() for character in value)
     if has_whitespace and not UNQUOTED_VALUE.fullmatch(value):
         return False
@@ -256,10 +269,13 @@ def _refuse_unsafe_rename(cluster: Cluster, node: Node, new_name: str) -> Refusa
 
 
 def _name_keeps_data(cluster: Cluster, node: Node, name: str) -> bool:
-    """Tell whether a server runs with this name already, or it is its former name and still a meta peer."""
+    """Tell whether a node keeps its replicas if its server_name is set to ``name``.
+
+    It does if its server runs with this name already, or if this is its former name and still a meta peer.
+    """
     if isinstance(node.server, Seen) and node.server.value.server_name == name:
         return True
-    # a node whose name is unknown may be that peer
+    # the meta peer with this name could also be another node, if the server name of that one is unknown
     are_other_names_known = all(isinstance(other.server_name, Seen) for other in cluster.nodes if other is not node)
     belongs_to_node = name == node.name or are_other_names_known
     return belongs_to_node and peer_id(name) in _meta_peer_ids(cluster)
@@ -272,6 +288,7 @@ def _may_have_data(node: Node) -> bool:
     directories = node.stream_directories
     if isinstance(directories, Seen):
         return bool(directories.value)
+    # a store that does not exist has no data; one that is unreadable may have some
     return not directories.is_absence
 
 
@@ -287,7 +304,10 @@ def _meta_peer_ids(cluster: Cluster) -> set[str]:
 
 
 def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
-    """Return the step that sets, removes or copies one key in the symphony.config of a node, or a refusal."""
+    """Return the step that sets, removes or copies one key in the symphony.config of a node, or a refusal.
+
+    For a copy, ``change.value`` is the name of the node to copy from. JWTs and seeds are never changed.
+    """
     key = change.key
     operation = change.operation
     source = cluster.node(change.value) if operation == "copy" else node

@@ -55,16 +55,17 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     """Back up the newest JWT of an account, and push it again without the temporary signing keys of the step."""
     seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
     async with editing(client_of(action_io), step["account"]) as edit:
-        copies = await edit.read()
+        resolver_jwts = await edit.read()
         try:
-            jwt = copies.newest(int(step["servers"]))
-            operator = operator_seed(jwt, seeds, copies.trusted)
+            jwt = resolver_jwts.newest(int(step["servers"]))
+            operator = operator_seed(jwt, seeds, resolver_jwts.trusted)
         except JwtChangeError as error:
             raise RepairRefused(str(error)) from None
         without_keys = partial(without_temporary_keys, operator=operator, keys=step["keys"].split(","))
         action_io.began({"kept": action_io.keep(jwt.text.encode())})
         try:
-            await edit.push(without_keys(jwt), copies.servers, without_keys, seeds)
+            # the function is passed too, to repeat the removal on a JWT that another program pushes meanwhile
+            await edit.push(without_keys(jwt), resolver_jwts.servers, without_keys, seeds)
         except JwtChangeError as error:
             raise RepairFailed(str(error)) from None
     return "no resolver has the key any more"

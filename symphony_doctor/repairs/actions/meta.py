@@ -49,11 +49,11 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     if reason := _why_not_stale(cluster, name):
         return Refusal(reason)
 
-    views = meta_views(cluster)
-    if not views:
+    views_by_node = meta_views(cluster)
+    if not views_by_node:
         # no server was asked; the step itself asks the leader before it removes the peer
         return (removal_step(name, peer_id, system, quorum_of(cluster).size),)
-    leader_views = [view for node, view in views.items() if view.leader == _server_name(cluster, node)]
+    leader_views = [view for node, view in views_by_node.items() if view.leader == _server_name(cluster, node)]
     if len(leader_views) != 1:
         return Refusal("no single meta leader confirms that the peer is offline. Start the nodes that are down")
     leader_view = leader_views[0]
@@ -69,7 +69,11 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 
 def removal_step(name: str, peer_id: str, system: str, size: int) -> Step:
-    """Return the step that removes a peer from a meta group of ``size`` peers. It refuses a peer that responds."""
+    """Return the step that removes the peer ``name`` from a meta group of ``size`` peers.
+
+    ``peer_id`` is its Raft id, or empty if unknown. ``system`` is the public key of the system account. When the step
+    is applied, it refuses a peer that responds.
+    """
     return Step(
         action="meta.remove-peer",
         parameters=(("peer", name), ("peer_id", peer_id)),
@@ -128,6 +132,7 @@ async def _apply_remove(step: Step, action_io: ActionIO) -> str:
     if not matching:
         raise RepairRefused(f"the cluster changed since the plan: {peer_id or name} is not a peer of the meta group")
     peer = matching[0]
+    # ``active`` is the time since the last contact, in nanoseconds
     has_lost_contact = peer.offline or peer.active > timing.LOST_QUORUM * timing.NANOSECONDS
     if peer.current or not has_lost_contact:
         raise RepairRefused(f"the meta leader has contact with {name}. Never remove a peer that still responds")
@@ -225,7 +230,10 @@ def _supports_rescue(node: Node) -> bool:
 def _refuse_if_recoverable(
     cluster: Cluster, absent: list[str], declared_lost: frozenset[str], running_count: int, quorum: int
 ) -> Refusal | None:
-    """Refuse a rescue if a majority is up or could come back, or if ``--lost`` names a peer that is not absent."""
+    """Refuse a forced quorum if a majority is up or could come back, or if ``--lost`` names a wrong peer.
+
+    ``absent`` are the peers that do not run. ``declared_lost``, the values of ``--lost``, must name exactly these.
+    """
     if running_count >= quorum:
         return Refusal(
             f"{running_count} servers are up, which is a majority. Wait for their election, or repair the routes"
@@ -253,33 +261,36 @@ def _has_readable_files(node: Node) -> bool:
 async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
     """Lower the quorum of the meta group, wait for a leader, and remove the lost peers."""
     lost = step["lost"].split(",")
-    servers = set(step["servers"].split(","))
-    views = await _confirm_outage(action_io, lost, servers)
+    surviving_servers = set(step["servers"].split(","))
+    views = await _confirm_outage(action_io, lost, surviving_servers)
     # without a leader every server lists all peers, itself too
-    peer_ids = {}
+    peer_id_by_name = {}
     for view in views.values():
         for replica in view.replicas:
-            peer_ids[replica.name] = replica.peer
-    unforeseen = set(peer_ids) - servers - set(lost)
+            peer_id_by_name[replica.name] = replica.peer
+    unforeseen = set(peer_id_by_name) - surviving_servers - set(lost)
     if unforeseen:
         raise RepairRefused(f"the cluster changed since the plan: {', '.join(sorted(unforeseen))} is also a peer")
 
     old_quorums = {name: view.quorum_needed for name, view in views.items()}
-    action_io.began({"peers": peer_ids, "quorum_needed": old_quorums})
+    action_io.began({"peers": peer_id_by_name, "quorum_needed": old_quorums})
     body = {"quorum_needed": int(step["quorum_needed"])}
-    confirmed, errors = await client_of(action_io).change_all(_RESCUE, body, len(servers))
+    confirmed, errors = await client_of(action_io).change_all(_RESCUE, body, len(surviving_servers))
     if not confirmed:
         raise RepairFailed(f"no server applied the rescue: {'; '.join(errors) or 'no response'}")
     if not await until(lambda: _has_leader(action_io), SETTLE_SECONDS):
         raise RepairFailed(f"no meta leader was elected within {SETTLE_SECONDS:g} s")
     for name in lost:
-        if name in peer_ids:
-            await _remove_peer(action_io, name, peer_ids[name])
+        if name in peer_id_by_name:
+            await _remove_peer(action_io, name, peer_id_by_name[name])
     return f"the meta group has a leader again, and {', '.join(lost)} {'is' if len(lost) == 1 else 'are'} removed"
 
 
 async def _confirm_outage(action_io: ActionIO, lost: list[str], servers: set[str]) -> dict[str, Group]:
-    """Check that exactly the planned ``servers`` respond, and have no leader. Return their views of the meta group."""
+    """Check that exactly the planned ``servers`` respond, and have no leader. Return their views of the meta group.
+
+    ``lost`` are the servers that the user has declared lost. Raises ``RepairRefused``.
+    """
     for name in lost:
         if await _responds(action_io, name):
             raise RepairRefused(f"{name} responds now, so a majority can come back")

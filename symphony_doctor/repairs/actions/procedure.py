@@ -81,7 +81,7 @@ class FormerOwners(Struct, frozen=True):
 
 
 def _explain_stopped(nodes: Sequence[str]) -> str:
-    """Return the message for nodes that the doctor leaves stopped, because a store may still be torn."""
+    """Return the message for nodes that the doctor leaves stopped, because a store may still be torn (damaged)."""
     if len(nodes) > 1:
         state = f"{join_names(nodes)} stay stopped, because a store may still be torn"
     else:
@@ -90,9 +90,10 @@ def _explain_stopped(nodes: Sequence[str]) -> str:
 
 
 def is_repeatable(encoded_steps: str) -> bool:
-    """Tell whether a new plan can continue a procedure, wherever it was interrupted.
+    """Tell whether a new plan can continue a procedure, wherever it was interrupted. Its steps are given as JSON.
 
-    That holds for the rebuild of one node, which leaves no step half done and moves nothing that it needs later.
+    That holds for the rebuild of one node, which leaves no step half done and moves nothing that it needs later. A
+    rebuild is recognised by changing only one node, without a ``Move`` or a copy of a whole directory or configuration.
     """
     try:
         steps = _decode_steps(encoded_steps)
@@ -106,9 +107,10 @@ def is_repeatable(encoded_steps: str) -> bool:
 
 
 def is_irreversible(encoded_steps: str) -> bool:
-    """Tell whether a procedure replaces vanished stores, which an undo would empty again.
+    """Tell whether a procedure replaces vanished stores, which an undo would empty again. Its steps are given as JSON.
 
-    Such a procedure moves torn parts of a store aside, and is more than the repeatable rebuild of one node.
+    Such a procedure is recognised by moving damaged parts of a store aside, without being the rebuild of a single node
+    (``is_repeatable``).
     """
     try:
         steps = _decode_steps(encoded_steps)
@@ -124,7 +126,11 @@ def _changed_nodes(steps: Iterable[Executable]) -> tuple[str, ...]:
 
 
 def is_procedure(remedy: Remedy) -> bool:
-    """Return whether a remedy without an action stops nodes or changes their files, or only waits for the servers."""
+    """Tell whether a remedy is a procedure: it names no action, and the doctor executes its steps.
+
+    The steps must stop a node, or move, copy or create files or change their owner. Or they all just wait for certain
+    checks to pass. Edits and restarts alone do not count.
+    """
     steps = remedy.procedure
     if remedy.action is not None or not steps:
         return False
@@ -135,12 +141,17 @@ def is_procedure(remedy: Remedy) -> bool:
 
 
 def parameters_of(remedy: Remedy) -> dict[str, str]:
-    """Return the parameters of the action for a remedy: its steps, or why a person must take them."""
+    """Return the parameters with which the action ``PROCEDURE`` applies a remedy, above all its steps as JSON.
+
+    If a step needs a person, the only parameter is ``refused``, with the reason. Steps that change nothing and that the
+    doctor cannot execute, such as inspections, are omitted.
+    """
     executable: list[Executable] = []
     for step in remedy.procedure:
         if reason := _why_by_hand(step):
             return {"refused": reason}
         if isinstance(step, Executable):
+            # the execution does not need these two fields
             executable.append(replace(step, heading="", discards=None))
     try:
         steps = msgspec.json.encode(executable).decode()
@@ -152,10 +163,12 @@ def parameters_of(remedy: Remedy) -> dict[str, str]:
 def _why_by_hand(step: AnyStep) -> str:
     """Return why the doctor cannot execute a step of a remedy; empty if it can, or may skip the step."""
     if isinstance(step, OkToStop):
+        # the safety check before a stop; its refusal is empty if the stop is safe
         return step.refusal
     if isinstance(step, Edit) and (step.change is None or step.change.operation not in _EDIT_OPERATIONS):
         return f"edit {' and '.join(step.files)} by hand"
     if isinstance(step, Verbatim):
+        # a free-form command: ``withheld`` is why it cannot be shown, and without arguments it is only a comment
         command = step.command
         if command.withheld:
             return command.withheld
@@ -183,6 +196,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
         return Refusal(obstacle)
 
     operations = [(step.operation, step.node) for step in steps if step.operation and step.node]
+    # each loss is either the only copy of some data, or another danger of these operations
     losses = Holdings(cluster).lost_in_turn(operations)
     loses_only_copy = any(isinstance(loss, OnlyCopy) for loss in losses)
     risk = Risk.DESTRUCTIVE if loses_only_copy else Risk(parameters["risk"])
@@ -267,7 +281,12 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
 
 
 async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
-    """Compose the files of a procedure, write the state for its undo to the journal, and execute its steps."""
+    """Compose the files of a procedure, write the state for its undo to the journal, and execute its steps.
+
+    After a failure, the files are restored automatically, with two exceptions. If a node may have started already, the
+    undo is left to the user. If the procedure moves damaged ("torn") parts of a store aside, the stopped nodes stay
+    down.
+    """
     steps = _decode_steps(procedure_step["steps"])
     if all(isinstance(step, Wait) for step in steps):
         for step in steps:
@@ -283,7 +302,8 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     before = {"replaced": replaced, "owners": owners, "nodes": nodes, "running": running}
     action_io.began(msgspec.to_builtins(before))
 
-    # a rebuild waits only for its node, because another node may need a repair too, which comes next
+    # A repeatable procedure is the rebuild of one node. It waits only for that node to be healthy, because another may
+    # need a repair too. Other procedures wait for the whole cluster.
     awaited_node = nodes[0] if is_repeatable(procedure_step["steps"]) else ""
     may_have_started_node = False
     stopped: list[str] = []
@@ -340,6 +360,7 @@ def _describe_result(steps: Sequence[Executable], replaced: Sequence[Replaced]) 
 
 
 def _moves_torn_parts(steps: Iterable[Executable]) -> bool:
+    """Tell whether any step moves damaged files or directories out of a JetStream store."""
     return any(isinstance(step, MoveTorn) for step in steps)
 
 
@@ -353,9 +374,14 @@ async def _record_owners(step: ChangeOwner, action_io: ActionIO) -> FormerOwners
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    """Restore the paths and the owners that a procedure has changed. Torn parts of a store never come back."""
+    """Restore the paths and the file owners that a procedure has changed, from its journal record ``before``.
+
+    Damaged ("torn") parts that it has moved out of a store never come back. If files of such a node are restored, the
+    node stays stopped.
+    """
     replaced = msgspec.convert(before["replaced"], type=tuple[Replaced, ...])
     owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
+    # a repeatable procedure is the rebuild of one node; any other that moves torn parts is irreversible
     had_torn_store = is_repeatable(step["steps"]) and _moves_torn_parts(_decode_steps(step["steps"]))
     if is_irreversible(step["steps"]):
         raise RepairRefused("an undo would start these nodes with empty stores, which can outvote the data")

@@ -34,6 +34,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     name_to_confirm = ""
     if risk is Risk.DESTRUCTIVE:
         name_to_confirm = consumer or stream.name
+        # a destructive request that is not a deletion lowers a limit
         if not kind.deletes:
             changes.append("messages beyond the new limit are lost")
 

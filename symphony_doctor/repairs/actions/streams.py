@@ -51,7 +51,11 @@ def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Ste
 def _plan_scaling(
     action: str, stream: Stream, cluster: Cluster, *, old_count: int, wanted: int, title: str, change: str
 ) -> tuple[Step, ...] | Refusal:
-    """Return the step that scales a stream from ``old_count`` to ``wanted`` replicas. Refuse if that is unsafe."""
+    """Return the step that scales a stream from ``old_count`` to ``wanted`` replicas. Refuse if that is unsafe.
+
+    ``action`` names the action that applies the step. ``title`` and ``change`` are its heading and first line in the
+    plan.
+    """
     running = len(running_nodes(cluster))
     if running < wanted:
         return Refusal(f"{wanted} replicas need {wanted} servers, but only {running} are up. Start the others first")
@@ -77,7 +81,7 @@ def _scaling_effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refu
     """Return what clients notice while a stream gets replicas, or why these servers cannot add them safely."""
     retention = setting(stream.config, "retention")
     versions = {node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)}
-    # these versions scale a stream before its consumers
+    # servers since 2.15 scale in stages: first the stream, then its consumers
     staged_versions = {version for version in versions if is_staged(version)}
     are_versions_mixed = bool(staged_versions) and staged_versions != versions
     may_be_staged = bool(staged_versions) or not versions
@@ -87,6 +91,7 @@ def _scaling_effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refu
         return Refusal(reason)
 
     effects = []
+    # new replicas of an interest stream would drop the messages that arrive before they have the consumers
     if any(needs_hold({"retention": retention}, version) for version in versions):
         effects.append("retention is limits until all replicas have the consumers, then interest again")
     if retention == "workqueue" and may_be_staged:
@@ -136,6 +141,7 @@ def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     if mark is None:
         return Refusal(f"no scaling of stream {stream.name} is unfinished. {DIAGNOSE_AGAIN}")
     step = stream_step("stream.finish-scaling", stream, cluster, f"Finish the scaling of stream {stream.name}")
+    # ``is_held``: the scaling has switched an interest stream to limits retention for its duration
     restored = "retention: limits -> interest; " if mark.is_held else ""
     return (
         replace(
@@ -176,6 +182,7 @@ def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
     if isinstance(stream, Refusal):
         return stream
     wanted = stream.config.num_replicas
+    # the replicas that have a server: from the leader's report if it has responded, else from the stream's assignment
     old_count = wanted - stream.unplaced if stream.by_leader else len(stream.assigned)
     if old_count >= wanted:
         return Refusal(f"stream {stream.name} has a server for each of its {wanted} replicas. {DIAGNOSE_AGAIN}")
@@ -202,11 +209,15 @@ async def _apply_missing(step: Step, action_io: ActionIO) -> str:
 
 
 def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan to replace all replicas of a stream by copies from one server: down to one replica, and up again."""
+    """Plan to replace all replicas of a stream by copies from one server: down to one replica, and up again.
+
+    That server is the parameter ``leader``, by default the present leader.
+    """
     stream = find_stream(parameters, cluster)
     if isinstance(stream, Refusal):
         return stream
     account = cluster.account(stream.account)
+    # an account with tiered limits has storage only for the replica counts that have a tier
     tiers = account.token.tiers if account is not None else ()
     if tiers and all(tier.replicas > 1 for tier in tiers):
         return Refusal("writes would fail while the stream has one replica. Add the tier R1 to its account first")
@@ -231,6 +242,7 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     if isinstance(steps, Refusal):
         return steps
     (step,) = steps
+    # ``nodes`` are those whose replicas go out of service, which needs --restart
     step_parameters = (*step.parameters, ("leader", leader), ("nodes", parameters.get("nodes", "")))
     return (replace(step, parameters=step_parameters, risk=Risk.DISRUPTIVE),)
 
@@ -253,7 +265,7 @@ async def _apply_resubmit(step: Step, action_io: ActionIO) -> str:
     """Reapply the unchanged configuration of a stream, and wait for its replicas. A timeout is not a failure."""
     info = await stream_info(step, action_io)
     action_io.began({"config": info.config})
-    # not ``update_stream``: the configuration cannot show whether this request was lost
+    # a plain request, because ``update_stream`` detects a lost one by the configuration, which does not change here
     await client_of(action_io).change(f"$JS.API.STREAM.UPDATE.{info.name}", object, info.config)
     with suppress(RepairFailed):
         await scaling.settle(client_of(action_io), info, info.replicas, SETTLE_SECONDS, is_fresh=False)

@@ -14,19 +14,28 @@ from symphony_doctor.workflows.fix.planner import WholePlan
 
 
 class Agreement:
-    """The confirmed parts of a repair. ``confirmed_names`` confirm destructive steps without a question."""
+    """The user's answers to the plans of one repair, so that later rounds ask only about new things."""
 
     def __init__(self, dialogue: Dialogue, confirmed_names: Collection[str]) -> None:
+        """Begin without answers. The ``confirmed_names`` from the options confirm destructive steps in advance."""
         self._dialogue = dialogue
         self._confirmed_names = confirmed_names
         self._agreed_parts: set[tuple[object, ...]] = set()
+        """identifiers of the confirmed steps, restarts, pauses and signing keys, such as ``("restart", node)``"""
         self._deferred_ids: set[str] = set()
+        """the findings whose repair was confirmed in advance, because only the system account can show its steps"""
         self._answers_on_losses: dict[tuple[str, str, tuple[str, ...]], bool] = {}
+        """the answer to each destructive step, by its finding ID, the name to type, and the lines of its changes"""
 
     def confirm(self, whole_plan: WholePlan) -> WholePlan:
-        """Return the confirmed part of a plan. Ask once if it has anything new, and once for each destructive step."""
+        """Return the confirmed part of a plan. Ask once if it has anything new, and once for each destructive step.
+
+        A destructive step depends on its separate answer, even if the plan is declined. The signing key for the system
+        account (``key``) is dropped if nothing that is confirmed needs it.
+        """
         is_agreed = self._agrees_to_plan(whole_plan)
         if not is_agreed:
+            # a no also declines the restarts, and the findings that were to be planned later
             whole_plan = replace(whole_plan, restarts=(), deferred=())
 
         steps = []
@@ -43,19 +52,26 @@ class Agreement:
         return confirmed if confirmed.needs_key else replace(confirmed, key=None)
 
     def _agrees_to_plan(self, whole_plan: WholePlan) -> bool:
-        """Ask whether to apply a plan, unless all its parts are confirmed already. Remember a yes for later plans."""
+        """Ask whether to apply a plan, unless all its parts are confirmed already. Remember a yes for later plans.
+
+        The parts are its steps other than destructive ones, its restarts with their pauses, and its signing key.
+        """
         new_parts = set(self._parts(whole_plan)) - self._agreed_parts
         if new_parts and not self._dialogue.agrees():
             return False
         self._agreed_parts.update(new_parts)
-        # the yes also covers the repairs that a later plan has for the deferred findings
+        # Deferred findings get their steps in a later plan, once the doctor has the system account. The yes covers
+        # these steps in advance, and the restarts of their nodes.
         for reported in whole_plan.deferred:
             self._deferred_ids.add(reported.id)
             self._agreed_parts.update(("restart", name) for name in reported.finding.nodes)
         return True
 
     def _parts(self, whole_plan: WholePlan) -> Iterator[tuple[object, ...]]:
-        """Yield an identifier for each thing that a yes to a plan covers: its key, steps, restarts and their costs."""
+        """Yield an identifier for each thing that a yes to a plan covers, to recognise it in later plans.
+
+        These are the signing key for the system account, the steps, the restarts, and the pauses that restarts cost.
+        """
         if whole_plan.key is not None:
             yield "key", whole_plan.key.node
         for planned in whole_plan.plan.steps:
@@ -63,6 +79,7 @@ class Agreement:
                 continue  # it has a separate question
             for name in planned.step.stops:
                 yield "restart", name
+            # an earlier yes has confirmed the steps for these findings in advance
             if planned.finding not in self._deferred_ids:
                 yield planned.finding, planned.step.title, planned.step.risk
         for restart in whole_plan.restarts:
@@ -74,6 +91,7 @@ class Agreement:
     def _accepts_loss(self, planned: PlannedStep) -> bool:
         """Tell whether the user confirms a destructive step, by an option or when asked. Each is asked about once."""
         step = planned.step
+        # ``step.confirm`` is the name that the user must type, such as that of a node
         key = (planned.finding, step.confirm, step.changes)
         if key in self._answers_on_losses:
             return self._answers_on_losses[key]

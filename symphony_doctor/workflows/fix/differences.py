@@ -20,7 +20,10 @@ _MAX_LINES: Final = 40
 
 
 async def with_differences(whole_plan: WholePlan, shells: Mapping[str, NodeShell]) -> WholePlan:
-    """Return the plan with the difference of each derived file. A step whose files cannot be derived is declined."""
+    """Return the plan with a diff of each configuration file that a step rebuilds from those of other nodes.
+
+    A step whose files cannot be derived is declined. ``shells`` read the files, by node name.
+    """
     steps = []
     declined = list(whole_plan.plan.declined)
     for planned in whole_plan.plan.steps:

@@ -34,17 +34,23 @@ def with_direction_commands(
     services: Mapping[str, str],
     given: RepairOptions | None = None,
 ) -> Report:
-    """Return the report with a command in each remedy that takes the values of some nodes, if its plan is accepted.
+    """Return the report with a command of `fix` for each direction in which a differing setting can be made equal.
 
-    Settings that were changed on the same nodes share a command: an issuer and its client ID work only together.
+    A direction is a remedy that gives all nodes the values of some source nodes. It gets a command if a trial plan
+    accepts it. Settings with the same direction share a command: an issuer and its client ID work only together.
+
+    ``options`` are the command-line arguments that reach the cluster. ``services`` are the commands that control its
+    nodes, by directory. ``given`` are the options of the repair that has just run, if any.
     """
     findings_by_direction = _group_by_direction(report)
     if not findings_by_direction:
         return report
     given = given or RepairOptions(credentials=request.repair_credentials)
     actions = load_actions([BUILT_IN_ACTIONS]).actions
+    # the arguments of each command, by finding ID and then by source nodes
     commands_by_finding: dict[str, dict[tuple[str, ...], tuple[str, ...]]] = {}
     for direction, findings in findings_by_direction.items():
+        # the default direction, which reverts the change, needs no --value-of
         source = "" if direction.is_default else direction.source_nodes[0]
         planner = Planner(cluster, request, replace(given, value_of=source), actions, services)
         repaired_ids, permit_options = _try_plan(planner, report, findings)

@@ -29,7 +29,9 @@ class PlanDisplay:
     def __init__(self, session: ChangeSession) -> None:
         self._session = session
         self._earlier_texts: set[str] = set()
+        """the texts of the plans of earlier rounds, so that one without work is not shown twice"""
         self._earlier_steps: list[PlannedStep] = []
+        """the steps of those plans"""
 
     def show(self, whole_plan: WholePlan, *, is_after_changes: bool) -> None:
         """Show a plan. One without work is shown at most once, and after changes only if it declines a repair."""

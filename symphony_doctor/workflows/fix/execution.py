@@ -50,7 +50,10 @@ def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Acti
 async def execute_plan(
     session: ChangeSession, plan: Plan, permits: frozenset[Permit], access: RepairAccess, actions: Mapping[str, Action]
 ) -> tuple[Outcome, ...]:
-    """Take the locks, apply the steps of a confirmed plan, and roll back partial edits. Raises ``Outdated``."""
+    """Take the locks, apply the steps of a confirmed plan, and roll back partial edits. Raises ``Outdated``.
+
+    An edit is partial if another edit of the same node or finding was not applied.
+    """
     edited_nodes = _edited_nodes(plan)
     nodes_to_lock: list[NodeShell | Path] = []
     if edited_nodes:
@@ -58,8 +61,9 @@ async def execute_plan(
     async with session.change("", nodes=nodes_to_lock) as change, AsyncExitStack() as stack:
         for shell in access.remote.values():
             if shell.name in edited_nodes:
+                # the files of a pod that fails to start can be reached only through a helper pod
                 await stack.enter_async_context(shell.mounted())
-        # a join takes its consent from the options
+        # a step that joins nodes into a cluster reads its permits from the options of the session
         with _granting(session, permits):
             executor = executor_of(change, access, actions)
             outcomes = await executor.carry_out(plan)
@@ -67,7 +71,11 @@ async def execute_plan(
 
 
 def _edited_nodes(plan: Plan) -> set[str | None]:
-    """Return the nodes whose files a plan changes. ``None`` stands for a step without a login that names no node."""
+    """Return the nodes whose files a plan changes.
+
+    A step without a NATS login (``access``) works on files. If it names no node, it adds ``None``, so that the result
+    is not empty and the caller still takes the locks.
+    """
     nodes = set()
     for planned in plan.steps:
         step = planned.step
@@ -91,7 +99,10 @@ def _granting(session: ChangeSession, permits: frozenset[Permit]) -> Iterator[No
 
 @contextmanager
 def keeping_node_names(session: ChangeSession, plan: Plan) -> Iterator[None]:
-    """Pin the present names of the nodes whose server_name a plan changes, because it restarts them under these."""
+    """Keep the present names of the nodes whose server_name a plan changes, for the duration of a block.
+
+    A diagnosis after the edit could otherwise rename such a node, while the plan restarts it under its old name.
+    """
     original = session.request
     renamed = renamed_nodes(plan.steps)
     names_by_directory = {node.directory: node.name for node in session.cluster.nodes if node.name in renamed}

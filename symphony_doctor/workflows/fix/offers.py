@@ -46,19 +46,22 @@ def with_fix_commands(
     given: RepairOptions | None = None,
     attempted: Collection[str] = (),
 ) -> Report:
-    """Return the report with ``fix_arguments`` in each remedy of a root finding that `fix` would apply.
+    """Return the report with the commands of `fix` to offer, which trial plans have shown to be possible.
 
-    ``repair_arguments`` is the one command for all of them.
+    Each remedy of a root finding that `fix` would apply gets its command as ``fix_arguments``. The report gets one
+    command for all problems as ``repair_arguments``, except after `verify` or if that command has just run.
 
-    ``options`` reach the cluster, and ``services`` are the commands that control its nodes, by directory. After a
-    repair with the ``given`` options, an ``attempted`` finding gets a command only if that permits more.
+    ``options`` are the command-line arguments that reach the cluster. ``services`` are the commands that control its
+    nodes, by directory. After a repair, ``given`` are its options and ``attempted`` the IDs of the findings that it
+    dealt with. These get a command again only if it has more permits.
     """
     given = given or RepairOptions(credentials=request.repair_credentials)
     planner = Planner(cluster, request, given, load_actions([BUILT_IN_ACTIONS]).actions, services)
     common_options = (*_verify_options(cluster, request), *given.service_options, *_lost_options(given), *options)
     sample_size = _sample_size(cluster)
 
-    offered: dict[str, ReportedFinding] = {}
+    offered_by_id: dict[str, ReportedFinding] = {}
+    # the plans that a `fix` without --select would apply too
     default_plans: list[WholePlan] = []
     for selection, findings in _selections(report, max_choices=sample_size):
         sample = _sample(findings, sample_size)
@@ -72,8 +75,8 @@ def with_fix_commands(
             default_plans.append(whole_plan)
         flags = (*Permit.options(whole_plan.permits), *_credential_options([whole_plan], request))
         command = ("symphony-doctor", "fix", "--select", _with_follow_ups(selection, sample), *flags, *common_options)
-        offered.update(_offers(findings, sample, whole_plan, repaired_ids, command))
-    report = replace(report, findings=tuple(offered.get(reported.id, reported) for reported in report.findings))
+        offered_by_id.update(_offers(findings, sample, whole_plan, repaired_ids, command))
+    report = replace(report, findings=tuple(offered_by_id.get(reported.id, reported) for reported in report.findings))
 
     if not default_plans or request.verification is not None:
         return report
@@ -96,11 +99,13 @@ def _selections(report: Report, max_choices: int) -> Iterator[tuple[str, Sequenc
 
     A choice of the operator is always selected by its ID, up to ``max_choices`` for a check. Other findings are
     selected by the code of their check if it has many of them, or only one finding at all.
+
+    Selections whose findings share a restart are merged into one.
     """
     built_in_codes = {result.code for result in report.results if result.origin == BUILT_IN_ORIGIN}
     finding_counts = Counter(reported.code for reported in report.findings)
     roots = [reported for reported in report.roots if reported.code in built_in_codes and reported.finding.remedies]
-    groups: dict[str, Sequence[ReportedFinding]] = {}
+    findings_by_selection: dict[str, Sequence[ReportedFinding]] = {}
     for code, findings in by_key((reported.code, reported) for reported in roots).items():
         choices = [reported for reported in findings if is_choice(reported)]
         for choice in choices[:max_choices]:
@@ -109,20 +114,23 @@ def _selections(report: Report, max_choices: int) -> Iterator[tuple[str, Sequenc
         ordinary = [reported for reported in findings if not is_choice(reported)]
         is_only_finding = len(ordinary) == 1 and finding_counts[code] == 1
         if is_only_finding or len(ordinary) >= _MIN_GROUP_SIZE:
-            groups[code] = ordinary
+            findings_by_selection[code] = ordinary
         else:
-            groups.update({reported.id: [reported] for reported in ordinary})
-    yield from _merge_shared_restarts(groups)
+            findings_by_selection.update({reported.id: [reported] for reported in ordinary})
+    yield from _merge_shared_restarts(findings_by_selection)
 
 
 def _merge_shared_restarts(
     groups: Mapping[str, Sequence[ReportedFinding]],
 ) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
-    """Yield the selections with their findings. Those whose findings share a restart come last, merged into one."""
+    """Yield each value of ``--select`` in ``groups`` with its findings.
+
+    Those whose findings share a restart come last, merged into one value, so that one command repairs them together.
+    """
     merged_selections = []
     merged_findings: list[ReportedFinding] = []
     for selection, findings in groups.items():
-        # only a remedy that shares its restart has a variant for being applied alone
+        # ``alone``, the variant of a remedy with only its own restarts, is set only if it shares them with others
         shares_restart = any(reported.finding.remedies[0].alone for reported in findings)
         if shares_restart:
             merged_selections.append(selection)
@@ -148,7 +156,10 @@ def _sample_size(cluster: Cluster) -> int:
 
 
 def _sample(findings: Sequence[ReportedFinding], size: int) -> tuple[ReportedFinding, ...]:
-    """Return some findings, first one of each kind and account, because these decide which access is needed."""
+    """Return up to ``size`` findings for a trial plan.
+
+    One for each kind of repair and each account comes first, because these decide which access is needed.
+    """
     groups = by_key(((_kind(reported), reported.finding.subject.account), reported) for reported in findings)
     representatives = []
     others = []
@@ -171,7 +182,7 @@ def _try_plan(planner: Planner, report: Report, findings: tuple[ReportedFinding,
     except Exception as error:  # noqa: BLE001 - a fault in one plan must not cost the diagnosis
         log_traceback(error)
         return None
-    # the edit of another finding can be needed on the same node
+    # the edits of a node work only together, so check them against the findings of the whole report too
     return replace(whole_plan, plan=without_partial_edits(whole_plan.plan, report, planner.actions))
 
 
@@ -184,7 +195,8 @@ def _offers(
 ) -> dict[str, ReportedFinding]:
     """Return findings by ID: with the ``command`` if the plan repairs them, or with its reason if it declines them.
 
-    The plan is for only a ``sample``. Any other finding gets the command if the plan has a step for its kind.
+    The plan was made for only a ``sample`` of the ``findings``, and repairs the ``repaired_ids``. A finding outside the
+    sample gets the command if the plan has a step for one of its kind: with the same check and the same actions.
     """
     action_by_id = {planned.finding: planned.step.action for planned in whole_plan.plan.steps}
     repaired = [reported for reported in sample if reported.id in repaired_ids]
@@ -206,7 +218,11 @@ def _offers(
 
 
 def _with_command(reported: ReportedFinding, action: str | None, command: tuple[str, ...]) -> ReportedFinding:
-    """Put a command of `fix` into the remedy that has the planned ``action``, or else into the first remedy."""
+    """Put a command of `fix` into the remedy that has the planned ``action``, or else into the first remedy.
+
+    ``action`` is ``PROCEDURE`` for a remedy that names no action, and ``None`` if the finding has no planned step. A
+    remedy without manual commands also gets this one as its command.
+    """
     remedies = reported.finding.remedies
     if action in {PROCEDURE, None}:
         # the screen shows the first remedy, so a rebuild moves to the front
@@ -218,7 +234,10 @@ def _with_command(reported: ReportedFinding, action: str | None, command: tuple[
 
 
 def _with_refusal(remedy: Remedy, reason: str) -> Remedy:
-    """Add the planner's reason to the title of a remedy that only the doctor can apply."""
+    """Add the planner's reason to the title of a remedy that only the doctor can apply.
+
+    Such a remedy has no manual commands. Any other is returned unchanged, as is one whose title has the reason already.
+    """
     is_for_doctor = remedy.action or remedy.needs_system_account
     if not is_for_doctor or remedy.commands or reason in remedy.title:
         return remedy
@@ -240,7 +259,7 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
     # the gate can object to a restart for a moment, such as during an election
     has_blocked_restart = any(restart.obstacle for restart in restarts)
     has_node_down = any(node.is_down for node in planner.cluster.nodes)
-    # a node that must restart explains its symptoms, and some of them can have a second cause
+    # a finding that counts as the symptom of a repaired one can have a second cause, which shows after the restart
     hides_faults = Permit.RESTART in permits and any(reported.cause in repaired_ids for reported in report.findings)
     may_reveal_more = has_node_down or hides_faults or Permit.SYSTEM_KEY in permits
     if has_blocked_repair or has_blocked_restart or may_reveal_more:

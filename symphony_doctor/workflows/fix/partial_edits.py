@@ -30,22 +30,23 @@ def edited_node(planned: PlannedStep, actions: Mapping[str, Action]) -> str | No
 
 
 def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Plan, frozenset[str]]:
-    """Keep the first rebuild of each node, and no edit of its files. Also return the findings of the dropped steps.
+    """Keep only the first step that rebuilds a node from its peers; drop further rebuilds and edits of that node.
 
-    The next diagnosis shows whether an edit is still needed.
+    The steps for the symptoms of their findings are dropped too, and the rest is renumbered. Also return the IDs of the
+    findings that the rebuilds cover in this way. The next diagnosis shows whether an edit is still needed.
     """
-    first_rebuilds: dict[str, PlannedStep] = {}
+    rebuild_by_node: dict[str, PlannedStep] = {}
     for planned in plan.steps:
         if planned.step.rebuilds:
-            first_rebuilds.setdefault(planned.step.rebuilds, planned)
-    if not first_rebuilds:
+            rebuild_by_node.setdefault(planned.step.rebuilds, planned)
+    if not rebuild_by_node:
         return plan, frozenset()
 
     covered_ids = set()
     kept_steps = []
     for planned in plan.steps:
         node = planned.step.rebuilds or edited_node(planned, actions)
-        if node in first_rebuilds and first_rebuilds[node] is not planned:
+        if node in rebuild_by_node and rebuild_by_node[node] is not planned:
             covered_ids.add(planned.finding)
         else:
             kept_steps.append(planned)
@@ -57,9 +58,12 @@ def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Pl
 
 
 def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Action]) -> Plan:
-    """Decline the edits of a node that has an error for which the doctor cannot make the edit."""
+    """Decline all configuration edits of a node if one of its errors needs an edit that is refused or manual.
+
+    The edits of a node take effect with one restart, so they are applied together or not at all.
+    """
     refused_ids = {declined.finding for declined in plan.declined if _edits_configuration(declined.action, actions)}
-    reasons: dict[str, str] = {}
+    reason_by_node: dict[str, str] = {}
     for reported in report.roots:
         remedy = first_remedy(reported)
         if remedy is None or reported.severity < Severity.ERROR:
@@ -68,8 +72,8 @@ def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Acti
             if not isinstance(step, Edit) or not step.node:
                 continue
             if reported.id in refused_ids or _is_manual(step):
-                reasons[step.node] = f"it works only together with the repair of {reported.code}"
-    return without_edits(plan, reasons, actions)
+                reason_by_node[step.node] = f"it works only together with the repair of {reported.code}"
+    return without_edits(plan, reason_by_node, actions)
 
 
 def _is_manual(edit: Edit) -> bool:

@@ -36,17 +36,18 @@ _KEY_PERMITS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 
 
 class WholePlan(Struct, frozen=True):
-    """Steps with their restarts and their access. ``permits`` are those that the plan uses.
-
-    The ``waiting`` steps and the ``deferred`` findings are planned again once the system account has its ``key``.
-    """
+    """The steps of a repair, with the restarts that follow them and the access that they need."""
 
     plan: Plan
     restarts: tuple[PlannedRestart, ...] = ()
     key: KeyPlan | None = None
+    """how the system account gets a signing key, with which the doctor can log in to it"""
     waiting: frozenset[str] = frozenset()
+    """the ids of the steps that need this login; they are planned again once it exists"""
     deferred: tuple[ReportedFinding, ...] = ()
+    """the findings whose repair can be planned only after a diagnosis with this login"""
     permits: frozenset[Permit] = frozenset()
+    """the permits that the plan uses"""
     covered: frozenset[str] = frozenset()
     """the findings that need no step, because their node is rebuilt"""
 
@@ -57,19 +58,30 @@ class WholePlan(Struct, frozen=True):
 
     @property
     def has_work(self) -> bool:
-        """Tell whether there is anything to try. The gate can still agree to a restart that has an obstacle now."""
+        """Tell whether the plan has a step, a signing key to add, or a restart that the doctor has a command for.
+
+        A restart with an obstacle counts too, because its safety is judged again when it is due.
+        """
         return bool(self.plan.steps or self.key or self.controls_nodes)
 
     @property
     def needs_key(self) -> bool:
-        """Tell whether a part of the plan needs a system account that is not there yet."""
+        """Tell whether the plan needs a login to the system account, for which a signing key must be added first.
+
+        The ``waiting`` steps and the ``deferred`` findings wait for that login. A restart can need it for its safety
+        check.
+        """
         if self.waiting or self.deferred:
             return True
         return any(Permit.SYSTEM_KEY in restart.permits for restart in self.restarts)
 
     @property
     def repaired(self) -> frozenset[str]:
-        """Return the IDs of the findings that the plan deals with."""
+        """Return the IDs of the findings that the plan deals with.
+
+        They have a step or a possible restart, are ``covered`` by the rebuild of their node, or are ``deferred`` until
+        the doctor can log in to the system account.
+        """
         with_steps = {planned.finding for planned in self.plan.steps}
         deferred = {reported.id for reported in self.deferred}
         return self.covered.union(with_steps, deferred, _repaired_by_restarts(self.restarts))
@@ -90,7 +102,7 @@ def with_permits(options: RepairOptions, permits: Iterable[Permit]) -> RepairOpt
 
 
 class Planner:
-    """Plans on one snapshot. ``services`` are the known commands that control the nodes, by directory."""
+    """Plans repairs on one snapshot of a cluster."""
 
     def __init__(
         self,
@@ -100,21 +112,33 @@ class Planner:
         actions: Mapping[str, Action],
         services: Mapping[str, str],
     ) -> None:
+        """Prepare to plan with the ``actions``, which are given by name.
+
+        ``services`` are the known commands that start and stop the nodes, by node directory.
+        """
         self.cluster = cluster
         self._options = options
         self.actions = actions
         self._gate = Gate(cluster, is_preview=True)
+        """judges whether a stop or a restart is safe"""
         self._system_account = system_account(cluster) or ""
         self._access = repair_access_of(request, replace(options, restart=True), cluster)
+        """the credentials, files and shells as if restarts were permitted; ``access`` adapts them to the permits"""
         controllable = self._controllable_nodes(services)
         shells = shells_of(request, options, cluster)
         self._shells = {name: shell for name, shell in shells.items() if name in controllable}
+        """by name, the nodes that a plan may stop and start"""
 
     def _controllable_nodes(self, services: Mapping[str, str]) -> set[str]:
-        """Return the nodes that a plan may stop and start: those that are remote or have a service, unless lost."""
+        """Return the nodes that a plan may stop and start, which excludes those that the user has declared lost.
+
+        A node must be remote, or have a service command: from ``--service``, or in ``services``, by its directory. If
+        the options ask for restarts or name a default command, every node qualifies.
+        """
         options = self._options
-        # a local directory can be a copy of another node, so the default service is used only on request
+        # a --service without a node name is stored under the empty name
         has_default_command = "" in options.services
+        # a local directory can be a copy of another node, so the default service is used only on request
         may_use_default = options.restart or options.system_key or has_default_command
         names = {*options.services, *self._access.remote}
         for node in self.cluster.nodes:
@@ -138,10 +162,16 @@ class Planner:
         restarting: Iterable[ReportedFinding],
         tried: Collection[tuple[str, str]] = (),
     ) -> WholePlan:
-        """Plan the steps for a report's findings, the restarts, and a key for the system account if these need one.
+        """Plan the steps for a report's findings, the restarts, and a signing key for the system account if needed.
 
-        ``restarting`` are the findings that may cause a restart. ``tried`` are pairs of a finding and an action or a
-        restarted node, which must not be repeated.
+        If the repairs need that key, which a node loads at a start, the first of these cases applies:
+
+        1. Nodes must be repaired, and no planned start brings the key: plan only the repairs of these nodes.
+        2. The key can be added: plan everything, with the key.
+        3. The key is refused: plan the repairs that work without it, and decline the others.
+
+        ``name`` becomes the id of the plan. ``restarting`` are the findings that may cause a restart. ``tried`` are
+        pairs of a finding ID and an action or a restarted node, which must not be repeated.
         """
         roots = tuple(restarting)
         permits_without_key = permits - {Permit.SYSTEM_KEY}
@@ -166,13 +196,16 @@ class Planner:
         reduced_plan = self._plan_repairs(name, report, permits_without_key, roots, tried)
         blocked_ids = full_plan.repaired - reduced_plan.repaired
         blocked = [reported for reported in report.roots if reported.id in blocked_ids]
-        # the other refusals have causes that the key would not remove
+        # take the refusals of the full plan, whose reasons hold even with the key; then add those for the missing key
         reduced_plan = reduced_plan.with_declined(full_plan.plan.declined)
         return decline_findings(reduced_plan, blocked, key.reason)
 
     @property
     def later_permits(self) -> frozenset[Permit]:
-        """Return the permits for repairs that only a later diagnosis can plan. A pause is never among them."""
+        """Return the permits that the doctor could use on this cluster, for repairs that only a later diagnosis finds.
+
+        Restarts need a node that it can control, and signing keys need a seed. ``--allow-pause`` is never included.
+        """
         permits = {Permit.RESTART} if self._shells else set()
         if self._shells and self._can_add_system_key:
             permits.add(Permit.SYSTEM_KEY)
@@ -187,14 +220,19 @@ class Planner:
         return lacks_account and self._access.uses_seeds and has_system_key(self.cluster, or_operator=True)
 
     def _plan_key(self, whole_plan: WholePlan, permits: Collection[Permit]) -> KeyPlan | Refusal:
-        """Plan the key for the system account, preferably on the first node that the plan starts anyway."""
+        """Plan on which node the system account gets a signing key. That node must start or restart to load it.
+
+        Prefer the first node that the plan starts anyway, by a step that does not itself wait for the key, or by a
+        restart that is certain.
+        """
         starting: list[str] = []
         for planned in whole_plan.plan.steps:
             if planned.id not in whole_plan.waiting and not _only_changes_owner(planned):
                 starting.extend(planned.step.stops)
         starting.extend(restart.node for restart in whole_plan.restarts if restart.is_possible and not restart.is_later)
 
-        # the restart of such a node can be the very step that the system account must judge first
+        # Deferred findings can be judged only with the system account. A restart of their nodes may be unsafe, so these
+        # are used only if no other node can be controlled.
         faulty_nodes: set[str] = set()
         for reported in whole_plan.deferred:
             faulty_nodes.update(reported.finding.nodes)
@@ -203,7 +241,7 @@ class Planner:
             shells = self._shells
 
         candidates = [name for name in starting if name in shells]
-        # without the lost nodes, no restart is planned that pauses the cluster
+        # ``None`` forbids a restart that pauses the cluster; to plan one, ``plan_key`` must know the lost nodes
         lost = self._options.lost if Permit.ALLOW_PAUSE in permits else None
         return plan_key(self.cluster, self._access, shells, candidates, lost)
 
@@ -215,15 +253,25 @@ class Planner:
         roots: Iterable[ReportedFinding],
         tried: Collection[tuple[str, str]],
     ) -> WholePlan:
-        """Plan the steps and the restarts. If the permits include its key, assume a login to the system account."""
+        """Plan the steps for a report, and the restarts for these steps and for the findings in ``roots``.
+
+        With the permit ``SYSTEM_KEY``, assume that the doctor will get a login to the system account. The steps that
+        need it are marked as waiting. Findings whose repair depends on a diagnosis with it are deferred: they get no
+        steps yet.
+
+        ``name`` becomes the id of the plan. ``tried`` are pairs of a finding ID and an action or a restarted node,
+        which must not be repeated.
+        """
         access = self.access(permits)
         gets_key = Permit.SYSTEM_KEY in permits
         deferred: tuple[ReportedFinding, ...] = ()
         if gets_key:
+            # empty credentials stand in for the future login
             access = replace(access, given={**access.given, self._system_account: Credentials()})
             deferred = tuple(reported for reported in report.roots if _needs_system_account(reported))
         deferred_ids = {reported.id for reported in deferred}
 
+        # covered findings need no step, because their node is rebuilt
         plan, covered_ids = self._plan_steps(name, _without_findings(report, deferred_ids), access, tried)
         accounts = {planned.step.access.account for planned in plan.steps if planned.step.access is not None}
         keyless_accounts = {account for account in accounts if not access.has_key(account, self.cluster)}
@@ -235,12 +283,12 @@ class Planner:
             open_roots = [reported for reported in roots if reported.id not in handled_ids]
             restarts = self._plan_restarts(plan.steps, waiting, open_roots, permits, tried)
             if reasons := self._needed_for_quorum(restarts):
-                # without its restart, a new file would hide the fault although the server keeps the old one
+                # the quorum forbids the restart of these nodes, and without it an edit would only hide the fault
                 plan = without_edits(plan, reasons, self.actions)
                 restarts = self._plan_restarts(plan.steps, waiting, open_roots, permits, tried)
 
         if not self._options.lost:
-            # the refusal of an action does not matter if a restart repairs its finding
+            # omit the refusal of an action if a restart repairs its finding; with --lost, the user sees all refusals
             restarted_ids = _repaired_by_restarts(restarts)
             declined = tuple(refusal for refusal in plan.declined if refusal.finding not in restarted_ids)
             plan = replace(plan, declined=declined)
@@ -257,14 +305,21 @@ class Planner:
     def _plan_steps(
         self, name: str, report: Report, access: RepairAccess, tried: Collection[tuple[str, str]]
     ) -> tuple[Plan, frozenset[str]]:
-        """Plan the steps that were not ``tried`` yet. Also return the findings that the rebuild of a node covers."""
+        """Plan the steps that were not ``tried`` yet. Also return the findings that the rebuild of a node covers.
+
+        ``name`` becomes the id of the plan. ``tried`` has pairs of a finding ID and an action.
+        """
         plan = make_plan(name, report, self.cluster, self.actions.values(), access, extra=self._options.parameters)
         plan = without_partial_edits(plan, report, self.actions)
         untried = tuple(planned for planned in plan.steps if (planned.finding, planned.step.action) not in tried)
         return with_one_rebuild_each(replace(plan, steps=untried), self.actions)
 
     def _steps_waiting_for_key(self, plan: Plan, keyless_accounts: Collection[str]) -> frozenset[str]:
-        """Return the steps that need the system account: to log in, to add a temporary key, or to read their stream."""
+        """Return the steps that need the system account: to log in, to add a temporary key, or to read their stream.
+
+        ``keyless_accounts`` are those that the doctor can log in to only with a temporary signing key. A provisional
+        step was planned without the state of its stream.
+        """
         blocked_accounts = {self._system_account, *keyless_accounts}
         waiting = set()
         for planned in plan.steps:
@@ -281,7 +336,11 @@ class Planner:
         deferred: Sequence[ReportedFinding],
         keyless_accounts: Collection[str],
     ) -> set[Permit]:
-        """Return the permits that the steps and restarts need, and those that the deferred findings may need."""
+        """Return the permits that the steps and restarts need, and those that the ``deferred`` findings may need.
+
+        The repair of these findings is unknown until a diagnosis with the system account. ``keyless_accounts`` are
+        those that the steps can log in to only with a temporary signing key.
+        """
         permits: set[Permit] = set()
         for restart in restarts:
             if restart.is_possible:
@@ -314,18 +373,27 @@ class Planner:
         permits: frozenset[Permit],
         tried: Collection[tuple[str, str]],
     ) -> tuple[PlannedRestart, ...]:
-        """Plan the starts and restarts that follow the steps: for new files, and for findings that need only these."""
+        """Plan the starts and restarts that follow the steps, in their order.
+
+        A node needs one to load the files that the steps edit, or as the remedy of a finding in ``roots``. ``waiting``
+        are the ids of the steps that cannot run until the doctor has the system account. ``tried`` has pairs of a
+        finding ID and a node that was already restarted for it.
+        """
         edited_nodes = nodes_with_new_files(planned for planned in steps if planned.id not in waiting)
-        operations, findings_by_node = _restarts_for_findings(roots, steps, tried)
+        operation_by_node, findings_by_node = _restarts_for_findings(roots, steps, tried)
         for name in edited_nodes:
-            operations.setdefault(name, Operation.RESTART)
-        names = {*operations, *nodes_with_new_files(steps), *self._prepared_restarts(steps, roots)}
-        # a rebuild starts its node
+            operation_by_node.setdefault(name, Operation.RESTART)
+        # also list the restarts that only a later diagnosis will demand (``is_later``): those for the waiting steps,
+        # and those that a step only prepares
+        names = {*operation_by_node, *nodes_with_new_files(steps), *self._prepared_restarts(steps, roots)}
+        # the step that rebuilds a node also starts it
         names.difference_update(planned.step.rebuilds for planned in steps)
 
         restarts = []
+        # true once a step or an earlier restart stops or starts a node, which outdates the present snapshot
         follows_other_node = any(planned.step.stops and not planned.step.waits for planned in steps)
-        for name in self._in_restart_order(names, operations, renamed_nodes(steps)):
+        for name in self._in_restart_order(names, operation_by_node, renamed_nodes(steps)):
+            # the kinds of objections of the safety gate that do not count against this restart
             waived: set[Ground] = set()
             if name in edited_nodes:
                 # these objections concern the files that the steps replace
@@ -333,11 +401,11 @@ class Planner:
             if follows_other_node:
                 # the gate decides again right before each stop, when the earlier nodes are back
                 waived.update({Ground.QUORUM, Ground.REPLICAS})
-            restart = self.restart(name, operations.get(name, Operation.RESTART), permits, waived)
+            restart = self.restart(name, operation_by_node.get(name, Operation.RESTART), permits, waived)
             if restart.is_possible:
                 follows_other_node = True
             findings = tuple(findings_by_node.get(name, ()))
-            restarts.append(replace(restart, findings=findings, is_later=name not in operations))
+            restarts.append(replace(restart, findings=findings, is_later=name not in operation_by_node))
         return tuple(restarts)
 
     def _prepared_restarts(self, steps: Iterable[PlannedStep], roots: Iterable[ReportedFinding]) -> set[str]:
@@ -349,6 +417,8 @@ class Planner:
         nodes = set()
         for reported in roots:
             for remedy in proposals(reported, self._options.value_of):
+                # only the planned remedy counts; the default "" matches no remedy, not even one whose action is
+                # ``None``
                 if remedy.action != action_by_finding.get(reported.id, ""):
                     continue
                 for step in remedy.procedure:
@@ -359,7 +429,11 @@ class Planner:
     def _in_restart_order(
         self, names: Iterable[str], operations: Mapping[str, Operation], renamed: Collection[str]
     ) -> list[str]:
-        """Sort nodes in the order in which ``restart_nodes`` will take them."""
+        """Sort nodes in the order in which ``restart_nodes`` will take them: starts first, then restarts.
+
+        Within both, the nodes that others rely on come last, and the name breaks ties. A ``renamed`` node, whose
+        server_name the plan changes, does not count as relied on. A node that is not in ``operations`` is restarted.
+        """
 
         def sort_key(name: str) -> tuple[bool, bool, str]:
             """Put starts before restarts, and the nodes that others rely on last."""
@@ -372,9 +446,10 @@ class Planner:
     def restart(
         self, name: str, operation: Operation, permits: Collection[Permit], waived: Collection[Ground] = ()
     ) -> PlannedRestart:
-        """Plan the start or the restart of a node, with its costs, and with the permits that the gate demands.
+        """Plan the start or the restart of a node, with its costs, and with the permits that the safety gate demands.
 
-        The first objection of the gate that neither a permit covers nor is ``waived`` becomes its obstacle.
+        The first objection of the gate that no permit covers, and whose ground is not ``waived``, becomes the obstacle.
+        The command is empty if the doctor cannot control the node.
         """
         gets_key = Permit.SYSTEM_KEY in permits and operation is Operation.RESTART and self._can_add_system_key
         may_pause = Permit.ALLOW_PAUSE in permits
@@ -383,6 +458,7 @@ class Planner:
         obstacles = []
         for objection in self._gate.objections((name,), operation):
             if gets_key and objection.ground is Ground.UNKNOWN:
+                # the gate lacks evidence, which a login to the system account will provide
                 used_permits.add(Permit.SYSTEM_KEY)
             elif may_pause and Consent(pauses=True).covers(objection, self._gate.stopping((name,))):
                 used_permits.add(Permit.ALLOW_PAUSE)
@@ -403,9 +479,10 @@ class Planner:
 def _restarts_for_findings(
     roots: Iterable[ReportedFinding], steps: Iterable[PlannedStep], tried: Collection[tuple[str, str]]
 ) -> tuple[dict[str, Operation], dict[str, list[str]]]:
-    """Return by node whether it needs a start or a restart, and the findings that need this. A start takes precedence.
+    """Return two maps by node: whether it needs a start or a restart, and the IDs of the findings that need this.
 
-    A finding that a step repairs at once causes neither.
+    A start takes precedence. A finding in ``roots`` causes neither if one of the ``steps`` repairs it without waiting
+    for a restart. ``tried`` has pairs of a finding ID and a node that was already restarted for it.
     """
     repaired_ids = {planned.finding for planned in steps if not planned.step.waits}
     operations: dict[str, Operation] = {}

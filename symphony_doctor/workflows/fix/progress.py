@@ -52,7 +52,11 @@ class Progress(Struct):
             self.servers_with_old_files[name] = server_id(cluster_before, name)
 
     def note_round(self, report: Report, outcomes: Sequence[Outcome], restarted: Collection[str]) -> None:
-        """Remember which restarts and steps for the findings of a report the next rounds must not repeat."""
+        """Remember which restarts and steps for the findings of a report the next rounds must not repeat.
+
+        Each ``restarted`` node counts as tried for every root finding. After a restart, only the successful steps count
+        as tried. Without one, all steps do, except those that need a new plan.
+        """
         if restarted:
             self.has_restarted = True
             self.has_changed = True
@@ -79,23 +83,31 @@ class Progress(Struct):
         return edits
 
     def has_settled(self, report: Report) -> bool:
-        """Tell whether a report is free of new errors that may pass while the servers follow this repair."""
+        """Tell whether the wait after this repair can end, because a report has no new errors that may be transient."""
         return has_settled(report, self.seen_ids, is_electing=self.has_restarted)
 
 
 def has_settled(report: Report, earlier_ids: Collection[str], *, is_electing: bool) -> bool:
-    """Tell whether a report is free of new errors that may pass while the servers follow a change."""
+    """Tell whether the wait after a change can end, because a report has no new errors that may be transient.
+
+    ``earlier_ids`` are the findings from before the change. ``is_electing`` means that nodes were restarted, so the
+    servers may still elect their leaders.
+    """
     errors = [reported for reported in report.findings if reported.severity >= Severity.ERROR]
     new_errors = [error for error in errors if error.id not in earlier_ids]
     if is_electing:
         # some checks are skipped during an election
         return not new_errors and not report.is_unproven
-    # the symptoms of a cause that is still there will not pass
+    # waiting does not help against a new error that is the symptom of an earlier finding
     return all(error.cause in earlier_ids for error in new_errors)
 
 
 def _needs_new_plan(outcome: Outcome, report: Report) -> bool:
-    """Tell whether the finding of a step may need the same action again, with other parameters."""
+    """Tell whether the finding of a step may need the same action again, with other parameters.
+
+    That holds for a step that was refused as outdated. For the rebuild of a node, it holds after any refusal, or if the
+    finding remains and concerns further nodes.
+    """
     if not outcome.planned.step.rebuilds:
         return outcome.is_outdated
     # the damage of a node can change after the plan

@@ -49,7 +49,8 @@ async def diagnose_and_repair(
 ) -> Repaired:
     """Diagnose the cluster with the ``chosen`` checks, repair their findings, and report the result.
 
-    ``shown`` are the checks of the report that follows the messages on the same screen, if one does.
+    ``providers`` supply the actions of plugins. The first diagnosis waits up to ``wait`` seconds for a healthy cluster.
+    ``shown`` are the checks of the report that the caller prints afterwards; empty if it prints none.
     """
     report = await _diagnose(session, chosen, wait)
 
@@ -69,7 +70,10 @@ async def diagnose_and_repair(
 
 
 async def _diagnose(session: ChangeSession, checks: Sequence[Check], wait: float) -> Report:
-    """Diagnose the cluster. If an interrupted command has left temporary keys, remove them and diagnose again."""
+    """Diagnose the cluster. If an interrupted command has left temporary keys, remove them and diagnose again.
+
+    The first diagnosis waits up to ``wait`` seconds for a healthy cluster.
+    """
     report, _ = await session.diagnose(checks, wait)
     has_removed_keys = await session.remove_left_keys()
     if has_removed_keys:
@@ -81,11 +85,14 @@ class Repair:
     """The repairs of one call. A person at a terminal is offered every permit; otherwise the options decide."""
 
     def __init__(self, session: ChangeSession, providers: Sequence[Provider] = ()) -> None:
+        """Prepare a repair with the built-in actions and those of the plugins in ``providers``."""
         self.progress = Progress(may_restart=session.options.restart and not session.options.dry_run)
         self.work = FixWork(session)
+        """the record of the confirmed repairs, by which a later command recognises an interrupted one"""
         self.actions = all_actions(providers, session.dialogue.tell)
         self._session = session
         self._permits = frozenset(Permit) if session.dialogue.can_ask else permits_of(session.options)
+        """the permissions that a plan may use, such as ``--restart``; all of them if a person can confirm the plan"""
         self._display = PlanDisplay(session)
         self._agreement = Agreement(session.dialogue, session.options.confirmed)
 
@@ -114,9 +121,10 @@ class Repair:
         return report
 
     async def run_round(self, report: Report, unchosen: Collection[str] = ()) -> bool:
-        """Run one round for the findings of a report. Return true if another plan may repair more.
+        """Plan, show, confirm and apply the repairs for a report, and restart nodes.
 
-        ``unchosen`` are the codes of the checks that the user has not selected.
+        Return true if another round may repair more. ``unchosen`` are the codes of the checks that the user has not
+        selected.
         """
         session = self._session
         progress = self.progress
@@ -133,6 +141,8 @@ class Repair:
         progress.note_confirmed(whole_plan)
         self.work.add(whole_plan)
 
+        # the plan to add a signing key to the system account, if the repair needs that login; a node loads the key at a
+        # start
         key = whole_plan.key
         async with AsyncExitStack() as stack:
             if progress.may_restart:
@@ -140,24 +150,27 @@ class Repair:
             if key is not None:
                 await self._get_access(stack, key)
                 if key.is_extra:
-                    # the system account is available, and its evidence can change the plan
+                    # a node was restarted just for the key, so plan again with the evidence of the system account
                     return True
 
             outcomes = await self._apply(planner, whole_plan)
             if any(outcome.differences for outcome in outcomes):
-                # a restart could make a replica that lacks messages the leader
+                # the replicas of a scaled stream differ, and a restart could make an incomplete one the leader
                 return False
 
             restarted = await self._restart(whole_plan, outcomes, unchosen)
             if key is not None and key.node in session.key_starts:
-                # the node for the key did not start after all, so a later plan may try another start
+                # the key still waits for the start of its node, which did not happen, so a later plan may try again
                 self._permits |= {Permit.SYSTEM_KEY}
 
         progress.note_round(report, outcomes, restarted)
         return progress.may_restart and bool(outcomes or restarted)
 
     async def _plan(self, planner: Planner, report: Report, unchosen: Collection[str]) -> WholePlan:
-        """Plan the repairs for a report under a new random name, with the differences of the files that they derive."""
+        """Plan the repairs for a report under a new random name, with a diff of each file that they rebuild.
+
+        ``unchosen`` are the codes of the checks that the user has not selected.
+        """
         session = self._session
         name = secrets.token_hex(3)
         if unchosen:
@@ -170,12 +183,14 @@ class Repair:
     async def _get_access(self, stack: AsyncExitStack, key: KeyPlan) -> None:
         """Give the system account a signing key, which later plans do not repeat. The locks last as long as ``stack``.
 
-        If the key ``is_extra``, it is added at once. Otherwise it arrives when the repair starts its node.
+        A node loads the key when it starts. With ``key.is_extra``, it is restarted at once just for that. Otherwise the
+        key arrives when the repair starts that node anyway.
         """
         self._permits -= {Permit.SYSTEM_KEY}
         if key.is_extra:
             self.progress.has_changed = True
         self.progress.has_restarted = True
+        # the question is empty, because the plan is confirmed already
         change = await stack.enter_async_context(self._session.change(""))
         await stack.enter_async_context(adding_key(change, key))
 
@@ -200,14 +215,17 @@ class Repair:
     async def _restart(
         self, whole_plan: WholePlan, outcomes: Sequence[Outcome], unchosen: Collection[str]
     ) -> frozenset[str]:
-        """Start or restart the nodes that the edits or the selected findings call for, if permitted. Return them."""
+        """Start or restart the nodes that the edits or the selected findings call for, if permitted. Return them.
+
+        ``outcomes`` are those of this round. ``unchosen`` are the codes of the checks that the user has not selected.
+        """
         session = self._session
         progress = self.progress
         if not progress.may_restart:
             return frozenset()
         ignored = {*unchosen, *session.options.unselected_findings(session.report)}
         progress.confirmed_restarts.extend(whole_plan.restarts)
-        # the gate can agree to the restart for an earlier edit once another node is repaired
+        # include the edits of earlier rounds: a restart that was unsafe then can be safe once another node is repaired
         edits = (*progress.edits_awaiting_restart(session.cluster), *outcomes)
         return await restart_nodes(session, edits, progress.tried, ignored, progress.confirmed_restarts)
 

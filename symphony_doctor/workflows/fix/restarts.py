@@ -47,7 +47,11 @@ def due(
 
 
 def restarts_for(reported: ReportedFinding, failed_restarts: Collection[tuple[str, str]] = ()) -> dict[str, Operation]:
-    """Return the starts and restarts with which the first remedy of a problem begins, except those that failed."""
+    """Return the starts and restarts, by node, with which the preferred remedy of a finding begins.
+
+    Return none for the severity INFO, or if the right repair is known only with the system account.
+    ``failed_restarts`` are pairs of a finding ID and a node whose restart did not repair it; these are omitted.
+    """
     remedy = first_remedy(reported)
     if remedy is None or remedy.needs_system_account or reported.severity <= Severity.INFO:
         return {}
@@ -63,7 +67,8 @@ def applied(outcomes: Iterable[Outcome]) -> list[PlannedStep]:
 def nodes_with_new_files(steps: Iterable[PlannedStep]) -> set[str]:
     """Return the nodes for which steps write files that take effect at a restart.
 
-    A finding that only the file shows is gone at once, although the server still runs with the former file.
+    Such a step ``waits``, and has the restarts in ``afterwards``. A new diagnosis may not demand them: a finding about
+    the file is gone at once, although the server still runs with the former file.
     """
     nodes: set[str] = set()
     for planned in steps:
@@ -78,7 +83,11 @@ def renamed_nodes(steps: Iterable[PlannedStep]) -> set[str]:
 
 
 def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
-    """Return the nodes that steps start or restart, up to the first step that needs a person."""
+    """Return the nodes that steps start or restart, up to the first step that needs a person.
+
+    Waits, safety checks and inspections, which only read, are passed over. Any other step needs a person, and so does
+    the restart of a node after its inspection.
+    """
     operations: dict[str, Operation] = {}
     inspected: set[str | None] = set()
     for step in steps:
@@ -108,6 +117,9 @@ async def restart_nodes(
     After each node the cluster is diagnosed again: it must be healthy before the next one, and may not need it then.
     A node that is not among the ``confirmed`` needs ``--restart`` and a further confirmation.
     Raises ``RestartFailed`` if a node still waits for the copy of a store.
+
+    The ``outcomes`` of repair steps show which nodes have new files to load. ``failed_restarts`` are pairs of a finding
+    ID and a node whose restart did not repair it. ``ignored`` are check codes and finding IDs that cause no restart.
     """
     shells = session.shells
     wanted = due(session.report, outcomes, failed_restarts, ignored)
@@ -121,7 +133,8 @@ async def restart_nodes(
         return frozenset()
 
     restarted: set[str] = set()
-    # for starts alone no node must be locked: a lock that cannot be written must not keep a node down
+    # Restarts require the locks of all running nodes (``None``). Starts alone require none, so that a lock which cannot
+    # be written does not keep a node down.
     only_starts = Operation.RESTART not in wanted.values()
     async with session.change("", nodes=() if only_starts else None) as change:
         while True:
@@ -137,12 +150,14 @@ async def restart_nodes(
                 if not may_start:
                     continue
 
+            # the costs of a planned restart are the pauses that the user has accepted with the plan
             is_pause_confirmed = any(restart.costs for restart in confirmed if restart.node == name)
             restarter = Restarter(change, Consent(pauses=session.options.allow_pause or is_pause_confirmed))
             was_down = _revives(session.cluster, name, operations[name])
             try:
                 before = await restarter.control(shells[name], operations[name])
-                # a started node reveals findings about the stopped ones, which must not prevent their start
+                # for a node that was down, wait only until it is up: it reveals findings about the other stopped nodes,
+                # which must not prevent their start
                 await restarter.recover(name, before, is_up_enough=was_down, is_repair=True)
             except GateRefused as error:
                 session.dialogue.tell(str(error))
@@ -180,9 +195,11 @@ def _still_due(
     failed_restarts: Collection[tuple[str, str]],
     ignored: Collection[str],
 ) -> dict[str, Operation]:
-    """Return the starts and restarts that the latest diagnosis demands.
+    """Return the starts and restarts, by node, that the latest diagnosis and the edits in ``outcomes`` demand.
 
-    For a node that is down, ``ignored`` checks count too: after the first start, another check reports such nodes.
+    ``failed_restarts`` are pairs of a finding ID and a node whose restart did not repair it. The checks and findings in
+    ``ignored`` count only for nodes that are down: once the first node runs, a different check reports the others, and
+    the user may not have selected that one.
     """
     of_all_checks = due(session.report, (), failed_restarts)
     revivals = {
@@ -210,9 +227,10 @@ def _next_node(cluster: Cluster, candidates: list[str], empty_nodes: Collection[
 
 
 async def _wait_for_elections(session: ChangeSession, name: str, *, after_changes: bool) -> bool:
-    """Let the peers of an empty node elect their leaders. Return false if it must stay down, because a peer is down.
+    """Let the peers of the node ``name``, which has lost its data, elect their leaders before it starts.
 
-    Elections are expected only ``after_changes`` by this repair.
+    Return false if it must stay down, because it could outvote a stopped peer. Wait only with ``after_changes``, which
+    means that this repair has already applied steps or restarted nodes.
     """
     cluster = session.cluster
     node = cluster.node(name)

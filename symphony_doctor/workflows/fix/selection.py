@@ -30,7 +30,11 @@ def planner_for(session: ChangeSession, actions: Mapping[str, Action]) -> Planne
 def plan_selected(
     session: ChangeSession, planner: Planner, name: str, report: Report, permits: frozenset[Permit], progress: Progress
 ) -> WholePlan:
-    """Plan the selected findings. Decline each one that another command would repair, with the reason."""
+    """Plan the findings that the user has selected. ``name`` becomes the id of the plan.
+
+    The plan also lists the findings that another command would repair, each with its reason: it needs more ``permits``,
+    its cause is not selected, it needs a decision, or it has changed since the saved report of ``--report``.
+    """
     options = session.options
     outdated: tuple[DeclinedStep, ...] = ()
     if options.saved is not None:
@@ -38,8 +42,8 @@ def plan_selected(
     report, open_choices = _select_findings(session, report)
 
     # the session's report has all checks, so it also knows the causes that are not selected
-    causes = {reported.id: reported.cause for reported in session.report.findings if reported.cause is not None}
-    root_causes = [reported for reported in report.roots if reported.id not in causes]
+    cause_by_id = {reported.id: reported.cause for reported in session.report.findings if reported.cause is not None}
+    root_causes = [reported for reported in report.roots if reported.id not in cause_by_id]
     whole_plan = planner.plan(name, report, permits, restarting=root_causes, tried=progress.tried)
     repaired_ids = whole_plan.repaired
     unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
@@ -49,10 +53,10 @@ def plan_selected(
         # find out, check by check, which further options would make a repair possible
         for findings in by_key((reported.code, reported) for reported in unrepaired).values():
             report_of_check = replace(report, findings=tuple(findings))
-            restarting = [reported for reported in findings if reported.id not in causes]
+            restarting = [reported for reported in findings if reported.id not in cause_by_id]
             trial_plan = planner.plan(name, report_of_check, all_permits, restarting=restarting, tried=progress.tried)
             whole_plan = _decline_for_permits(whole_plan, findings, trial_plan, permits)
-    whole_plan = _decline_symptom_restarts(whole_plan, unrepaired, causes)
+    whole_plan = _decline_symptom_restarts(whole_plan, unrepaired, cause_by_id)
     open_problems = [choice for choice in open_choices if choice.severity > Severity.INFO and choice.cause is None]
     whole_plan = decline_findings(whole_plan, open_problems, options.why_not_chosen)
     return whole_plan.with_declined([*whole_plan.plan.declined, *outdated])
@@ -69,7 +73,10 @@ def _select_findings(session: ChangeSession, report: Report) -> tuple[Report, li
 
 
 def _is_open_choice(session: ChangeSession, reported: ReportedFinding) -> bool:
-    """Tell whether a repair needs a decision that neither the options nor a yes to the plan can make."""
+    """Tell whether a repair needs a decision that neither the options nor a yes to the plan can make.
+
+    A yes counts only from a person at a terminal, and only for a warning or worse.
+    """
     if session.options.chooses(reported) or not is_choice(reported):
         return False
     if not session.dialogue.can_ask or reported.severity <= Severity.INFO:
@@ -81,13 +88,15 @@ def _is_open_choice(session: ChangeSession, reported: ReportedFinding) -> bool:
 def _decline_for_permits(
     whole_plan: WholePlan, findings: Iterable[ReportedFinding], trial_plan: WholePlan, granted: frozenset[Permit]
 ) -> WholePlan:
-    """Name the missing options as the reason for those findings that a ``trial_plan`` with all permits repairs."""
+    """Name the missing options as the reason for those findings that a ``trial_plan`` with all permits repairs.
+
+    A finding that is declined already keeps its reason, unless ``--system-key`` is among the missing options.
+    """
     missing_permits = trial_plan.permits - granted
     if not missing_permits:
         return whole_plan
     repairable_ids = trial_plan.repaired
     if Permit.SYSTEM_KEY not in missing_permits:
-        # the findings that are declined already keep their reason
         repairable_ids -= {declined.finding for declined in whole_plan.plan.declined}
     repairable = [reported for reported in findings if reported.id in repairable_ids]
     return decline_findings(whole_plan, repairable, f"the repair needs {join_names(Permit.options(missing_permits))}")
@@ -99,6 +108,7 @@ def _decline_symptom_restarts(
     """Decline the findings that call for a restart but are only symptoms. ``causes`` maps their IDs to their causes."""
     for reported in findings:
         if reported.id in causes and restarts_for(reported):
+            # the ID of a finding begins with the code of its check
             cause_code, _, _ = causes[reported.id].partition("-")
             whole_plan = decline_findings(whole_plan, [reported], f"its cause is {cause_code}. Repair that first")
     return whole_plan

@@ -43,7 +43,11 @@ async def undo(
 ) -> None:
     """Undo the ``wanted`` step or plan, else the last plan. Raises ``NotDoneError`` for the steps that are left.
 
-    ``request_of`` is called only if servers are needed, and after the confirmation.
+    The last step is undone first, and consecutive scalings of one account together. If the undo of a change to files or
+    nodes fails, the earlier steps are skipped.
+
+    ``request_of`` finds out how to reach the cluster. It is called only if servers are needed, and after the
+    confirmation. ``checks_directories`` contain plugins, whose actions the steps may use.
     """
     dialogue = session.dialogue
     actions = all_actions(providers(checks_directories), dialogue.warn)
@@ -79,6 +83,7 @@ def _select_steps(session: ChangeSession, wanted: str | None, actions: Mapping[s
     """Return the steps to undo, the last one first. Of a plan, report and omit the steps that have no undo."""
     irreversible = frozenset(name for name, action in actions.items() if action.undo is None)
     steps = choose_steps_to_undo(history(session.journal.entries()), wanted, irreversible)
+    # a single step without an undo is kept, so that the attempt fails with the reason
     if len(steps) <= 1:
         return steps
     staying = [past.last for past in steps if past.last.action in irreversible]
@@ -106,7 +111,10 @@ def _confirm(dialogue: Dialogue, steps: Sequence[PastStep]) -> None:
 
 
 def _group_key(past: PastStep, actions: Mapping[str, Action]) -> object:
-    """Return a key that is equal for the steps that can be undone together: scalings of one action and one account."""
+    """Return a key that is equal for the steps that can be undone together: scalings of one action and one account.
+
+    Any other step gets its unique id, and so stays alone.
+    """
     action = actions.get(past.last.action)
     if action is not None and action.scales:
         return action.name, past.last.parameters.get("account")
@@ -116,7 +124,8 @@ def _group_key(past: PastStep, actions: Mapping[str, Action]) -> object:
 def _blocks_earlier_steps(past: PastStep) -> bool:
     """Tell whether the steps before this one must stay if its undo fails.
 
-    Changes of files and nodes can depend on each other. Those made with a login, and restored keys of a bucket, do not.
+    That holds for changes of files and nodes, which can depend on each other. They are the steps without a NATS login
+    (``access``) in the journal, except for the restore of keys in a key-value bucket.
     """
     return past.last.access is None and past.last.action != key_writing.ACTION
 
@@ -124,7 +133,10 @@ def _blocks_earlier_steps(past: PastStep) -> bool:
 async def _undo_group(
     steps: Sequence[PastStep], session: ChangeSession, request_of: Callable[[], Request], actions: Mapping[str, Action]
 ) -> list[Undone]:
-    """Undo one step, or several that scaled streams of one account. Read the cluster unless only files are restored."""
+    """Undo one step, or several that scaled streams of one account. Read the cluster unless only files are restored.
+
+    ``request_of`` finds out how to reach the cluster.
+    """
     entries = [(past.last, past.before) for past in steps if past.before is not None]
     if len(entries) < len(steps):
         raise RepairRefused("the journal has no copy of the old content")
@@ -139,7 +151,7 @@ async def _undo_group(
         async with session.change("", nodes=[*local_folders, *shells.values()]) as change:
             return await executor_of(change, access, actions).undo(entries)
 
-    # the search for other hosts runs its own event loop
+    # in a thread, because ``request_of`` may search for other hosts with a separate event loop
     request = await asyncio.to_thread(request_of)
     session = session.at(with_absolute_paths(request))
     session.checks = load_checks(None, session.request.judging).checks
@@ -151,7 +163,11 @@ async def _undo_group(
 
 
 async def _undo_key_step(entry: JournalEntry, session: ChangeSession) -> str:
-    """Undo a step that has no ``Action``: restored keys of a bucket, a lasting signing key, or the system key."""
+    """Undo a journal step that has no ``Action``, and return a message on the result.
+
+    The step has restored keys of a key-value bucket, or added a permanent signing key to an account, or else added the
+    signing key of ``--system-key`` to the system account.
+    """
     if entry.action == key_writing.ACTION:
         return await backup_keys.undo(session, entry)
     if entry.action == lasting_keys.ACTION:
