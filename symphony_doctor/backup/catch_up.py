@@ -46,11 +46,7 @@ class CaughtUp(Struct, frozen=True):
 
 
 class CatchUp:
-    """The completion of one ``archive``, which has no deleted records and ends at the sequence ``last``.
-
-    ``stream`` is from before the snapshot. ``spool`` is an empty file for further messages, and ``advance`` gets the
-    bytes that are written to it.
-    """
+    """The completion of one archive, which must have no deleted records."""
 
     def __init__(
         self,
@@ -61,6 +57,11 @@ class CatchUp:
         spool: BinaryIO,
         advance: Callable[[int], None],
     ) -> None:
+        """Prepare to add the missing keys to ``archive``, a bucket's snapshot that ends at the sequence ``last``.
+
+        ``stream`` was read before the snapshot. ``spool`` is an empty file for the messages from the live stream, and
+        ``advance`` gets the number of bytes of each write to it.
+        """
         self._client = client
         self._stream = stream
         self._archive = archive
@@ -70,14 +71,20 @@ class CatchUp:
         self._blocks = array("I")
         """the block of each message in the archive; these are the first rows of the catalog"""
         self._archived_until = last
+        """the last sequence of the snapshot"""
         self._read_until = last
+        """the sequence up to which no message is left to read"""
         self._highest_sequence = last
+        """the highest sequence read; a request for one key can take it beyond ``_read_until``"""
         self._peak_size = stream.state.bytes
+        """the most bytes that the live stream has reported"""
 
     async def run(self, write: Callable[[bytes], object]) -> CaughtUp:
         """Read from the stream in rounds until every key has a value or the rounds run out, and write the archive.
 
-        Raises ``RequestFailed``, ``S2Error`` and ``OSError``.
+        Rounds also continue while the selected messages exceed the stream's limits, and for a short time while they
+        exceed its largest size so far. ``write`` gets the bytes of the new archive. Raises ``RequestFailed``,
+        ``S2Error`` and ``OSError``.
         """
         await asyncio.to_thread(self._read_archive)
         selection = await self._run_round()
@@ -111,17 +118,19 @@ class CatchUp:
         self._note_state(listing.state)
         self._read_until = max(self._read_until, listing.state.first_seq - 1)
         await self._read_up_to(listing.state.last_seq)
+        # find out which of the messages that were read earlier the stream has removed since
         shrunken_subjects = await asyncio.to_thread(self._catalog.shrunken_subjects, listing)
         await for_each(self._note_oldest_message, shrunken_subjects, at_once)
         selection = await asyncio.to_thread(self._catalog.select, listing)
         if selection.missing:
+            # one object at a time, because its chunks are already read concurrently
             values_at_once = 1 if self._bucket.has_objects else at_once
             await for_each(self._read_value, selection.missing, values_at_once)
             # restored mirrors and consumers continue after the last sequence, so none before it may be skipped
             await self._read_up_to(self._highest_sequence)
             selection = await asyncio.to_thread(self._catalog.select, listing)
         current = await self._client.stream(self._stream.name)
-        # each server has its own time of creation
+        # the servers report different times of creation, so only those from one leader can be compared
         has_same_leader = current.cluster.leader == self._stream.cluster.leader
         if has_same_leader and current.created != self._stream.created:
             raise RequestFailed(RECREATED)
@@ -150,28 +159,33 @@ class CatchUp:
             self._catalog.note_first(first)
 
     async def _read_value(self, subject: str) -> None:
-        """Read the newest value of a key, or the newest version of an object with its chunks."""
+        """Read the newest value of a key, or the newest version of an object with its chunks.
+
+        If the live stream itself lacks chunks of that version, the catalog accepts the object as damaged.
+        """
         client = self._client
-        name = self._stream.name
-        message = await live_messages.last_message(client, name, subject)
+        stream_name = self._stream.name
+        message = await live_messages.last_message(client, stream_name, subject)
         if message is None:
             return
         self._spool_message(message)
         chunks = chunks_of_object(message.name, message.data)
         if chunks is None or self._catalog.count(chunks.subject) >= chunks.number:
             return
-        pattern = chunks.subject.decode()
-        if first := await live_messages.next_message(client, name, self._read_until + 1, pattern):
-            unread = range(first.sequence, message.sequence)
-            await live_messages.read_unordered(client, name, unread, self._spool_message, pattern)
-        listing = await live_messages.list_subjects(client, name, pattern)
-        chunks_in_stream = listing.counts.get(pattern, 0)
+        chunk_subject = chunks.subject.decode()
+        if first_unread_chunk := await live_messages.next_message(
+            client, stream_name, self._read_until + 1, chunk_subject
+        ):
+            unread = range(first_unread_chunk.sequence, message.sequence)
+            await live_messages.read_unordered(client, stream_name, unread, self._spool_message, chunk_subject)
+        listing = await live_messages.list_subjects(client, stream_name, chunk_subject)
+        chunks_in_stream = listing.counts.get(chunk_subject, 0)
         chunks_read = self._catalog.count(chunks.subject)
         stream_lacks_chunks = chunks_in_stream <= chunks_read < chunks.number
         if not stream_lacks_chunks:
             return
         # the chunks also vanish if a client replaces the object, which is not damage
-        if await live_messages.last_message(client, name, subject) == message:
+        if await live_messages.last_message(client, stream_name, subject) == message:
             self._catalog.note_damaged(message)
 
     def _spool_message(self, message: ArchiveEntry) -> None:
@@ -190,7 +204,10 @@ class CatchUp:
         self._advance(size)
 
     def _describe_gap(self, selection: Selection, missing: set[str]) -> str:
-        """Return why a restore would not have every key; empty if it would."""
+        """Return why a restore of the selected messages would not have every key; empty if it would.
+
+        ``missing`` has the subjects of the keys for which no round of reading has found a value.
+        """
         if missing:
             count = plural(len(missing), "object" if self._bucket.has_objects else "key")
             names = first_few(sorted(map(self._bucket.name, missing)), 10)
@@ -201,7 +218,11 @@ class CatchUp:
         return ""
 
     def _write(self, selection: Selection, write: Callable[[bytes], object]) -> dict[str, Any]:
-        """Write an archive of the selected messages from the snapshot and from the spool. Return its counts."""
+        """Write an archive of the selected messages from the snapshot and from the spool. Return its counts.
+
+        The catalog has a row for each message: first those of the snapshot, for which ``_blocks`` has the block number,
+        then those that were read from the live stream into the spool file. ``write`` gets the archive's bytes.
+        """
         catalog = self._catalog
         is_selected = bytearray(len(catalog.sequences))
         for rows in selection.rows.values():

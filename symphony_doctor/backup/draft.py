@@ -61,20 +61,23 @@ async def can_do_without_snapshot(client: JetStream, before: StreamInfo) -> bool
 
 
 async def complete(client: JetStream, draft: Draft, before: StreamInfo, after: StreamInfo, advance: Advance) -> None:
-    """Correct a draft for the writes of clients between the states ``before`` and ``after`` its snapshot.
+    """Correct a received snapshot for the writes of clients between the states ``before`` and ``after`` it.
 
-    A tar file gets the blocks that the server has skipped, and a bucket gets its missing keys from the live stream.
-    The counts of any other stream are marked as inexact. Raises ``RequestFailed`` and ``OSError``.
+    A tar file gets the blocks that the server has skipped, and a bucket gets its missing keys from the live stream. The
+    counts of any other stream are marked as inexact. The ``draft`` and its file are changed in place, and ``advance``
+    gets the number of bytes of each write. Raises ``RequestFailed`` and ``OSError``.
     """
     if _is_exact(draft, before, after):
         return
     is_bucket = has_keys(before.config)
+    # an empty draft stands in for an aborted snapshot, so all messages have yet to be read
     last_seq = 0 if draft.is_empty else draft.head.state["last_seq"]
     try:
         if draft.kind == TAR and not draft.is_empty:
             with draft.path.open("rb") as file:
                 archive = await asyncio.to_thread(Archive, file)
                 skipped = await asyncio.to_thread(skipped_blocks, archive, last_seq)
+                # the repair also drops deleted records, as ``CatchUp`` requires
                 if skipped or is_bucket:
                     with _replacing(draft, advance) as write:
                         await repair_tar(client, before.name, archive, last_seq, write)
@@ -92,7 +95,11 @@ async def complete(client: JetStream, draft: Draft, before: StreamInfo, after: S
 
 
 def _is_exact(draft: Draft, before: StreamInfo, after: StreamInfo) -> bool:
-    """Tell whether the counts of a stream prove that its draft needs no correction, so that it need not be read."""
+    """Tell whether the counts ``before`` and ``after`` a snapshot prove that it needs no correction.
+
+    An aborted snapshot (an empty draft) always needs one, as does a stream that has removed messages meanwhile. Mere
+    additions matter only in a bucket.
+    """
     if draft.is_empty or _has_removed(before.state, after.state):
         return False
     if before.state.last_seq == after.state.last_seq or not has_keys(before.config):
@@ -112,7 +119,10 @@ def _has_removed(before: State, after: State) -> bool:
 
 @contextmanager
 def _replacing(draft: Draft, advance: Advance) -> Iterator[Callable[[bytes], None]]:
-    """Yield a function that writes a new file, which replaces the draft at the end. The digest is then unknown."""
+    """Yield a function that writes a new file, which replaces the draft at the end. The digest is then unknown.
+
+    ``advance`` gets the number of bytes of each write.
+    """
     # a thread can outlive a cancelled block; unlike a descriptor, a closed file object refuses its writes
     with writing(draft.path) as handle, open(handle, "wb", closefd=False) as file:
         yield lambda data: advance(file.write(data))

@@ -47,6 +47,7 @@ class EarlierCopy(Struct, frozen=True):
 
 
 EarlierCopies = dict[tuple[str, str], list[EarlierCopy]]
+"""The saved copies of each stream, the newest first, by its account's public key and its name."""
 
 
 def latest_backups(directory: Path) -> list[Backup]:
@@ -75,7 +76,10 @@ def interrupted_in(directory: Path) -> Path | None:
 
 
 def earlier_copies(interrupted: Path | None, backups: list[Backup]) -> EarlierCopies:
-    """Return the copies of each stream that a new backup can reuse, the interrupted backup's first."""
+    """Return the copies of each stream that a new backup can reuse, the interrupted backup's first.
+
+    ``interrupted`` is the folder of that backup, if any. ``backups`` are finished ones.
+    """
     copies: EarlierCopies = {}
     if interrupted:
         for key, stream in _read_progress(interrupted).items():
@@ -103,7 +107,9 @@ class OpenFolder:
     """A new backup, or the continuation of an interrupted one. Its methods raise ``OSError``."""
 
     def __init__(self, directory: Path, interrupted: Path | None, started_at: datetime) -> None:
+        """Create a partial backup's folder in ``directory``, or continue in that of an ``interrupted`` backup."""
         self._name = _new_name(directory, started_at)
+        """the name that the folder gets when the backup is finished"""
         self.path = interrupted or directory / f"{self._name}{PARTIAL}"
         make_directory(self.path)
         (self.path / MANIFEST).unlink(missing_ok=True)
@@ -115,9 +121,10 @@ class OpenFolder:
             file.write(b"\n" + msgspec.json.encode(stream))
 
     def reuse(self, copy: EarlierCopy, relative: str) -> SavedStream | None:
-        """Hard-link the files of an earlier copy into the directory ``relative``, and return the stream's new entry.
+        """Hard-link a stream's files from an earlier backup into this one, and return its new manifest entry.
 
-        Return ``None`` if they are damaged, or cannot be linked.
+        ``relative`` is the stream's directory within this backup. Return ``None`` if the files are absent or damaged,
+        or cannot be linked.
         """
         stream = copy.stream
         if stream.meta is None or stream.archive is None:
@@ -127,7 +134,7 @@ class OpenFolder:
         meta = replace(stream.meta, path=f"{relative}/{posixpath.basename(stream.meta.path)}")
         archive = replace(stream.archive, path=f"{relative}/{posixpath.basename(stream.archive.path)}")
         if copy.folder == self.path:
-            # the files of the interrupted run need no link, but must be in the right place
+            # this backup continues in the folder of an interrupted one, so the files only need the right paths
             return stream if (meta, archive) == stream.files else None
         shutil.rmtree(self.path / relative, ignore_errors=True)
         make_directory(self.path / relative)
@@ -139,7 +146,7 @@ class OpenFolder:
         return replace(stream, meta=meta, archive=archive, is_linked=True)
 
     def finish(self, manifest: Manifest) -> Backup:
-        """Seal the folder, and give it its final name."""
+        """Sync the folder, write its manifest, and give it its final name, with a suffix if it is incomplete."""
         seal(self.path, manifest)
         suffix = "" if manifest.is_whole else INCOMPLETE
         final = self.path.rename(self.path.with_name(self._name + suffix))

@@ -75,6 +75,7 @@ def decrypt_identity(backup: Backup, secret: str) -> dict[str, bytes]:
         if identity.recipients:
             packed = pyrage.decrypt(content, _private_keys(secret))
         else:
+            # backups up to 0.3.0 are not normalized: their passphrase can contain invisible characters
             spellings = [visible_passphrase(secret)] if identity.is_normalized else earlier_spellings(secret)
             packed = _decrypt_with_any(content, spellings)
     except pyrage.IdentityError:

@@ -58,11 +58,11 @@ async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> L
 
     page = await read_page(0)
     listing = Listing(page.state, page.state.subjects or {})
-    end = len(listing.counts)
-    overlap = math.ceil(end * _PAGE_OVERLAP)
-    while 0 < end < page.total:
+    listed_end_offset = len(listing.counts)
+    overlap = math.ceil(listed_end_offset * _PAGE_OVERLAP)
+    while 0 < listed_end_offset < page.total:
         last_listed_subject = max(listing.counts)
-        offset = end
+        offset = listed_end_offset
         # subjects are paged in sorted order, so each removal moves one to a page that was already read;
         # step back until the page overlaps the listing
         while True:
@@ -73,7 +73,7 @@ async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> L
             if offset == 0 or overlaps_listing:
                 break
         listing.counts.update(subjects)
-        end = offset + len(subjects)
+        listed_end_offset = offset + len(subjects)
     return listing
 
 
@@ -93,10 +93,10 @@ async def read_in_order(client: JetStream, stream: str, first: int, last: int) -
     The messages of a batch are requested concurrently. Batches grow while the messages are small and have few gaps.
     """
     sequence = max(1, first)
-    window = 1
+    request_count = 1
     while sequence <= last:
         batch = []
-        requested = range(sequence, min(sequence + window, last + 1))
+        requested = range(sequence, min(sequence + request_count, last + 1))
         for message in await for_each(partial(next_message, client, stream), requested):
             if message is None or message.sequence > last:
                 sequence = last + 1
@@ -107,13 +107,16 @@ async def read_in_order(client: JetStream, stream: str, first: int, last: int) -
                 sequence = message.sequence + 1
         yield batch
         largest_payload = max((len(message.data) for message in batch), default=0)
-        window = max(1, min(AT_ONCE, 2 * len(batch), _BATCH_BYTES // (largest_payload + 1)))
+        request_count = max(1, min(AT_ONCE, 2 * len(batch), _BATCH_BYTES // (largest_payload + 1)))
 
 
 async def read_unordered(
     client: JetStream, stream: str, sequences: range, receive: Callable[[ArchiveEntry], None], subject: str = ">"
 ) -> None:
-    """Pass the messages of a range to ``receive``. Unlike ``read_in_order``, this stays fast among many gaps."""
+    """Pass the messages of a range to ``receive``. Unlike ``read_in_order``, this stays fast among many gaps.
+
+    The range is cut into slices, which are read concurrently. Only messages that match ``subject`` are read.
+    """
     slice_length = max(_MIN_SLICE_LENGTH, math.ceil(len(sequences) / _MAX_SLICES))
 
     async def read_slice(sequence: int) -> None:

@@ -52,7 +52,7 @@ class LiveStream(Struct, frozen=True):
 
     @property
     def fingerprint(self) -> str:
-        """Return a digest of everything that a snapshot depends on; empty if a part is unknown.
+        """Return a digest of everything that a snapshot depends on; empty if a consumer has not responded.
 
         Messages never change and sequences only grow, so every deletion changes the counts. ``created`` distinguishes a
         stream from an earlier one of the same name.
@@ -64,7 +64,10 @@ class LiveStream(Struct, frozen=True):
 
 
 async def read_stream(client: JetStream, name: str, seconds: float = ELECTION_SECONDS) -> LiveStream:
-    """Query a stream and its consumers. Raises ``RequestFailed``, with the code ``NO_STREAM`` if it does not exist."""
+    """Query a stream and its consumers. Raises ``RequestFailed``, with the code ``NO_STREAM`` if it does not exist.
+
+    ``seconds`` is how long to wait for the stream's leader.
+    """
     info = await client.stream(name, seconds)
     source_positions = await positions(client, info)
     if not info.state.consumer_count:

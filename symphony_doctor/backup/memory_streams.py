@@ -89,13 +89,16 @@ def _position_document(position: Sequences, last_seq: int) -> dict[str, int]:
 async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -> None:
     """Create a stream, and publish the unexpired messages of a stream.arc.s2 with their sequences. Their times are new.
 
-    The stream stays closed. The caller creates the consumers, and updates it to ``config``. Raises ``RequestFailed``.
+    A server skips no sequence, so temporary empty messages, the fillers, use up those of deleted messages. The stream
+    keeps a staging configuration that clients cannot publish to. The caller creates the consumers, and updates it to
+    ``config``. Raises ``RequestFailed``.
     """
     name = config["name"]
     client = replace(client, seconds=_RESPONSE_SECONDS)
     staging = _staging_config(config)
     try:
         archive = Archive(file)
+        # the first entry of an archive is the state of the stream
         state = json.loads(next(archive.entries()).data)
         next_sequence = _start_sequence(archive, state["first_seq"])
         if next_sequence > 1:
@@ -113,11 +116,12 @@ async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -
             await fillers.delete_predecessor_of(message)
             next_sequence = message.sequence + 1
 
+        # the stream must also end at its saved sequence if its last messages were deleted or have expired
         last_seq = state["last_seq"]
         for message in archive.messages():
             last_seq = max(last_seq, message.sequence)
         await fillers.fill(next_sequence, last_seq + 1)
-        # this takes back the room for the fillers
+        # reset max_bytes, which ``make_room`` may have raised
         await client.update_stream(staging)
     except (ValueError, KeyError, StopIteration) as error:
         raise RequestFailed(f"cannot restore stream {name}: its archive is not valid: {error}") from None
@@ -138,12 +142,16 @@ def _staging_config(config: Mapping[str, Any]) -> dict[str, Any]:
         "deny_delete": False,
         "no_ack": False,
         "discard_new_per_subject": False,
+        # a trial stream only tests that the messages are accepted, and need not keep them
         "max_msgs": 1 if is_trial(config) else -1,
     }
 
 
 def _start_sequence(archive: Archive, first_seq: int) -> int:
-    """Return the first sequence of a replay. It is below ``first_seq`` if a message expects an older, deleted one."""
+    """Return the first sequence of a replay. It is below ``first_seq`` if a message expects an older, deleted one.
+
+    A server checks ``Nats-Expected-`` headers again, so the replay must publish a stand-in for that message.
+    """
     predecessors = _expected_predecessors(archive.messages())
     lowest = min((first_seq, *predecessors.subjects, *predecessors.id_headers))
     return max(1, lowest)
@@ -153,6 +161,10 @@ class _Fillers:
     """The empty messages that use up the sequences of deleted ones in a replay, because a server skips none."""
 
     def __init__(self, client: JetStream, config: Mapping[str, Any], predecessors: _Predecessors) -> None:
+        """Prepare to publish empty messages in place of the deleted ones of the stream with this ``config``.
+
+        ``predecessors`` has the subjects and IDs that the ``Nats-Expected-`` headers of later messages require of them.
+        """
         self._client = client
         self._stream: str = config["name"]
         self._predecessors = predecessors
@@ -160,7 +172,10 @@ class _Fillers:
         self._headers = _HEADER_BLOCK % b"Nats-Incr: 0" if config.get("allow_msg_counter") else b""
 
     async def make_room(self, staging: Mapping[str, Any]) -> None:
-        """Try to raise the ``max_bytes`` of the ``staging`` configuration, so that fillers displace no message."""
+        """Try to raise the ``max_bytes`` of the ``staging`` configuration, so that fillers displace no message.
+
+        Fillers are the temporary empty messages that use up the sequences of deleted ones.
+        """
         max_bytes = staging.get("max_bytes", 0)
         if max_bytes > 0:
             max_fillers = _FILLERS_PER_PURGE + len(self._predecessors.subjects)
@@ -168,9 +183,10 @@ class _Fillers:
                 await self._client.update_stream({**staging, "max_bytes": max_bytes + _FILLER_BYTES * max_fillers})
 
     async def fill(self, start: int, end: int) -> None:
-        """Publish an empty message for each sequence in ``range(start, end)``, and purge them in batches.
+        """Use up each sequence in ``range(start, end)`` with an empty message, a filler, and purge them in batches.
 
-        A filler that a later message expects on its subject stays until ``delete_predecessor_of``.
+        If a ``Nats-Expected-`` header of a later message refers to the sequence, the filler gets the expected subject
+        or message ID. One with such a subject escapes the purge, and stays until ``delete_predecessor_of``.
         """
         subjects = self._predecessors.subjects
         id_headers = self._predecessors.id_headers
@@ -188,12 +204,16 @@ class _Fillers:
                 await self._client.change(f"$JS.API.STREAM.PURGE.{self._stream}", object, {"filter": _FILLER_SUBJECT})
 
     async def delete_predecessor_of(self, message: ArchiveEntry) -> None:
-        """Delete the filler that a published message expected before it on its subject, if the stream still has it."""
+        """Delete the filler that a published message expected before it on its subject, if the stream still has it.
+
+        That filler is an empty stand-in for a deleted message, needed only to pass the server's check of the header.
+        """
         expected = message.header(_EXPECTED_SEQUENCE_HEADER)
         if not expected.isdigit():
             return
         sequence = int(expected)
         filler_subject = self._predecessors.subjects.pop(sequence, b"")
+        # without an entry, the sequence is that of a real message, or its filler is deleted already
         if not filler_subject:
             return
         if await self._client.message(self._stream, sequence):
@@ -219,7 +239,7 @@ async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, 
                 return
             if not acknowledgement.duplicate:
                 break
-            # the original was published again after the duplicate window
+            # two saved messages share an ID; they were far apart in time, but the replay sends both at once
             info = await client.stream(name)
             await client.update_stream({**info.config, "duplicate_window": _MIN_DUPLICATE_WINDOW_NANOSECONDS})
         raise RequestFailed("the server has not stored it with this sequence")
@@ -227,26 +247,30 @@ async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, 
 
 def _expected_predecessors(messages: Iterable[ArchiveEntry]) -> _Predecessors:
     """Collect the deleted messages and the message IDs that the ``Nats-Expected-`` headers of ``messages`` name."""
-    subjects = {}
-    id_headers = {}
+    subject_by_sequence = {}
+    id_header_by_sequence = {}
     # an expected sequence of 0 means that the subject was empty, which needs no filler
-    present = {0}
+    seen_sequences = {0}
     for message in messages:
         expected = message.header(_EXPECTED_SEQUENCE_HEADER)
         if expected.isdigit():
             sequence = int(expected)
-            if sequence not in present and sequence < message.sequence:
-                subjects[sequence] = message.header(_EXPECTED_SEQUENCE_HEADER + b"-Subject") or message.name
+            if sequence not in seen_sequences and sequence < message.sequence:
+                subject_by_sequence[sequence] = message.header(_EXPECTED_SEQUENCE_HEADER + b"-Subject") or message.name
         if expected_id := message.header(b"Nats-Expected-Last-Msg-Id"):
-            id_headers[message.sequence - 1] = _HEADER_BLOCK % (b"Nats-Msg-Id: " + expected_id)
-        present.add(message.sequence)
-    return _Predecessors(subjects, id_headers)
+            id_header_by_sequence[message.sequence - 1] = _HEADER_BLOCK % (b"Nats-Msg-Id: " + expected_id)
+        seen_sequences.add(message.sequence)
+    return _Predecessors(subject_by_sequence, id_header_by_sequence)
 
 
 def as_published(
     config: Mapping[str, Any], archive: Archive, now: datetime
 ) -> Iterator[tuple[ArchiveEntry, bytes, bytes]]:
-    """Yield each unexpired message, with the headers and the payload that make a server store it and do no more."""
+    """Yield each unexpired message, with the headers and the payload that make a server store it and do no more.
+
+    Headers that would start a batch or a schedule are disabled, as are those that the stream's ``config`` does not
+    allow. The message of a counter becomes an increment without a payload.
+    """
     disabled_names = b"Batch-|Schedule"
     if not config.get("allow_msg_ttl"):
         disabled_names += b"|TTL:"

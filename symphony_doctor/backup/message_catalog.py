@@ -32,22 +32,28 @@ class MessageCatalog:
     """
 
     def __init__(self, config: Mapping[str, Any], last_seq_before_backup: int) -> None:
+        """Create an empty table for the messages of a stream. Each array is a column, and a row is an index in them."""
         self.sequences = array("Q")
         self.times = array("q")
+        """nanoseconds since the epoch"""
         self._sizes = array("I")
+        """the bytes that a server counts for each message"""
         self._starts = array("Q")
+        """with ``_ends``, the offsets of each message in the snapshot or in the spool file"""
         self._ends = array("Q")
         self._config = config
         self._last_seq_before_backup = last_seq_before_backup
         self._rows: dict[bytes, array[int]] = {}
         """the rows of each subject, by rising sequence"""
         self._objects: dict[bytes, dict[int, Chunks]] = {}
-        """the content of each version of an object, by subject and sequence"""
+        """the chunks that each version of an object consists of, by the subject and sequence of its description"""
         self._first_of_subject: dict[bytes, int] = {}
+        """by subject, the sequence before which the stream is known to have removed that subject's messages"""
         self._last_full_rollup = 0
+        """the sequence of the last message with ``Nats-Rollup: all``, which removes all before it; 0 if none"""
 
     def has(self, message: ArchiveEntry) -> bool:
-        """Tell whether a message has a row."""
+        """Tell whether the catalog already has a message with this subject (``name``) and sequence."""
         rows = self._rows.get(message.name, ())
         position = self._position(rows, message.sequence)
         return position < len(rows) and self.sequences[rows[position]] == message.sequence
@@ -84,13 +90,19 @@ class MessageCatalog:
         self._first_of_subject[message.name] = max(self._first_of_subject.get(message.name, 0), message.sequence)
 
     def note_damaged(self, description: ArchiveEntry) -> None:
-        """Accept an object with the chunks that were read, because the live stream lacks the others too."""
+        """Accept an object with the chunks that were read, because the live stream lacks the others too.
+
+        ``description`` is the object's metadata message. Its expected number of chunks is lowered to those read.
+        """
         versions = self._objects[description.name]
         subject = versions[description.sequence].subject
         versions[description.sequence] = Chunks(subject, self.count(subject))
 
     def shrunken_subjects(self, listing: Listing) -> list[str]:
-        """Return the subjects that have fewer messages in the live stream than a selection would keep."""
+        """Return the subjects for which the catalog would save more messages than the live stream's ``listing`` has.
+
+        Messages that were written after the listing do not count.
+        """
         subjects = []
         for subject, live_count in listing.counts.items():
             if self.count(subject.encode()) <= live_count:
@@ -102,7 +114,11 @@ class MessageCatalog:
         return subjects
 
     def select(self, listing: Listing) -> Selection:
-        """Select the newest messages of the listed subjects, and those that were written after the listing."""
+        """Choose the messages to save: the current ones of the listed subjects, and those written after the listing.
+
+        ``listing`` has the subjects of the live stream. An object is saved only in a version with all its chunks. A
+        listed key or object for which nothing is chosen is reported as ``missing``.
+        """
         selected: dict[bytes, Sequence[int]] = {}
         for subject in self._rows:
             if rows := self._current_rows(subject, listing):
@@ -128,7 +144,7 @@ class MessageCatalog:
         rows = self._rows[subject]
         first_seq = max(listing.state.first_seq, self._first_of_subject.get(subject, 0))
         if _as_listed(subject) in listing.counts:
-            # the newest value that was read stands in for one that a client has written since
+            # the key still exists, so keep the newest value that was read, even if it was overwritten since
             first_seq = min(first_seq, self.sequences[rows[-1]])
         else:
             # the subject was empty at the time of the listing, so only later messages count
@@ -142,14 +158,15 @@ class MessageCatalog:
     def _select_complete_versions(self, selected: dict[bytes, Sequence[int]]) -> set[bytes]:
         """Give each object in ``selected`` its newest version that has all its chunks, or else remove the object.
 
-        The chunks of these versions are selected too. Return their subjects.
+        The chunks of these versions are selected too. Return their subjects. ``selected`` has the rows of the messages
+        to save, by subject, and is changed in place.
         """
         used_chunk_subjects = set()
         for subject in self._objects.keys() & selected.keys():
-            versions = self._objects[subject]
+            chunks_by_sequence = self._objects[subject]
             current_rows = selected.pop(subject)
             for row in reversed(self._rows[subject]):
-                chunks = versions.get(self.sequences[row])
+                chunks = chunks_by_sequence.get(self.sequences[row])
                 if chunks and self.count(chunks.subject) < chunks.number:
                     continue
                 is_newest_version = row == current_rows[-1]
@@ -161,7 +178,11 @@ class MessageCatalog:
         return used_chunk_subjects
 
     def _drop_unused_chunks(self, selected: dict[bytes, Sequence[int]], used_chunk_subjects: set[bytes]) -> None:
-        """Remove from ``selected`` the chunks of object versions that are not saved, and of unfinished uploads."""
+        """Remove from ``selected`` the chunks of object versions that are not saved, and of unfinished uploads.
+
+        ``selected`` has the rows of the messages to save, by subject. ``used_chunk_subjects`` belong to saved versions.
+        Chunks from before the backup that belong to no known version stay.
+        """
         # a restored mirror still gets the rest of an upload from its origin
         if self._config.get("mirror") or self._config.get("sources"):
             return

@@ -50,6 +50,7 @@ class NodeFiles(Struct, frozen=True):
         folder = f"nodes/{safe_name(self.node.name)}"
         names = {}
         for number, (path, file) in enumerate(self.by_path.items()):
+            # a node has one nats.config and one symphony.config, but includes and TLS files can share a name
             if file.role.endswith(".config"):
                 names[path] = f"{folder}/{file.role}"
             else:
@@ -59,7 +60,10 @@ class NodeFiles(Struct, frozen=True):
 
 
 async def read_node_files(node: Node, shell: NodeShell | None) -> NodeFiles:
-    """Read nats.config with its includes and TLS files, and symphony.config."""
+    """Read nats.config with its includes and TLS files, and symphony.config.
+
+    Without a ``shell`` on the node, the result has no files. Unreadable paths are listed in ``unread``.
+    """
     if shell is None:
         return NodeFiles(node)
     files: dict[str, ConfigFile] = {}
@@ -79,8 +83,8 @@ async def read_node_files(node: Node, shell: NodeShell | None) -> NodeFiles:
         # each include that was just read can name further files
         tried = {*files, *unread}
         to_read = {path: role for path, role in _referenced_files(nats_config, files, shell) if path not in tried}
-    resolver = node.account_files.where if isinstance(node.account_files, Seen) else ""
-    return NodeFiles(node, directory=shell.directory, resolver=resolver, by_path=files, unread=tuple(unread))
+    resolver_directory = node.account_files.where if isinstance(node.account_files, Seen) else ""
+    return NodeFiles(node, directory=shell.directory, resolver=resolver_directory, by_path=files, unread=tuple(unread))
 
 
 def _referenced_files(nats_config: str, files: Mapping[str, ConfigFile], shell: NodeShell) -> list[tuple[str, Role]]:
@@ -111,7 +115,11 @@ def _tls_files(block: Map) -> Iterator[str]:
 
 
 def save_node(root: Path, files: NodeFiles, redact: Callable[[str], str]) -> SavedNode:
-    """Write the settings of a node without secrets, and return its entry for the manifest. Raises ``OSError``."""
+    """Write the settings of a node without secrets, and return its entry for the manifest. Raises ``OSError``.
+
+    ``root`` is the backup's folder. Every file gets an entry with its ``member`` name in the encrypted archive, but
+    only a parsed nats.config or symphony.config gets a readable copy.
+    """
     node = files.node
     configs_by_role = {"nats.config": node.nats_config, "symphony.config": node.symphony_config}
     entries = []
@@ -133,7 +141,7 @@ def save_node(root: Path, files: NodeFiles, redact: Callable[[str], str]) -> Sav
 
 
 def server_limits(nodes: Sequence[Node]) -> dict[str, int]:
-    """Return the limits that a restore meets: the lowest of any server, and the largest store."""
+    """Return the limits that apply to a restore, by setting: the lowest of any node, but the largest storage sizes."""
     return _lowest_limits(nodes) | _largest_stores(nodes)
 
 
@@ -141,7 +149,7 @@ def _lowest_limits(nodes: Sequence[Node]) -> dict[str, int]:
     """Return the lowest positive value that any node has for ``max_payload`` and for each JetStream limit."""
     limit_names = {"max_payload", *JETSTREAM_LIMITS}
     values = [(name, _parse_limit(text)) for name, text in _limit_settings(nodes)]
-    # the last value of a name wins
+    # in descending order, the lowest value of a name comes last, and overwrites the others
     return {name: value for name, value in sorted(values, reverse=True) if value > 0 and name in limit_names}
 
 

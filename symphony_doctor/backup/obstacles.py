@@ -41,17 +41,20 @@ def account_limits(backup: Backup, key: str) -> dict[str, Any]:
 def obstacle(backup: Backup, saved: SavedStream, max_payload: float, deadline: float = math.inf) -> tuple[str, str]:
     """Return why a restore of a stream would fail, and how a restore would change it. At most one is not empty.
 
-    Only an archive in the format of NATS 2.15 is read, and only until ``thread_time`` passes the ``deadline``.
+    Only an archive in the format of NATS 2.15 is read, and only until ``thread_time`` passes the ``deadline``. An
+    unreadable archive counts as a failure. Of several changes, the last one is reported.
     """
     if saved.archive is None or not saved.archive.path.endswith(ENTRIES):
         return "", ""
     if thread_time() > deadline:
         return "", ""
     is_replayed = saved.method == "messages"
+    # a server before 2.15 cannot load such an archive, so the restore publishes (replays) each message
     replay_config = saved.config if is_replayed else {}
     warning = ""
     with suppress(OSError, ValueError, KeyError), backup.open(saved.archive) as file:
         for message, published_headers, _ in as_published(replay_config, Archive(file), saved.saved_at):
+            # 0 without a Nats-TTL header, and ``None`` if the header is invalid
             ttl = message.ttl
             if refusal := _message_refusal(saved, message, max_payload, has_valid_ttl=ttl is not None):
                 return refusal, ""
@@ -67,7 +70,10 @@ def obstacle(backup: Backup, saved: SavedStream, max_payload: float, deadline: f
 
 
 def _message_refusal(saved: SavedStream, message: ArchiveEntry, max_payload: float, *, has_valid_ttl: bool) -> str:
-    """Return why a server would refuse a message in a restore; empty if it would accept it."""
+    """Return why a server would refuse a message in a restore; empty if it would accept it.
+
+    A stream with the method ``messages`` is replayed: its messages are published again instead of uploaded.
+    """
     is_replayed = saved.method == "messages"
     size = len(message.headers) + len(message.data)
     refused = f"it cannot be restored with message {message.sequence}"
@@ -82,7 +88,10 @@ def _message_refusal(saved: SavedStream, message: ArchiveEntry, max_payload: flo
 
 
 def add_restore_warnings(backup: Backup, earlier: list[Backup], room: Room) -> Manifest:
-    """Return the manifest of a new backup, with a warning for each stream that a restore would refuse or change."""
+    """Return the manifest of a new backup, with a warning for each stream that a restore would refuse or change.
+
+    ``earlier`` are the latest previous backups. ``room`` has the limits and the usage of servers and accounts.
+    """
     manifest = backup.manifest
     account_names = {account.id: account.name or account.id for account in manifest.accounts}
     warnings = list(manifest.warnings)
@@ -102,10 +111,11 @@ def add_restore_warnings(backup: Backup, earlier: list[Backup], room: Room) -> M
 
 
 def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[SavedStream, str, bool]]:
-    """Yield each stream in the format of NATS 2.15, its problem if any, and whether it needs a restore test.
+    """Yield each stream in the format of NATS 2.15, its problem in a restore if any, and whether to test that restore.
 
-    Reading is slow, so it gets a twentieth of the time that the backup took. Only a suspect stream is always read to
-    its end. A stream needs the test if it can have an oversized message, and the time has run out.
+    Reading is slow, so it gets a twentieth of the time that the backup took. A suspect stream has no such limit:
+    ``max_payload`` is lower than in an ``earlier`` backup, one of those warned of the stream, or it was saved message
+    by message. A stream needs the test if it can have an oversized message, and the time has run out.
     """
     manifest = backup.manifest
     max_payload = manifest.limits.get("max_payload", math.inf)
@@ -141,7 +151,8 @@ def _streams_over_account_limits(backup: Backup, room: Room) -> Iterator[tuple[K
 
     That is possible because the limits of an account can be lowered below its usage.
     """
-    uses_by_account = by_key((use.account, use) for use in room.streams.values())
+    live_streams_by_account = by_key((stream.account, stream) for stream in room.streams.values())
+    # with unlimited servers, any refusal comes from the account
     unlimited_nodes = [
         NodeRoom(name=node.name, file=Space(UNLIMITED), memory=Space(UNLIMITED), version=node.version)
         for node in room.nodes
@@ -155,7 +166,7 @@ def _streams_over_account_limits(backup: Backup, room: Room) -> Iterator[tuple[K
             yield saved.key, reason
         if not _has_known_limits(account, replicas):
             continue
-        account_room = Room.of(unlimited_nodes, [account], uses_by_account.get(saved.account, ()))
+        account_room = Room.of(unlimited_nodes, [account], live_streams_by_account.get(saved.account, ()))
         if reason := _capacity_refusal(backup, saved, replicas, account_room):
             yield saved.key, reason
 
@@ -183,7 +194,11 @@ def _has_known_limits(account: AccountRoom, replicas: int) -> bool:
 
 
 def _capacity_refusal(backup: Backup, saved: SavedStream, replicas: int, room: Room) -> str:
-    """Return why a stream or its unpacked tar file does not fit into ``room``; empty if it fits or is unreadable."""
+    """Return why a stream or its unpacked tar file does not fit into ``room``; empty if it fits or is unreadable.
+
+    ``room`` has the limits and the usage of the stream's account.
+    """
+    # only the limits matter here, not the placement
     unplaced_config = {**saved.config, "placement": None}
     archive = saved.files[-1]
     with suppress(OSError, ValueError), backup.open(archive) as file:
@@ -193,6 +208,7 @@ def _capacity_refusal(backup: Backup, saved: SavedStream, replicas: int, room: R
             return fit.reason
         if not unpacked_bytes:
             return ""
+        # as in a restore, try one replica and all, each with a max_bytes that just fits and with none (-1)
         configs_to_try = (
             {**unplaced_config, "num_replicas": num_replicas, "max_bytes": max_bytes}
             for num_replicas, max_bytes in product((1, replicas), (unpacked_bytes, -1))

@@ -23,7 +23,10 @@ Gaps = dict[tuple[str, str], str]
 
 
 def find_gaps(backup: Backup, streams: Iterable[SavedStream]) -> Gaps:
-    """Return the gaps of saved streams whose files are intact. Reads each archive that was not checked when saved."""
+    """Describe the keys or messages that each saved stream lacks, if any. The files must be intact.
+
+    The manifest records such a gap. If the stream was not checked for one when it was saved, its archive is read.
+    """
     gaps = {}
     for saved in streams:
         gap = _gap_in_archive(backup, saved) if _is_unchecked(saved) else saved.gap
@@ -79,21 +82,26 @@ def _gap_in_archive(backup: Backup, saved: SavedStream) -> str:
 
 def _gap_in_keys(backup: Backup, saved: SavedStream, archive: Archive) -> str:
     """Describe the objects that lack chunks in a bucket's archive, or else its missing keys; empty if none."""
-    counts = Counter[bytes]()
-    objects: dict[bytes, Chunks] = {}
+    messages_per_subject = Counter[bytes]()
+    chunks_by_object: dict[bytes, Chunks] = {}
     for message in archive.messages():
-        counts[message.name] += 1
+        messages_per_subject[message.name] += 1
         if chunks := chunks_of_object(message.name, message.data):
-            objects[message.name] = chunks
-    incomplete_objects = [subject for subject, chunks in objects.items() if counts[chunks.subject] < chunks.number]
+            chunks_by_object[message.name] = chunks
+    incomplete_objects = [
+        subject for subject, chunks in chunks_by_object.items() if messages_per_subject[chunks.subject] < chunks.number
+    ]
     if incomplete_objects:
         names = sorted(Bucket(saved.name).name(subject.decode(errors="replace")) for subject in incomplete_objects)
         return f"it lacks content of {plural(len(names), 'object')}: {first_few(names, 5)}"
-    return _gap_in_key_count(backup, saved, len(counts))
+    return _gap_in_key_count(backup, saved, len(messages_per_subject))
 
 
 def _gap_in_key_count(backup: Backup, saved: SavedStream, key_count: int) -> str:
-    """Describe by how much ``key_count`` is below the keys that the cluster had; empty if it is not, or if unknown."""
+    """Describe by how much ``key_count`` is below the keys that the cluster had; empty if it is not, or if unknown.
+
+    Only a bucket with the retention ``limits`` is judged, because consumers remove keys from any other.
+    """
     if not has_keys(saved.config) or saved.config.get("retention", "limits") != "limits":
         return ""
     cluster_count = saved_key_count(backup, saved)

@@ -47,7 +47,9 @@ def has_expired(saved: SavedStream, backup: Backup, now: datetime) -> bool:
 async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInfo) -> tuple[int, list[str]]:
     """Raise ``RequestFailed`` unless a ``loaded`` stream, which can have another name, has the saved messages.
 
-    Return the number of messages that will stay in it, and a note if some have expired.
+    Return the number of messages that will stay in it, and a note if some have expired. Messages that have expired or
+    were consumed may be absent. Surplus ones are an error only if the saved count is exact. A stream without an archive
+    is not checked, nor is a mirror that has already copied newer messages.
     """
     state = loaded.state
     now = datetime.fromisoformat(loaded.ts) if loaded.ts else datetime.now(UTC)
@@ -94,6 +96,7 @@ def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: St
     expires_in_order = not saved.config.get("allow_msg_ttl")
     expired = 0
     consumed = 0
+    # how many messages of each subject survive the loading; only used if the saved counts are not exact
     kept_by_subject = Counter[bytes]()
     for message in archive.messages():
         if message.is_expired(config, now):
@@ -107,6 +110,7 @@ def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: St
             # messages that arrived during the backup displace this one and all before it
             kept_by_subject.clear()
         else:
+            # a rollup removes the earlier messages of the whole stream ("all"), or else those of its subject
             rollup = message.header(b"Nats-Rollup").lower()
             if rollup == b"all":
                 kept_by_subject.clear()

@@ -64,7 +64,10 @@ def _head_of(info: StreamInfo) -> Head:
 
 
 def manifest_entry_of(account: str, stream: LiveStream, head: Head | None = None) -> SavedStream:
-    """Return a stream's entry for the manifest, without files. The counts are from its snapshot's ``head``, if any."""
+    """Return a stream's entry for the manifest, without files. The counts are from its snapshot's ``head``, if any.
+
+    Its method is ``definition``, which means only the configuration. A caller that saves messages replaces that.
+    """
     head = head or _head_of(stream.info)
     state = head.state
     return SavedStream(
@@ -115,16 +118,19 @@ async def save_stream(
 async def _save_once(
     client: JetStream, account: str, before: LiveStream, root: Path, relative: str, advance: Advance, **options: bool
 ) -> SavedStream:
-    """Take a snapshot with the ``options``, correct it for concurrent writes, and write backup.json beside it.
+    """Take a snapshot, correct it for concurrent writes, and write it with backup.json to ``root / relative``.
 
-    Return the stream's entry for the manifest.
+    Return the stream's entry for the manifest. ``before`` is the stream as it was just read, ``advance`` gets the
+    number of bytes of each write, and ``options`` are for the snapshot request.
     """
     draft = await _write_draft(client, before, root / relative / "stream.part", advance, **options)
     after = await read_stream(client, before.info.name)
+    # the last sequence of one and the same stream never goes down
     if min(draft.head.state["last_seq"], after.info.state.last_seq) < before.info.state.last_seq:
         raise RequestFailed(RECREATED)
     await complete(client, draft, before.info, after.info, advance)
     digest = draft.digest or await asyncio.to_thread(_digest_of, draft.path)
+    # the kind of an archive is also its file name
     archive_path = draft.path.rename(draft.path.with_name(draft.kind))
     size = archive_path.stat().st_size
     meta = write_file(root, f"{relative}/{META}", json.dumps(asdict(draft.head), indent=2).encode())
@@ -133,7 +139,9 @@ async def _save_once(
         method=draft.method,
         meta=meta,
         archive=SavedFile(f"{relative}/{draft.kind}", size, digest),
+        # without a fingerprint, no later backup reuses this copy
         fingerprint=before.fingerprint if before.fingerprint == after.fingerprint else "",
+        # the comparison with the live stream has confirmed the message counts, or only that no block is missing
         check="messages" if draft.has_exact_counts else "blocks",
         gap=draft.gap,
     )
@@ -143,6 +151,7 @@ async def _write_draft(client: JetStream, stream: LiveStream, path: Path, advanc
     """Write the server's snapshot to a file, or a substitute if the server fails.
 
     A stream in memory is then read message by message. A busy bucket gets an empty tar file, which ``complete`` fills.
+    ``advance`` gets the number of bytes of each write, and ``options`` are for the snapshot request.
     """
     info = stream.info
     with create(path) as file:
@@ -164,7 +173,11 @@ async def _write_draft(client: JetStream, stream: LiveStream, path: Path, advanc
 async def _receive_snapshot(
     client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance, **options: bool
 ) -> tuple[Head, str, str]:
-    """Write the server's snapshot to a file. Return its head, its file name, and its digest."""
+    """Write the server's snapshot to a file. Return configuration and state, the file name for its format, and SHA-256.
+
+    ``advance`` gets the size of each chunk, and ``options`` are for the snapshot request. With ``no_consumers``, the
+    server omits the consumers, and those of ``stream`` are inserted instead.
+    """
     digest = hashlib.sha256()
     batch = list[bytes]()
     batch_bytes = 0
@@ -210,11 +223,13 @@ async def _start_with_consumers(chunks: AsyncIterator[bytes], stream: LiveStream
     try:
         file = BytesIO(first_chunk)
         state_entry = next(stream_archive.Archive(file).entries())
+        # the file has only one chunk, so its tail is all of its content
         _, uncompressed = stream_archive.tail_of(file, 1)
         after_state = uncompressed[len(MAGIC + state_entry.encode()) :]
     except S2Error as error:
         raise RequestFailed(f"the server has aborted the snapshot, and the next one is not valid: {error}") from None
     consumers = (*stream.consumers, *stream.ephemeral, *_stand_in_consumers(stream))
+    # skip the generated state entry, and keep the server's with a corrected number of consumers
     _, *consumer_entries = state_entries(replace(stream, consumers=consumers))
     state = json.loads(state_entry.data) | {"consumer_count": len(consumer_entries)}
     state_entry = replace(state_entry, data=json.dumps(state).encode())
@@ -230,6 +245,7 @@ async def _read_first_s2_chunk(chunks: AsyncIterator[bytes]) -> tuple[bytes, byt
     end = 0
     async for chunk in chunks:
         data += chunk
+        # the header of a chunk has one byte for its type, followed by its length
         length = int.from_bytes(data[header_start + 1 : header_end], "little")
         end = header_end + length
         if len(data) >= end:
@@ -254,7 +270,7 @@ def _digest_of(path: Path) -> str:
 
 
 async def _write_messages(client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance) -> None:
-    """Write a stream.arc.s2 message by message."""
+    """Read a live stream message by message into a stream.arc.s2. ``advance`` gets the bytes written per batch."""
     state = stream.info.state
     encoded_states = b"".join(entry.encode() for entry in state_entries(stream))
     file.write(S2_HEAD + chunks_of(MAGIC + encoded_states))

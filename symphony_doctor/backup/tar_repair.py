@@ -31,6 +31,7 @@ async def repair_tar(
     """Write a tar file with exactly those messages up to ``last`` that the stream had at the end of its snapshot.
 
     The blocks that the snapshot has skipped are read from the live stream. Raises ``RequestFailed`` and ``S2Error``.
+    ``archive`` is the snapshot, ``last`` is a sequence, and ``write`` gets the bytes of the new file.
     """
     blocks = await asyncio.to_thread(_indexed_blocks, archive, last)
     writer = await asyncio.to_thread(TarWriter, archive, write, stream)
@@ -56,17 +57,18 @@ def _indexed_blocks(archive: Archive, last: int) -> list[IndexedBlock]:
     return [block for block in archive.index.blocks if block.first <= last]
 
 
-def _copy_block(archive: Archive, writer: TarWriter, block: IndexedBlock, last: int) -> int:
-    """Copy a block without its deleted messages and those after ``last``. Return the last copied sequence, or 0."""
-    content = archive.blocks[block.number]
-    has_only_messages = block.size == content.end - content.start
-    if has_only_messages and block.last < last:
-        writer.copy_block(block.number, [content])
+def _copy_block(archive: Archive, writer: TarWriter, block: IndexedBlock, last_seq: int) -> int:
+    """Copy a block without its deleted messages and those after ``last_seq``. Return the last copied sequence, or 0."""
+    block_span = archive.blocks[block.number]
+    # the size in the index counts only the messages that still exist
+    has_no_deleted_records = block.size == block_span.end - block_span.start
+    if has_no_deleted_records and block.last < last_seq:
+        writer.copy_block(block.number, [block_span])
         return block.last
-    records = {}
+    spans_by_sequence = {}
     for message, span in archive.records(block.number):
-        is_in_range = block.first <= message.sequence <= min(block.last, last)
+        is_in_range = block.first <= message.sequence <= min(block.last, last_seq)
         if is_in_range and not block.is_deleted(message.sequence):
-            records[message.sequence] = span
-    writer.copy_block(block.number, list(records.values()))
-    return max(records, default=0)
+            spans_by_sequence[message.sequence] = span
+    writer.copy_block(block.number, list(spans_by_sequence.values()))
+    return max(spans_by_sequence, default=0)

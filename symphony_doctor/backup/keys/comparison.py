@@ -53,7 +53,10 @@ class LiveBucket(Struct, frozen=True):
 
     @property
     def at_once(self) -> int:
-        """Return how many values may be read or written concurrently."""
+        """Return how many values may be read or written concurrently.
+
+        With ``is_serial``, each write expects the stream's last sequence, so concurrent ones would fail.
+        """
         return 1 if self.is_serial else requests_at_once(self.client)
 
     async def last(self, subject: str) -> Message:
@@ -84,16 +87,21 @@ class Comparison:
     """The ``keys`` of one bucket that match the patterns and differ. ``matched`` also counts the equal ones."""
 
     def __init__(self, backup: Backup, saved: SavedStream, patterns: Sequence[str] = ()) -> None:
+        """Prepare to compare a saved bucket with the cluster: the keys that match ``patterns``, or else all."""
         self.backup = backup
         self.saved = saved
         self.bucket = Bucket(saved.name)
         self.keys = list[Key]()
+        """the matching keys; after ``compare``, only those that differ"""
         self.matched = 0
+        """the number of saved keys that match, whether or not they differ"""
         self.error = ""
+        """why the bucket as a whole cannot be compared or restored"""
         self.advice = list[str]()
+        """lines for the operator, shown below the bucket's keys"""
         self.label = f"{account_names(backup.manifest)[saved.account]}/{saved.name}"
         self.chunks: dict[str, list[tuple[int, int]]] = {}
-        """sequence and size of the saved chunks, by the ``nuid`` of their object"""
+        """sequence and size of the saved chunks, by the ID (``nuid``) of their object"""
         self.deleted_at = 0
         """the sequence of the last deletion of a matching key before the backup"""
         self._matches = self.bucket.matcher(patterns)
@@ -132,10 +140,14 @@ class Comparison:
         self.matched = len(self.keys)
 
     def _saved_keys(self, archive: Archive) -> list[Key]:
-        """Return the matching keys that have a value, by sequence. Also fill ``chunks`` and set ``deleted_at``."""
+        """Return the matching keys that have a value in the archive, sorted by sequence.
+
+        Also collect the chunks of all objects in ``chunks``, and set ``deleted_at`` to the last delete marker's
+        sequence.
+        """
         bucket = self.bucket
         chunk_prefix = bucket.prefix("C")
-        newest = dict[str, Key]()
+        newest_by_subject = dict[str, Key]()
         now = datetime.now(UTC)
         # the subjects of an object's chunks do not match the patterns
         messages = archive.messages() if bucket.has_objects else archive.messages(self._matches)
@@ -143,7 +155,7 @@ class Comparison:
             subject = message.name.decode(errors="replace")
             size = len(message.headers) + len(message.data)
             if self._matches(message.name):
-                newest[subject] = Key(
+                newest_by_subject[subject] = Key(
                     subject=subject,
                     sequence=message.sequence,
                     size=size,
@@ -155,8 +167,8 @@ class Comparison:
                 nuid = subject.removeprefix(chunk_prefix)
                 self.chunks.setdefault(nuid, []).append((message.sequence, size))
         # a delete marker has an empty digest
-        self.deleted_at = max((key.sequence for key in newest.values() if not key.digest), default=0)
-        with_value = (key for key in newest.values() if key.digest)
+        self.deleted_at = max((key.sequence for key in newest_by_subject.values() if not key.digest), default=0)
+        with_value = (key for key in newest_by_subject.values() if key.digest)
         return sorted(with_value, key=lambda key: key.sequence)
 
     async def compare(self, client: JetStream, *, with_added: bool = False) -> list[Key]:
@@ -180,7 +192,10 @@ class Comparison:
 
 
 async def _compare_key(live: LiveBucket, key: Key) -> None:
-    """Read a key's value in the cluster, and set its ``state``, ``revision`` and ``live_size``, or its ``error``."""
+    """Read a key's value in the cluster, and set its ``state``, ``revision`` and ``live_size``, or its ``error``.
+
+    ``key.digest`` is that of the saved value. An object is ``damaged`` if it is unchanged, but lacks chunks.
+    """
     has_invalid_bytes = "\ufffd" in key.subject
     tokens = key.subject.split(".")
     has_wildcard = "*" in tokens or ">" in tokens

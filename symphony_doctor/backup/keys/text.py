@@ -36,6 +36,7 @@ def _planned_action(comparison: Comparison, key: Key) -> str:
     else:
         verb = "Write back"
 
+    # only an object has ``info``
     if not key.info:
         noun = "key"
     elif key.info.options and key.info.options.get("link"):
@@ -60,6 +61,7 @@ def plan_lines(backup: Backup, buckets: Sequence[Comparison], *, is_diff: bool) 
         yield f"Unchanged since the backup: {unchanged_count:,}."
     if pending:
         yield "Each gets a new revision. This includes what a client removed on purpose."
+    # only an object has ``info``
     if any(key.info and key.state == "changed" for key in pending):
         yield "The content of an overwritten object stays in its bucket, and takes room."
 

@@ -48,8 +48,8 @@ class WholeBucketOnly(RequestFailed):
 
 
 def require_single_writes(config: Config) -> None:
-    """Raise ``WholeBucketOnly`` unless a bucket stores a guarded write as it is."""
-    # a counter takes only increments, and those without a guard, so a client's increment could be undone
+    """Raise ``WholeBucketOnly`` unless a bucket stores and confirms a write with an expected revision, unchanged."""
+    # a counter takes only increments without an expected revision, so a client's increment could be undone
     if config.get("allow_msg_counter"):
         raise WholeBucketOnly("Its keys are counters, so it can only be replaced as a whole")
     for setting in ("sealed", "no_ack", "subject_transform"):
@@ -107,7 +107,9 @@ class Writer(LiveBucket, frozen=True):
         require_single_writes(config)
         writes = []
         for key in keys:
+            # only an object has ``info`` and chunks; each chunk is a pair of sequence and size
             chunks = comparison.chunks.get(key.info.nuid, []) if key.info else []
+            # the live value must fit too, because an undo writes it again
             if max(key.size, key.live_size) + _ADDED_HEADER_BYTES > limit:
                 key.error = f"With its guard, the old or new value exceeds the message limit of {limit:,} bytes"
             elif key.info and len(chunks) != (key.info.chunks or 0):
@@ -120,6 +122,7 @@ class Writer(LiveBucket, frozen=True):
                 # a chunk above the limit is uploaded in pieces
                 for offset in range(0, chunk_size, limit):
                     piece_size = min(limit, chunk_size - offset)
+                    # only the length of the subject counts, and the stream's name serves as an estimate
                     writes.append(PlannedWrite(info.name, piece_size, replaced_size=None))
         require_room(info, writes)
         return limit
@@ -127,9 +130,9 @@ class Writer(LiveBucket, frozen=True):
     async def restore(self, comparison: Comparison, record: StepRecord) -> None:
         """Save the current values for an undo, then write the pending keys, and note the result in each.
 
-        Raises ``RequestFailed`` and ``OSError``.
+        ``record`` is this restore's step in the journal. Raises ``RequestFailed`` and ``OSError``.
         """
-        step = record.template.step
+        step_id = record.template.step
         keys = comparison.pending
         with writing(undo_file(record)) as handle:
             await for_each(partial(self._save_for_undo, handle), keys, self.at_once)
@@ -139,11 +142,14 @@ class Writer(LiveBucket, frozen=True):
             for start in range(0, len(keys), batch_size):
                 batch = keys[start : start + batch_size]
                 # each batch is checked again, because clients can fill the bucket meanwhile
-                limit = await self.check(comparison, batch)
+                max_message_bytes = await self.check(comparison, batch)
                 writable = [key for key in batch if not key.error]
-                await for_each(partial(self._restore_key, comparison, archive, step, limit), writable, self.at_once)
+                await for_each(
+                    partial(self._restore_key, comparison, archive, step_id, max_message_bytes), writable, self.at_once
+                )
+        # a failed object can leave uploaded chunks behind
         if any(key.error for key in keys):
-            await self.sweep([step])
+            await self.sweep([step_id])
 
     async def _save_for_undo(self, handle: int, key: Key) -> None:
         """Append a key's current message to the undo file, or set its ``error`` if it changed since the comparison."""
@@ -153,13 +159,18 @@ class Writer(LiveBucket, frozen=True):
         else:
             key.error = OVERTAKEN
 
-    async def _restore_key(self, comparison: Comparison, archive: Archive, step: str, limit: int, key: Key) -> None:
-        """Write a saved key or object. A definite refusal becomes its ``error``; other failures are raised."""
+    async def _restore_key(
+        self, comparison: Comparison, archive: Archive, step_id: str, max_message_bytes: int, key: Key
+    ) -> None:
+        """Write a saved key or object. A definite refusal becomes its ``error``; other failures are raised.
+
+        ``step_id`` names the step in the journal. It marks the write and an object's new ID (``nuid``) for an undo.
+        """
         try:
             saved = archive.message(key.sequence)
-            nuid = f"{_nuid_prefix(step)}{key.sequence:x}"
-            data = await self._upload_chunks(comparison, archive, saved.data, nuid, limit)
-            await self._put(key.subject, saved.headers, data, key.revision, step)
+            nuid = f"{_nuid_prefix(step_id)}{key.sequence:x}"
+            data = await self._upload_chunks(comparison, archive, saved.data, nuid, max_message_bytes)
+            await self._put(key.subject, saved.headers, data, key.revision, step_id)
             key.is_restored = True
         except RequestFailed as error:
             if error.code in _RETRYABLE or isinstance(error, RequestUncertain):
@@ -192,7 +203,10 @@ class Writer(LiveBucket, frozen=True):
         return edited(data, nuid=nuid, chunks=piece_count)
 
     async def _put(self, subject: str, headers: bytes, data: bytes, revision: int, step: str = "") -> None:
-        """Write a key if it still has this revision. The guard makes a retry safe after a lost response."""
+        """Write a key if it still has this revision. That condition makes a retry safe after a lost response.
+
+        ``step`` is the ID of the journal's step, if any. It goes into a header, by which an undo recognises the write.
+        """
 
         async def try_write() -> None:
             """Send the write once. A refusal for the revision counts as success if the key has the wanted value."""
@@ -214,7 +228,8 @@ class Writer(LiveBucket, frozen=True):
     async def _guard_header(self, subject: str, revision: int) -> bytes:
         """Return the header that makes a server refuse a write unless the key still has this revision.
 
-        With ``is_serial``, an unchanged key is guarded by the last sequence of the whole stream.
+        With ``is_serial``, an unchanged key is guarded by the last sequence of the whole stream. That is for mirrors
+        before NATS 2.12, which check a key's expected revision themselves, and can stall on it.
         """
         if self.is_serial:
             info = await self.client.stream(self.bucket.stream)
@@ -224,7 +239,10 @@ class Writer(LiveBucket, frozen=True):
         return b"Nats-Expected-Last-Subject-Sequence: %d" % revision
 
     async def sweep(self, steps: Collection[str]) -> None:
-        """Remove the chunks that these steps have uploaded, and that belong to no object."""
+        """Remove the chunks that these steps have uploaded, and that belong to no object.
+
+        ``steps`` are the IDs of restores in the journal. The subject of a chunk shows which of them has uploaded it.
+        """
         if not steps or not self.bucket.has_objects:
             return
         chunk_prefix = self.bucket.prefix("C")
@@ -263,7 +281,7 @@ class Writer(LiveBucket, frozen=True):
         return {self.bucket.name(subject): reason for subject, reason in failures.items()}
 
     async def _changes_since(self, former_messages: list[Message]) -> list[_ChangedKey]:
-        """Read the keys of some former messages, and return those that have another value."""
+        """Given the messages that keys had before a restore, return those keys whose current value differs."""
         current_messages = await for_each(self.last, [message.subject for message in former_messages])
         return [
             _ChangedKey(former, current)
@@ -284,7 +302,11 @@ class Writer(LiveBucket, frozen=True):
         require_room(info, writes)
 
     async def _revert(self, step: str, failures: dict[str, str], change: _ChangedKey) -> None:
-        """Write a key's former value, or delete the key if it had none. If that is refused, add it to ``failures``."""
+        """Write a key's former value, or delete the key if it had none. If that is refused, add it to ``failures``.
+
+        Only a value that the restore with the journal ID ``step`` wrote is reverted. ``failures`` has reasons by
+        subject.
+        """
         former, current = change
         if former.seq:
             headers = former.hdrs
@@ -311,5 +333,5 @@ def _comparable_digest(digest: str) -> str:
 
 
 def _nuid_prefix(step: str) -> str:
-    """Return the start of the ``nuid`` of each object that a step writes."""
+    """Return the start of the ID (``nuid``) of each object that the restore with the journal ID ``step`` writes."""
     return hashlib.sha256(step.encode()).hexdigest()[:14]

@@ -42,7 +42,12 @@ def consumer_replicas(stream: SavedStream) -> int:
 def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
     """Give each stream the replicas of the policy, or else those that it had, or else one; 0 if it does not fit.
 
-    Existing streams of the same names count as deleted. A further replica never takes the room of another stream.
+    ``room`` has the limits and the usage of servers and accounts. Existing streams of the same names count as deleted.
+    The headroom is the share of an account's limit that normally stays free.
+
+    While streams are refused, each round takes the first remedy that applies: lower the counts of the refused streams;
+    drop those that do not fit even if all have their lowest counts; lower the counts of other streams. So a further
+    replica never takes the room of another stream.
     """
     room = _after_deleting(room, {stream.key for stream in streams})
     # the replica counts that remain to be tried for each stream, the highest first
@@ -54,20 +59,19 @@ def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
             reasons[stream.key] = constraint
     candidates = [stream for stream in streams if choices[stream.key]]
 
-    # each round lowers some counts or drops some streams, until the rest fits
     while True:
         counts = {stream.key: choices[stream.key][0] for stream in candidates}
         refused = _refusals(room, candidates, counts)
         if not refused:
             break
-        full_room = _without_headroom(room)
-        over_limit = _refusals(full_room, candidates, counts)
+        room_up_to_limits = _without_headroom(room)
+        over_limit = _refusals(room_up_to_limits, candidates, counts)
         # a stream may use the headroom for the replicas that it had
         too_large = [key for key in refused if counts[key] > saved_counts[key] or key in over_limit]
         to_lower = {key: refused[key] for key in too_large if len(choices[key]) > 1}
         if not to_lower:
             lowest_counts = {key: choices[key][-1] for key in counts}
-            if never_fitting := _refusals(full_room, candidates, lowest_counts):
+            if never_fitting := _refusals(room_up_to_limits, candidates, lowest_counts):
                 reasons |= never_fitting
                 candidates = [stream for stream in candidates if stream.key not in never_fitting]
                 continue
@@ -82,7 +86,10 @@ def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
 
 
 def _streams_to_make_room(reducible: list[Key], over_limit: Collection[Key]) -> list[Key]:
-    """Choose the streams that give up replicas for those that are ``over_limit``, preferably in the same accounts."""
+    """Choose the streams that give up replicas for those that are ``over_limit``, preferably in the same accounts.
+
+    ``reducible`` are the streams whose replica count can still be lowered.
+    """
     if not over_limit:
         return []
     full_accounts = {account for account, _ in over_limit}
@@ -91,7 +98,10 @@ def _streams_to_make_room(reducible: list[Key], over_limit: Collection[Key]) -> 
 
 
 def fewer_replicas(stream: SavedStream, refused: int) -> int:
-    """Return the count to try after the servers have refused one that the plan allowed; 0 if no lower one exists."""
+    """Return the replica count to try after the servers have ``refused`` one; 0 if no lower one exists.
+
+    It is the saved count if that is lower, or else the fewest that the stream's consumers allow.
+    """
     fewest = max(1, consumer_replicas(stream))
     return max((count for count in (saved_replicas(stream), fewest) if count < refused), default=0)
 
@@ -100,7 +110,8 @@ def load_obstacle(room: Room, saved: SavedStream, configs: Iterable[Config], unp
     """Return why an archive fits with none of these stream configurations; empty if it fits with one.
 
     The existing stream of its name counts as deleted. A server adds the ``unpacked`` bytes of a tar file to the
-    reservations (stream.go, ``RestoreStream``).
+    reservations (stream.go, ``RestoreStream``). ``consumers`` is the number of consumers in the archive. The reason is
+    that of the last configuration, unless the account forbids that one outright.
     """
     room = _after_deleting(room, {saved.key})
     if all(_VERSIONS_WITHOUT_TAR_LIMIT.fullmatch(node.version) for node in room.nodes):
@@ -109,27 +120,33 @@ def load_obstacle(room: Room, saved: SavedStream, configs: Iterable[Config], unp
     for config in configs:
         use = StreamUse.from_api(saved.account, config, size=0, nodes=(), consumers=consumers)
         use_with_tar = replace(use, max_bytes=use.max_bytes + unpacked)
-        needs = list(preflight(room, [Change(use, use.replicas)])[0].needs)
+        unmet_needs = list(preflight(room, [Change(use, use.replicas)])[0].needs)
         needs_with_tar = preflight(room, [Change(use_with_tar, use.replicas)])[0].needs
-        needs += [need for need in needs_with_tar if need.shortage is not Shortage.MAX_BYTES]
-        if not needs:
+        # the tar file counts against the storage, but not against the account's rules for a stream's max_bytes
+        unmet_needs += [need for need in needs_with_tar if need.shortage is not Shortage.MAX_BYTES]
+        if not unmet_needs:
             return ""
         # a fallback configuration that the account forbids explains less than the refusal before it
-        is_forbidden = needs[0].shortage in {Shortage.TIER, Shortage.MAX_BYTES}
+        is_forbidden = unmet_needs[0].shortage in {Shortage.TIER, Shortage.MAX_BYTES}
         if not reason or not is_forbidden:
-            reason = needs[0].sentence
+            reason = unmet_needs[0].sentence
     return reason
 
 
 def has_room_beside(room: Room, saved: SavedStream, replicas: int, size: int) -> bool:
     """Tell whether a trial stream of ``size`` bytes, and a temporary file as large, fit beside the existing streams."""
     use = StreamUse.from_api(saved.account, saved.config, size=2 * size, nodes=())
+    # without its name, the trial counts as an additional stream, and not as a change of the existing one
     trial = replace(use, name="", max_bytes=size + 1)
     return preflight(room, [Change(trial, replicas)])[0].fits
 
 
 def _possible_replica_counts(stream: SavedStream, node_count: int) -> list[int]:
-    """Return the replica counts that the settings of a stream and of its consumers permit, the highest first."""
+    """Return the replica counts that the settings of a stream and of its consumers permit, the highest first.
+
+    Normally these are the count of the policy, the saved one if it is lower, and 1, each raised to the count that a
+    consumer requires. The list is empty if a consumer needs more nodes than exist.
+    """
     preferred = replicas_wanted(node_count)
     required_by_consumers = consumer_replicas(stream)
     if is_single_by_rule(stream.config):
@@ -140,7 +157,7 @@ def _possible_replica_counts(stream: SavedStream, node_count: int) -> list[int]:
         # a work queue or an interest stream must have as many replicas as its consumers
         return [required_by_consumers]
     if stream.method == "definition":
-        # Symphony chooses the replicas of its mirrors in memory
+        # this is a mirror in memory; Symphony chooses its replicas, so it gets no more than it had
         preferred = min(preferred, saved_replicas(stream))
     counts = {preferred, min(preferred, saved_replicas(stream)), 1}
     return sorted({max(count, required_by_consumers) for count in counts}, reverse=True)

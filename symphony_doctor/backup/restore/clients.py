@@ -23,6 +23,7 @@ async def read_imports(system: JetStream, situation: Situation) -> OriginIndex:
     signers = trusted_signers(situation.cluster)
     server_count = sum(1 for node in situation.cluster.nodes if node.is_up)
     importers = {stream.account for stream in streams if _has_external_origin(stream)}
+    # a mirror that an interrupted restore has deleted may be recorded only in the journal
     with_unfinished_mirrors = {account for account, _ in situation.history.mirrors}
 
     async def read_account(account: str) -> tuple[str, list[Any]]:
@@ -50,9 +51,10 @@ async def client_notes(system: JetStream, situation: Situation, plan: RestorePla
 
     A watcher waits for the sequence after the last one that it has seen, and a restored stream can end before that.
     """
-    changed = {step.saved.key for step in plan.streams if step.action.changes} | situation.history.unfinished
+    # this includes the streams that an unfinished earlier run has restored
+    changed_streams = {step.saved.key for step in plan.streams if step.action.changes} | situation.history.unfinished
     servers = Servers(system, sum(1 for node in situation.cluster.nodes if node.is_up))
-    subjects = _deliver_subjects(sorted(changed), situation, plan)
+    deliver_subjects = _deliver_subjects(sorted(changed_streams), situation, plan)
 
     async def list_clients(account: str) -> list[str]:
         """Return a line for each connection of an account that may read one of the changed streams."""
@@ -60,23 +62,24 @@ async def client_notes(system: JetStream, situation: Situation, plan: RestorePla
             f"$SYS.REQ.ACCOUNT.{account}.CONNZ", dict[str, Any], subscriptions=True, limit=2**16
         )
         account_name = plan.names.get(account, account)
-        may_be_any_client = None in subjects[account]
+        # ``None`` stands for a reader that no subject identifies, such as that of a pull consumer
+        may_be_any_client = None in deliver_subjects[account]
         lines = []
         for connz in responses.values():
             connections = (connz or {}).get("connections") or ()
             for connection in connections:
-                is_subscribed = not subjects[account].isdisjoint(connection.get("subscriptions_list", ()))
+                is_subscribed = not deliver_subjects[account].isdisjoint(connection.get("subscriptions_list", ()))
                 if is_subscribed or may_be_any_client:
                     name = connection.get("name") or "no name"
                     lines.append(f"  {account_name}: {name} at {connection.get('ip')}:{connection.get('port')}")
         return sorted(lines)
 
     notes = []
-    for account_lines in await for_each(list_clients, subjects):
+    for account_lines in await for_each(list_clients, deliver_subjects):
         notes += account_lines
     if notes:
         notes.insert(0, "Watchers miss restored keys and skip new ones. After the restore, restart:")
-    if any(name in SYSTEM_BUCKETS for _, name in changed):
+    if any(name in SYSTEM_BUCKETS for _, name in changed_streams):
         restart = shell_line("symphony-doctor", "restart", *options)
         notes += ["Symphony can have watchers and caches. After the restore, restart it:", f"  {restart}"]
     return notes
@@ -91,6 +94,7 @@ def _deliver_subjects(streams: Iterable[Key], situation: Situation, plan: Restor
     for key in streams:
         account, _ = key
         live = situation.streams.get(key)
+        # an unfinished restore has replaced the stream, or it was created again after the backup
         has_lost_consumers = key in situation.history.unfinished or key in plan.recreated
         if live is None or has_lost_consumers:
             subjects.setdefault(account, set()).add(None)

@@ -34,15 +34,17 @@ _START: Final = Position(0, 0)
 async def restore_consumers(
     client: JetStream, saved: SavedStream, *, in_archive: int, last_seq: int, can_reset: bool
 ) -> tuple[list[ConsumerCopy], list[str]]:
-    """Give a closed stream all saved consumers. Return the state to expect on each replica, and notes on changes.
+    """Give a loaded stream all saved consumers. Return the state to expect on each replica, and notes on changes.
 
     ``in_archive`` is the number of consumers that the server has restored. A consumer is created again if it is
-    missing, or ahead of the stream's ``last_seq``. Raises ``RequestFailed``.
+    missing, or ahead of the stream's ``last_seq``. A mirror that was created empty still grows, so ``last_seq`` does
+    not limit its consumers. ``can_reset`` means that the servers support CONSUMER.RESET. Raises ``RequestFailed``.
     """
     if not saved.consumers:
         return [], []
     is_new_mirror = saved.method == "definition"
-    # a consumer cannot start beyond the end of its stream, but an interest stream keeps nothing without it
+    # a consumer cannot start beyond the end of its stream, so wait until the mirror has copied enough; an interest
+    # stream cannot wait, because it keeps no message without consumers
     if is_new_mirror and saved.config.get("retention") != "interest":
         await wait_until_filled(client, saved.name, max(consumer.acknowledged for consumer in saved.consumers))
     assigned_names = await _wait_for_assignments(client, saved, in_archive)
@@ -57,7 +59,7 @@ async def restore_consumers(
             if can_stay:
                 if can_reset:
                     await _replicate_position(client, saved, info)
-                # the archive of a cluster has only the acknowledgement floor from NATS 2.15 on
+                # expect no more than the acknowledgement floor: from NATS 2.15 on, a cluster saves only that
                 position = Position(ack_floor, consumer.deliveries) if saved.method == "snapshot" else _START
                 expected.append(_expected_consumer(consumer.name, consumer.config, position))
                 continue
@@ -71,7 +73,10 @@ async def restore_consumers(
 
 
 async def _wait_for_assignments(client: JetStream, saved: SavedStream, in_archive: int) -> set[str]:
-    """Return the names of a stream's consumers once those of its archive are assigned, or after a timeout."""
+    """Return the names of a stream's consumers once those of its archive are assigned, or after a timeout.
+
+    ``in_archive`` is the number of consumers in the archive. The wait also ends once all saved names are listed.
+    """
     saved_names = {consumer.name for consumer in saved.consumers}
     names: set[str] = set()
     async for _ in poll(_ASSIGNMENT_SECONDS, _POLL_SECONDS):
@@ -91,7 +96,7 @@ async def _wait_for_consumer(client: JetStream, stream: str, name: str) -> Consu
 
 
 def _expected_consumer(name: str, config: dict[str, Any], position: Position) -> ConsumerCopy:
-    """Return the state with which the ledger compares each replica of a restored consumer."""
+    """Return the state to expect on each replica of a consumer: delivered and acknowledged up to ``position``."""
     return ConsumerCopy(
         name=name, config=config, created="", delivered=position, acknowledged=position, leader="", members=()
     )
@@ -159,6 +164,7 @@ async def _acknowledge(client: JetStream, subject: str, config: Mapping[str, Any
             await client.publish(f"$JS.API.CONSUMER.MSG.NEXT.{subject}", body, reply=messages.subject)
             for number in range(batch):
                 message = await messages.next_msg(timeout=_RESPONSE_SECONDS)
+                # a message without a reply subject is a status of the server, such as "no messages"
                 if not message.reply:
                     raise RequestFailed(context)
                 if config.get("ack_policy") == "none":

@@ -30,18 +30,24 @@ _RELIABLE_REFILL_VERSION = (2, 12)
 def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
     """Return the plan for a selection, and for the streams that mirror or source it. Raises ``UsageError``."""
     plan = plans.make_plan(situation, selection)
-    recreated = {}
+    last_seq_of_recreated = {}
     for saved in situation.manifest.streams:
         if _was_recreated(situation, saved):
-            recreated[saved.key] = situation.streams[saved.key].last
-    plan = replace(plan, names=_all_account_names(situation, plan), recreated=recreated, index=situation.index)
+            last_seq_of_recreated[saved.key] = situation.streams[saved.key].last
+    plan = replace(
+        plan, names=_all_account_names(situation, plan), recreated=last_seq_of_recreated, index=situation.index
+    )
     plan = _MirrorPlanner(situation, selection, plan).add_mirrors()
     plan = replace(plan, followers=tuple(_sourcing_streams(situation, plan)))
     return replace(plan, notes=(*plan.notes, *_side_effect_notes(plan)))
 
 
 def _all_account_names(situation: Situation, plan: RestorePlan) -> dict[str, str]:
-    """Return a unique name for each account of the backup and of the cluster. The public key is the fallback."""
+    """Return a unique name for each account of the backup and of the cluster. The public key is the fallback.
+
+    The result is by public key. A name from the backup (``plan.names``) wins over one from the cluster. If accounts of
+    the cluster share a name, the last one gets it.
+    """
     keys_by_name = {}
     for account in situation.cluster.accounts:
         if account.name and account.name not in plan.names.values():
@@ -63,7 +69,10 @@ def _sourcing_streams(situation: Situation, plan: RestorePlan) -> Iterator[Strea
 
 
 def _was_recreated(situation: Situation, saved: SavedStream) -> bool:
-    """Tell whether a stream was created again, so that its sequences are unrelated to the saved ones."""
+    """Tell whether a stream was created again, so that its sequences are unrelated to the saved ones.
+
+    A stream that a restore has created does not count, nor does one that has a message from before the backup.
+    """
     live = situation.streams.get(saved.key)
     if live is None or plans.is_original(saved, live):
         return False
@@ -90,6 +99,7 @@ class _MirrorPlanner:
     """Plans to rebuild each mirror of a stream that this run restores, or that an unfinished run has restored."""
 
     def __init__(self, situation: Situation, selection: Selection, plan: RestorePlan) -> None:
+        """Prepare to add to ``plan`` the mirrors that must be created again because their origins are restored."""
         self._situation = situation
         self._selection = selection
         self._plan = plan
@@ -99,30 +109,36 @@ class _MirrorPlanner:
         self._recorded = dict[Key, _Rebuild]()
         """the rebuilds that unfinished runs have recorded in the journal"""
         for key, encoded in situation.history.mirrors.items():
+            # ``is_allowed`` means that the rebuild needs no further confirmation
             definition, is_allowed = msgspec.json.decode(encoded, type=tuple[SavedStream, bool])
             self._recorded[key] = _Rebuild(definition, is_allowed)
 
         replaced = {key for key, step in self._steps.items() if step.action is RestoreAction.REPLACE}
         self._preserved_origins = replaced - plan.recreated.keys()
-        """the origins whose changes since the backup are saved before the restore"""
+        """the streams that are saved before their replacement, and thereby keep their changes since the backup"""
         self._saved_view_ends = dict[Key, int]()
-        """for each other origin, the highest sequence in those of its views that are saved"""
+        """by any other origin, the highest sequence in those users' mirrors (views) of it that the plan saves"""
 
     def add_mirrors(self) -> RestorePlan:
-        """Return the plan with a step for each affected mirror. A mirror of a mirror is decided after its origin."""
+        """Return the plan with a step for each affected mirror. A mirror of a mirror is decided after its origin.
+
+        A mirror whose origin is restored is rebuilt: deleted and created again. If it would also work without that, the
+        rebuild is optional, and is planned only if it is feasible and the servers refill mirrors reliably.
+        """
         plan = self._plan
-        origin_keys = self._origins_of_mirrors()
+        origin_by_mirror = self._origins_of_mirrors()
         future_cluster = plans.with_pushed(self._situation.cluster, plan.accounts)
         mirrors = set[Key]()
-        for wave in in_waves(origin_keys, lambda key: [origin_keys[key]]):
+        for wave in in_waves(origin_by_mirror, lambda key: [origin_by_mirror[key]]):
             rebuilds = {}
             steps = {}
             for key in wave:
-                if rebuild := self._find_rebuild(key, origin_keys[key]):
+                if rebuild := self._find_rebuild(key, origin_by_mirror[key]):
                     rebuilds[key] = rebuild
-                    steps[key] = self._plan_rebuild(key, origin_keys[key], rebuild)
+                    steps[key] = self._plan_rebuild(key, origin_by_mirror[key], rebuild)
 
             accounts = {account for account, _ in steps}
+            # the check needs a step for each account; a rebuild changes no JWT
             account_steps = [AccountStep(account, RestoreAction.KEEP) for account in accounts]
             steps = plans.check_feasibility(self._situation, account_steps, future_cluster, steps, plan.version)
             for key, step in steps.items():
@@ -133,14 +149,21 @@ class _MirrorPlanner:
         return replace(plan, streams=tuple(self._steps.values()), mirrors=frozenset(mirrors))
 
     def _origins_of_mirrors(self) -> dict[Key, Key]:
-        """Return the origin of each existing or recorded mirror. The oldest mirrors that got messages come first."""
+        """Return the origin of each existing or recorded mirror. The oldest mirrors that got messages come first.
+
+        A recorded mirror is one that an unfinished restore has noted in the journal, and may have deleted.
+        """
         existing = sorted(self._situation.streams.values(), key=lambda stream: (not stream.last, stream.created))
         recorded = [rebuild.definition for rebuild in self._recorded.values()]
         streams: list[AnyStream] = [*existing, *recorded]
         return {stream.key: self._plan.index.origins(stream)[0] for stream in streams if stream.config.get("mirror")}
 
     def _find_rebuild(self, key: Key, origin_key: Key) -> _Rebuild | None:
-        """Return the rebuild that a mirror needs because of this run or an unfinished one, if any."""
+        """Return the rebuild that a mirror needs because of this run or an unfinished one, if any.
+
+        A rebuild deletes the mirror and creates it again. One that is restored from its own archive needs none. An
+        existing mirror needs one if this run restores its origin. Otherwise, the journal of unfinished runs decides.
+        """
         mirror_step = self._steps.get(key)
         is_restored_from_archive = mirror_step and mirror_step.action.changes and mirror_step.saved.archive
         if is_restored_from_archive:
@@ -162,11 +185,17 @@ class _MirrorPlanner:
         return live
 
     def _new_rebuild(self, mirror: StreamRecord, origin: StreamStep) -> _Rebuild:
-        """Return the rebuild of an existing mirror whose origin this run restores."""
+        """Return the rebuild of an existing mirror whose origin this run restores.
+
+        The rebuild deletes the mirror's messages. That needs no confirmation if they are dispensable, or if it was
+        allowed in an interrupted replacement of the origin. It is optional if the mirror has nothing newer than the
+        backup.
+        """
         definition = _rebuilt_definition(mirror, origin.saved)
         recorded = self._recorded.get(mirror.key)
         is_resumed = origin.saved.key in self._situation.history.replaced_streams
         was_allowed_earlier = recorded is not None and recorded.is_allowed and is_resumed
+        # ``copies`` has the last sequence of each replica
         was_never_filled = not any(mirror.copies.values())
         is_dispensable = self._origin_has_all_messages(mirror, origin) or _is_view(definition) or was_never_filled
         return _Rebuild(
@@ -191,7 +220,10 @@ class _MirrorPlanner:
         return observed.state.last_at < origin.saved_at.timestamp() and mirror.last <= origin.last_seq
 
     def _unfinished_rebuild(self, key: Key, origin_key: Key) -> _Rebuild | None:
-        """Return the recorded rebuild of a mirror, if an unfinished run has restored its origin but not the mirror."""
+        """Return the recorded rebuild of a mirror, if an unfinished run has restored its origin but not the mirror.
+
+        ``history.unfinished`` has the streams that such runs have already restored.
+        """
         history = self._situation.history
         recorded = self._recorded.get(key)
         if recorded is None or origin_key not in history.unfinished:
@@ -207,7 +239,12 @@ class _MirrorPlanner:
         return recorded
 
     def _plan_rebuild(self, key: Key, origin_key: Key, rebuild: _Rebuild) -> StreamStep:
-        """Return the step that rebuilds a mirror, or that requests the missing confirmation."""
+        """Return the step that rebuilds a mirror, or that requests the missing confirmation.
+
+        A mirror that is missing, or left over from an interrupted restore, is just created. Any other is saved and then
+        replaced. A view, which is a user's mirror of a system bucket, is saved only if no other saved stream has its
+        data.
+        """
         live = self._situation.streams.get(key)
         if not rebuild.is_allowed and not self._is_confirmed(key):
             reason = "This mirror can have the only copy of messages. If it stays, it skips new ones"
@@ -222,13 +259,15 @@ class _MirrorPlanner:
             if self._is_saved_elsewhere(open_mirror, origin_key):
                 # this action replaces the view without saving a copy
                 return StreamStep(rebuild.definition, RestoreAction.REPLACE_EMPTY, live)
+            # further views of this origin need to be saved only if they are ahead of this one
             self._saved_view_ends[origin_key] = open_mirror.last
         return StreamStep(rebuild.definition, RestoreAction.REPLACE, live)
 
     def _is_saved_elsewhere(self, view: StreamRecord, origin_key: Key) -> bool:
-        """Tell whether the plan already saves the origin of a user's view, or another view that is at least as far.
+        """Tell whether the plan already saves the origin of a view, or another view that has copied at least as much.
 
-        Only the views of a lost system bucket have its changes since the backup, and any of them can have stalled.
+        A view is a user's mirror of a system bucket. If that bucket is lost, only its views have the changes since the
+        backup, and any of them can have stalled.
         """
         if origin_key in self._preserved_origins:
             return True
@@ -236,7 +275,10 @@ class _MirrorPlanner:
         return saved_end is not None and view.last <= saved_end
 
     def _is_confirmed(self, key: Key) -> bool:
-        """Tell whether the operator has confirmed the replacement of a mirror, under any of its names."""
+        """Tell whether the operator has confirmed the replacement of a mirror, under any of its names.
+
+        These are ``ACCOUNT/STREAM`` with the account's name or public key, and the word that its step asks for.
+        """
         names = {self._plan.label(key), "/".join(key)}
         if key in self._steps:
             names.add(self._steps[key].confirm_with)
@@ -281,6 +323,7 @@ def _side_effect_notes(plan: RestorePlan) -> Iterator[str]:
     steps = {step.saved.key: step for step in plan.streams if step.action.changes}
     for key, step in steps.items():
         saved = step.saved
+        # for a stream that is not a mirror, this key matches no step
         origin_key = plan.index.find(saved.account, saved.config.get("mirror") or {})
         is_ahead_of_origin = origin_key in steps and steps[origin_key].saved.last_seq < saved.last_seq
         if saved.archive and is_ahead_of_origin:

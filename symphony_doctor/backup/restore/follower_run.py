@@ -44,20 +44,24 @@ class Following:
     def __init__(
         self, backup: Backup, plan: RestorePlan, clients: AccountClients, recorder: Recorder, result: Result
     ) -> None:
+        """Prepare to handle the followers in one restore: the streams that mirror or source a restored stream."""
         self._backup = backup
         self._plan = plan
         self._clients = clients
         self._recorder = recorder
         self._result = result
         self._update_lock = asyncio.Lock()
+        """serializes the updates of followers, because several origins of one can be restored at once"""
         self._logins = dict[str, Login]()
+        """the logins to the followers' accounts, by public key; they last for the whole restore"""
         self._planned = {step.saved.key: step.saved for step in plan.streams if step.action.changes}
+        """the saved streams that the plan restores"""
         self._loaded_last_seq = dict[Key, int]()
         """the last sequence of each stream that this run has loaded"""
         self._first_positions = dict[tuple[Key, int], int]()
         """the origin's sequence that a source had reached before the restore, by stream and index of the source"""
         self._opened_with: dict[Key, tuple[Config, dict[int, int]]] = {}
-        """the configuration of each opened stream, and the start sequences that were added to its sources"""
+        """for each stream opened to clients, its configuration and the added start sequences by source index"""
 
         streams: list[AnyStream] = [*backup.manifest.streams, *plan.followers]
         sourced = set[Key]()
@@ -95,6 +99,7 @@ class Following:
             if mirror.key not in self._plan.mirrors:
                 continue
             title = f"Record the definition of mirror {self._plan.label(mirror.key)}"
+            # only a rebuild that still awaits the operator's confirmation has a word to confirm it with
             is_allowed = not step.confirm_with
             definition = msgspec.json.encode((mirror, is_allowed)).decode()
             entries.append(
@@ -105,29 +110,33 @@ class Following:
     def rounds(self) -> Iterator[list[StreamStep]]:
         """Yield the steps in rounds, a mirror only after its origin is restored.
 
-        The caller must finish a round before it takes the next. Each round costs a login to its accounts.
+        The caller must finish a round before it takes the next. Each round costs a login to its accounts. Streams that
+        have already failed are omitted, as are the mirrors whose origin should have been restored and was not.
         """
         plan = self._plan
-        origins = {key: plan.index.origins(saved) for key, saved in self._planned.items()}
+        origins_by_stream = {key: plan.index.origins(saved) for key, saved in self._planned.items()}
+        # a stream shares the round of its latest origin; a mirror that is rebuilt comes one round later
         round_of = dict[Key, int]()
-        for wave in in_waves(origins, lambda key: origins[key]):
+        for wave in in_waves(origins_by_stream, lambda key: origins_by_stream[key]):
             for key in wave:
-                round_of[key] = max((round_of.get(origin, 0) for origin in origins[key]), default=0)
+                round_of[key] = max((round_of.get(origin, 0) for origin in origins_by_stream[key]), default=0)
                 if key in plan.mirrors:
                     round_of[key] += 1
 
-        for number in sorted({0, *round_of.values()}):
-            not_restored = origins.keys() - self._result.restored.keys()
-            without_origin = {key for key in plan.mirrors if not_restored.intersection(origins.get(key, ()))}
-            failed = {key for key in origins if plan.label(key) in self._result.failed}
+        for round_number in sorted({0, *round_of.values()}):
+            not_restored = origins_by_stream.keys() - self._result.restored.keys()
+            without_origin = {key for key in plan.mirrors if not_restored.intersection(origins_by_stream.get(key, ()))}
+            failed = {key for key in origins_by_stream if plan.label(key) in self._result.failed}
             skipped = without_origin | failed
-            steps = [step for step in plan.streams if round_of.get(step.saved.key, 0) == number]
+            steps = [step for step in plan.streams if round_of.get(step.saved.key, 0) == round_number]
             yield [step for step in steps if step.saved.key not in skipped]
 
     async def move_sources(self, origin: SavedStream, loaded: Loaded | None = None) -> None:
         """Keep the positions of the existing streams that source ``origin``.
 
-        Call it twice: before the origin is loaded, and afterwards with ``loaded``.
+        Call it twice: before the origin is loaded, and afterwards with ``loaded``. A position is the origin's sequence
+        up to which a stream has copied. A failure raises ``RequestFailed``, but is only noted if ``origin`` is being
+        rolled back.
         """
         for follower in self._plan.followers:
             if origin.key not in self._plan.index.origins(follower):
@@ -151,6 +160,10 @@ class Following:
 
         A source that detects a new origin (NATS 2.15) gets a start sequence before the origin is loaded. Any other
         resumes after its last stored message. If that is wrong, it gets new filters and a start after the loading.
+
+        This runs twice: before the origin is loaded, when ``loaded`` is ``None``, and afterwards. A position is the
+        origin's sequence up to which a source has copied. In a rollback, ``origin`` is the replaced stream, which is
+        loaded again.
         """
         account, name = key
         info = await client.stream(name)
@@ -158,42 +171,52 @@ class Following:
         sources = info.config.get("sources") or []  # changes to this list also change ``info.config``
         is_new_server = version_numbers(info.version) >= NEW_ARCHIVES
         is_rollback = self._is_rollback(origin)
+        # the follower has copied from a stream that shares only its name with the saved origin
         has_unrelated_sequences = not is_rollback and self._plan.recreated.get(origin.key)
-        # before NATS 2.12, a source that has met the rejected stream goes back to its end (trySetupSourceConsumer)
+        # before NATS 2.12, a source can have moved back to the end of the failed restore (trySetupSourceConsumer)
         may_have_moved_back = is_rollback and self._plan.version < (2, 12)
         reported_positions = await positions(client, info)
         last_messages = await last_copied(client, info.name, sources)
 
-        starts = {}
+        start_by_index = {}
         for index, (stored_seq, has_creation_time) in enumerate(last_messages):
             source = sources[index]
+            # skip the sources of other origins, and those whose position is kept by a named consumer
             if self._plan.index.find(account, source) != origin.key or source.get("consumer"):
                 continue
             current_position = _estimate_position(info, index, reported_positions[index], stored_seq)
+            # the position from the first call counts, because the restore itself can move the source
             position = self._first_positions.setdefault((key, index), current_position)
             is_position_valid = 0 < position <= origin_last_seq and not has_unrelated_sequences
             start = position + 1 if is_position_valid else origin_last_seq + 1
 
+            # ``stored_seq`` is the origin's sequence of the last copied message, or 0. From the origin's creation
+            # time in that message, a server can see that the origin is a new stream.
             detects_new_origin = is_new_server and (has_creation_time or not stored_seq)
             if detects_new_origin:
                 if not loaded:
-                    starts[index] = start
+                    start_by_index[index] = start
                 continue
             may_repeat = may_have_moved_back and stored_seq <= position
             resumes_correctly = is_position_valid and stored_seq <= origin_last_seq and not may_repeat
             if loaded and not resumes_correctly:
                 sources[index] = with_equivalent_filters(source, loaded.loaded_at)
-                starts[index] = start
+                start_by_index[index] = start
 
-        if starts:
-            await client.update_stream(with_starts(info.config, starts))
+        if start_by_index:
+            await client.update_stream(with_starts(info.config, start_by_index))
             if loaded:
-                await remove_starts(client, info.config, starts, is_new_server=is_new_server)
+                await remove_starts(client, info.config, start_by_index, is_new_server=is_new_server)
 
     async def before_opening(self, client: JetStream, loaded: Loaded) -> Config:
-        """Prepare a loaded stream and its followers, and return the configuration that opens it to clients."""
+        """Prepare a loaded stream and its followers, and return the configuration that opens it to clients.
+
+        Followers are the existing streams that source it. Its own sources can get start sequences, which
+        ``after_opening`` removes again.
+        """
         saved = loaded.saved
         self._loaded_last_seq[saved.key] = loaded.last_seq
+        # a mirror without saved messages fills itself from its origin; the wait updates ``_loaded_last_seq``
         if saved.method == "definition" and not self._is_rollback(saved):
             await self._wait_for_mirror(client, saved)
         await self.move_sources(saved, replace(loaded, last_seq=self._loaded_last_seq[saved.key]))
@@ -214,14 +237,18 @@ class Following:
         last_seq = self._loaded_last_seq.get(origin_key, mirror.last_seq)
         self._loaded_last_seq[mirror.key] = last_seq
         _, origin_name = origin_key
+        # any further setting of the mirror, such as a filter or a start, can exclude messages
         copies_whole_bucket = origin_name.startswith("KV_") and mirror.config["mirror"].keys() <= {"name", "external"}
         min_messages = mirror.messages if copies_whole_bucket else 0
         await wait_until_filled(client, mirror.name, last_seq, min_messages)
 
     async def _resume_sources(self, client: JetStream, loaded: Loaded) -> tuple[list[Config], dict[int, int]]:
-        """Return the sources with which a restored stream continues at its saved positions.
+        """Return the sources with which a restored stream continues at its saved positions, and their start sequences.
 
-        Also returns a start sequence, by index, for each source that cannot resume after its last stored message.
+        A position is the origin's sequence up to which a source has copied. A server resumes after the last stored
+        message from that source, whose sequence in the origin is ``stored_seq``. If that is wrong, equivalent filters
+        make the server ignore the message. It does so anyway if the message names the creation time of an origin that
+        was restored since. Each source that cannot rely on the message gets a start sequence, by its index.
         """
         saved = loaded.saved
         origin_keys = self._plan.index.origins(saved)
@@ -232,6 +259,7 @@ class Following:
             origin_key = origin_keys[index]
             is_origin_restored = origin_key in self._loaded_last_seq
             has_unrelated_sequences = origin_key in self._plan.recreated and not is_origin_restored
+            # a named consumer keeps the position itself, and in a recreated origin the saved one means nothing
             if sources[index].get("consumer") or has_unrelated_sequences:
                 continue
             saved_position = saved.positions[index] if index < len(saved.positions) else 0
@@ -254,7 +282,11 @@ class Following:
         return sources, starts
 
     def _start_by_time(self, saved: SavedStream, source: Config) -> Config:
-        """Let a source without a known position start after the stream's last message, as servers before 2.15 do."""
+        """Let a source without a known position start after the stream's last message, as servers before 2.15 do.
+
+        The source stays as it is if the stream still begins at sequence 1, if it has a start sequence, if the backup
+        has no state of the stream (``meta``), and in a rollback.
+        """
         has_dropped_messages = saved.first_seq > 1
         if not has_dropped_messages or "opt_start_seq" in source:
             return source
@@ -266,7 +298,10 @@ class Following:
         return {**source, "opt_start_time": state.get("last_ts")}
 
     async def after_opening(self, client: JetStream, loaded: Loaded) -> list[str]:
-        """Try to remove the start sequences from an opened stream. Return a note for each source that stays changed."""
+        """Try to remove the start sequences from an opened stream. Return a note for each source that stays changed.
+
+        ``before_opening`` has added them to the sources, so that those continue at their saved positions.
+        """
         config, starts = self._opened_with[loaded.saved.key]
         if not starts:
             return []
@@ -285,6 +320,7 @@ def _estimate_position(info: StreamInfo, index: int, reported_seq: int, stored_s
     """Return the origin's sequence that the source with this index has reached; 0 if unknown.
 
     Without a ``reported_seq``, it is ``stored_seq``: that of the last message from this source that the stream stores.
+    A work queue or an interest stream uses that only if the source may have messages left to copy.
     """
     if reported_seq:
         return reported_seq

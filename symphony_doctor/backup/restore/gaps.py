@@ -27,7 +27,9 @@ from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
 def lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bool | None:
     """Tell whether a stream has lost saved messages, other than by its retention.
 
-    Compares only counts and sequences. Returns ``None`` if they neither prove nor rule out a loss.
+    Compares only counts and sequences. Returns ``None`` if they neither prove nor rule out a loss. A queue has a loss
+    if more messages are gone than were consumed; any other stream, if more are gone than new ones can have overwritten.
+    Neither is certain if a size limit or an expiry can explain it.
     """
     if not saved.messages or not saved.meta or _has_expired(backup, saved, "last_ts"):
         return False
@@ -41,9 +43,10 @@ def lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bo
     if live.config.get("retention", "limits") != "limits":
         if removed <= _consumed_since_backup(saved, live):
             return False
+        # the proof needs the consumers' counters, and a snapshot during which nothing changed (a fingerprint)
         is_loss = bool(live.consumers and saved.fingerprint)
     elif live.messages >= saved.messages + added:
-        # a bucket deletes a key by adding a message, which only with a history of 1 displaces another
+        # no message is gone, but added ones can be delete markers; these remove a value only with a history of 1
         can_hide_deletions = saved.is_bucket and live.config.get("max_msgs_per_subject", 0) != 1
         return None if added and can_hide_deletions else False
     else:
@@ -104,25 +107,30 @@ def _has_expired(backup: Backup, saved: SavedStream, time_field: Literal["first_
 def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, selection: Selection) -> RestorePlan:
     """Return the plan with the copies of selected streams in other backups that have data which would stay missing.
 
-    Each stream gets at most two: one from a newer backup, and a fuller one from an older backup.
+    Each stream gets at most two: one from a newer backup, and a fuller one from an older backup. A copy is marked
+    ``is_missing``, which makes the restore incomplete, if the cluster certainly lacks its data and the operator
+    presumably wants it.
     """
     steps = {step.saved.key: step for step in plan.streams}
     accounts = {step.key for step in plan.accounts}
-    # new nodes are to be as the backup found the old ones, without the streams that were deleted before
+    # on new nodes, data that was deleted before the chosen backup is wanted only if --stream names it
     needs_older_data = bool(selection.streams) or is_saved_cluster(situation)
 
     def is_better(copy: SavedStream, *, is_newer: bool) -> bool:
         """Tell whether a stream of another backup is selected, and has data that the chosen backup lacks."""
         step = steps.get(copy.key)
         if step is None:
+            # the plan lacks this stream, so any copy is better if the selection covers it
             is_account_selected = not selection.accounts or copy.account in accounts
             return is_account_selected and not selection.streams
+        # such a mirror is filled again from its restored origin
         if copy.key in plan.mirrors:
             return False
         if is_newer:
             return copy.last_seq > 0 and copy.last_seq != step.saved.last_seq
         return is_fuller(copy, step.saved)
 
+    # the first suitable copy, by stream and by whether its backup is newer than the chosen one
     copies = dict[tuple[Key, bool], OtherCopy]()
     for other in other_backups(backup):
         is_newer = other.manifest.started_at > backup.manifest.started_at
@@ -131,6 +139,7 @@ def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, s
             if not is_candidate or not is_better(copy, is_newer=is_newer):
                 continue
             step = steps.get(copy.key)
+            # ``None`` means unknown; such a copy is offered, but does not count as missing
             is_lost = _cluster_lacks(other, copy, situation)
             is_kept = step is None or step.action is RestoreAction.KEEP
             if is_lost is False and is_kept:

@@ -66,7 +66,10 @@ class _HistoryReader(Struct):
     mirrors: dict[Key, str] = {}
 
     def track_replacement(self, entry: JournalEntry) -> None:
-        """Remember the folder with the copy of a replaced stream, until an entry ends that replacement."""
+        """Remember the folder with the copy of a replaced stream, until an entry ends that replacement.
+
+        The phase ``PLANNED`` begins a replacement, and any other phase with the same folder ends it.
+        """
         if entry.action != REPLACED or "folder" not in entry.parameters:
             return
         key = _stream_key(entry)
@@ -92,11 +95,13 @@ class _HistoryReader(Struct):
         """Note a completed step of this backup's restore. A stream counts as unfinished until a whole run succeeds."""
         if entry.action == STREAM:
             key = _stream_key(entry)
+            # the server's time at which the stream was completely loaded
             self.streams[key] = entry.parameters["complete"]
             self.unfinished.add(key)
         elif entry.action == MIRROR:
             key = _stream_key(entry)
             self.mirrors[key] = entry.parameters["definition"]
+            # the mirror is about to be rebuilt, so an earlier restore of it no longer counts
             self.unfinished.discard(key)
         elif entry.action == ACCOUNT:
             self.accounts.add(entry.parameters["account"])
@@ -113,19 +118,27 @@ class Recorder:
     """Writer of the journal entries of one run of a restore."""
 
     def __init__(self, journal: Journal, backup: str) -> None:
+        """Start a run with a new random ID. ``backup`` is the ID of the backup that it restores."""
         self.journal = journal
         self.plan_id = secrets.token_hex(3)
         self._backup = backup
         self._step_numbers: dict[tuple[str, str], int] = {}
+        """the number of each step in this run, by its action and title"""
 
     def entry(
         self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str
     ) -> JournalEntry:
-        """Return an entry without writing it. Entries with the same action and title belong to one step."""
+        """Return an entry without writing it. Entries with the same action and title belong to one step.
+
+        ``words`` describes the outcome for the operator, and ``values`` become the parameters of the step.
+        """
         number = self._step_numbers.setdefault((action, title), len(self._step_numbers) + 1)
         step = self.journal.step(f"{self.plan_id}-{number}", action, title, backup=self._backup, **values)
         return step.entry(phase, words)
 
     def write(self, action: str, title: str, *, phase: str = journals.DONE, words: str = "", **values: str) -> None:
-        """Append one entry. Raises ``JournalError``."""
+        """Append one entry. Raises ``JournalError``.
+
+        ``words`` describes the outcome for the operator, and ``values`` become the parameters of the step.
+        """
         self.journal.append(self.entry(action, title, phase=phase, words=words, **values))

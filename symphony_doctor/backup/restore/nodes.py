@@ -48,7 +48,7 @@ class FileStep(Struct, frozen=True):
 
     @property
     def is_outside(self) -> bool:
-        """Tell whether the operator has to copy the file to its origin."""
+        """Tell whether the file was outside the node's directory, so that the operator has to copy it there."""
         return self.path.startswith(f"{OUTSIDE}/")
 
     @property
@@ -76,7 +76,10 @@ def saved_node(backup: Backup, name: str) -> SavedNode:
 
 
 def target_path(node: SavedNode, origin: str) -> str:
-    """Return the path of a file relative to the target directory. It has no ``..``, whatever the manifest has."""
+    """Return the path of a file relative to the target directory. It has no ``..``, whatever the manifest has.
+
+    ``origin`` was its path on the saved node. A file from outside the node's directory goes below ``OUTSIDE``.
+    """
     if "\0" in origin + node.directory:
         raise BadBackupError(f"the backup has an invalid path for {node.name}")
     directory = PurePosixPath(posixpath.normpath(posixpath.join("/", node.directory)))
@@ -87,13 +90,17 @@ def target_path(node: SavedNode, origin: str) -> str:
 
 
 async def plan_files(backup: Backup, node: SavedNode, secrets: Mapping[str, bytes], shell: NodeShell) -> list[FileStep]:
-    """Compare the saved files of a node with the target. ``secrets`` has their content. Raises ``NodeFailed``."""
+    """Compare the saved files of a node with the target. ``secrets`` has their content. Raises ``NodeFailed``.
+
+    The target is the node directory of ``shell``. Return a step for each file, and for the system account's JWT.
+    """
     steps = {}
     for file in node.files:
         path = target_path(node, file.origin)
         content = secrets[file.member]
+        # these two belong in the node's directory, even if a container had them mounted elsewhere
         if file.role in {"nats.config", "symphony.config"} and path.startswith(f"{OUTSIDE}/"):
-            path = file.role  # a container has them from a mount
+            path = file.role
         existing = await shell.read(shell.path(path))
         steps[path] = FileStep(path, file.origin, _compare_content(existing, content), content)
     if jwt_step := await _plan_system_jwt(backup, node, shell):

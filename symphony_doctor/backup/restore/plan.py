@@ -130,7 +130,11 @@ class RestorePlan(Struct, frozen=True):
 
     @property
     def is_complete(self) -> bool:
-        """Tell whether the plan covers everything that the operator selected."""
+        """Tell whether the plan covers everything that the operator selected.
+
+        It does not if the backup lacks a selected stream or account, if needed data is only in another backup, or if a
+        step is refused or unconfirmed.
+        """
         if self.omitted or any(copy.is_missing for copy in self.other_copies):
             return False
         actions = {step.action for step in self.accounts} | {step.action for step in self.streams}
@@ -244,7 +248,10 @@ def is_empty(config: Mapping[str, Any], messages: int, last_seq: int) -> bool:
 
 
 def needs_new_server(saved: SavedStream, version: tuple[int, ...]) -> bool:
-    """Tell whether a server of this version is too old for the archive of a stream."""
+    """Tell whether a server of this version is too old for the archive of a stream.
+
+    Only a server's snapshot can be too new. The messages of an archive that the doctor wrote can be published again.
+    """
     if saved.method != "snapshot" or saved.archive is None:
         return False
     has_new_format = saved.archive.path.endswith(".arc.s2")
@@ -278,7 +285,10 @@ def is_original(saved: SavedStream, existing: StreamRecord) -> bool:
 
 
 def is_restored(history: History, existing: StreamRecord) -> bool:
-    """Tell whether an earlier run has restored this stream, and it was not created again since."""
+    """Tell whether an earlier run has restored this stream, and it was not created again since.
+
+    ``history.streams`` has the time at which each restore was complete.
+    """
     seconds = _seconds_between(existing.created, history.streams.get(existing.key, ""))
     return seconds is not None and seconds >= 0
 
@@ -311,19 +321,22 @@ def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
     account_steps = [_plan_account(situation, selection, key, is_same_cluster=is_same_cluster) for key in account_keys]
     future_cluster = with_pushed(cluster, account_steps)
 
-    # Symphony's own state gets its room first
+    # storage is allotted in this order, so Symphony's system buckets come first
     streams.sort(key=lambda stream: (not _is_system_bucket(stream), stream.key))
-    steps = {stream.key: _plan_stream(situation, selection, stream) for stream in streams}
-    steps = _apply_confirmations(steps, names, selection.confirmed, situation.history)
+    stream_steps = {stream.key: _plan_stream(situation, selection, stream) for stream in streams}
+    stream_steps = _apply_confirmations(stream_steps, names, selection.confirmed, situation.history)
+    # on new nodes, Symphony has already created its buckets; the word ``RECREATED`` confirms replacing them all
     if not is_same_cluster and not selection.streams:
-        steps |= _plan_recreated_buckets(steps, situation.history, is_confirmed=RECREATED in selection.confirmed)
-    steps = check_feasibility(situation, account_steps, future_cluster, steps, oldest_version)
+        stream_steps |= _plan_recreated_buckets(
+            stream_steps, situation.history, is_confirmed=RECREATED in selection.confirmed
+        )
+    stream_steps = check_feasibility(situation, account_steps, future_cluster, stream_steps, oldest_version)
 
     return RestorePlan(
         backup=backup_id(manifest),
         names=names,
         accounts=tuple(account_steps),
-        streams=tuple(steps.values()),
+        streams=tuple(stream_steps.values()),
         followers=(),
         notes=(),
         version=oldest_version,
@@ -357,7 +370,12 @@ def _selected_omissions(
 
 
 def _plan_account(situation: Situation, selection: Selection, key: str, *, is_same_cluster: bool) -> AccountStep:
-    """Decide whether to push the saved JWT of an account. A newer JWT in the cluster is never replaced."""
+    """Decide whether to push the saved JWT of an account. A newer JWT in the cluster is never replaced.
+
+    The saved JWT is pushed only if it is trusted, and the cluster has an older one or none. As an exception, the system
+    account's current JWT is pushed again if a server lacks it. ``is_same_cluster`` means that this is the cluster that
+    was saved, and not new nodes.
+    """
     cluster = situation.cluster
     saved = situation.jwts.get(key)
     current = newest_token(key, cluster)
@@ -388,7 +406,8 @@ def _plan_outdated_account(situation: Situation, key: str, current: Token, saved
     dropped_keys = set(current.signing_keys) - set(saved.signing_keys)
     if key == system_account(situation.cluster) and dropped_keys:
         return AccountStep(key, RestoreAction.KEEP, "The saved JWT lacks a signing key that is in use")
-    # each signing key dates a JWT one second later, so the saved one can seem newer than it is
+    # adding a signing key advances a JWT's issue time by a second, so the saved JWT can seem newer than one with a
+    # revocation from after the backup
     backup_started_at = situation.manifest.started_at.timestamp()
     dropped_revocations = set(current.revocations) - set(saved.revocations)
     if any(revoked_at + 1 > backup_started_at for _, revoked_at in dropped_revocations):
@@ -399,7 +418,10 @@ def _plan_outdated_account(situation: Situation, key: str, current: Token, saved
 def _plan_missing_account(
     situation: Situation, selection: Selection, key: str, saved: Jwt, *, is_same_cluster: bool
 ) -> AccountStep:
-    """Plan an account whose JWT the cluster lacks. If it was deleted on purpose, it is restored only on request."""
+    """Plan an account whose JWT the cluster lacks. If it was deleted on purpose, it is restored only on request.
+
+    ``is_same_cluster`` means that this is the cluster that was saved, and not new nodes.
+    """
     if not _was_deleted(situation, key, is_same_cluster=is_same_cluster):
         return AccountStep(key, RestoreAction.RESTORE, jwt=saved)
     # together with --stream, as in a printed remedy, --account only identifies the stream
@@ -411,7 +433,11 @@ def _plan_missing_account(
 
 
 def _was_deleted(situation: Situation, key: str, *, is_same_cluster: bool) -> bool:
-    """Tell whether an account without a JWT in the cluster was deleted, as opposed to lost with the nodes."""
+    """Tell whether an account without a JWT in the cluster was deleted, as opposed to lost with the nodes.
+
+    It was not if any resolver still lists it. Otherwise it was if a resolver records the deletion, if the nodes are
+    still those that were saved (``is_same_cluster``), or if an earlier restore has pushed it to these nodes.
+    """
     for node in situation.cluster.nodes:
         if isinstance(node.resolver_accounts, Seen) and key in node.resolver_accounts.value:
             return False
@@ -434,7 +460,13 @@ def _any_server_has_older_jwt(cluster: Cluster, key: str, timestamp: int) -> boo
 
 
 def _plan_stream(situation: Situation, selection: Selection, saved: SavedStream) -> StreamStep:
-    """Decide on a saved stream by the existing stream of its name, before confirmations and limits are applied."""
+    """Decide on a saved stream by the existing stream of its name, before confirmations and limits are applied.
+
+    The first rule that applies wins. A stream that is missing, or left over from an interrupted restore, is restored.
+    One without an archive (a mirror in memory) is kept. An emptied one that ``--stream`` names is replaced, unless an
+    unfinished run has just restored it. The original or restored stream is up to date if it has reached the last saved
+    sequence. Any other is replaced if it is empty, and otherwise needs a confirmation.
+    """
     existing = situation.streams.get(saved.key)
     if existing is None or restoring(existing.config):
         return StreamStep(saved, RestoreAction.RESTORE, existing)
@@ -461,6 +493,7 @@ def _plan_stream(situation: Situation, selection: Selection, saved: SavedStream)
 
 def _is_certainly_empty(stream: StreamRecord) -> bool:
     """Tell whether the leader reports a stream as empty, and no replica can have messages that the leader lacks."""
+    # ``copies`` has the last sequence of each replica, by the server that has reported it
     if stream.leader not in stream.copies:
         return False
     is_replica_ahead = max(stream.copies.values()) > stream.last
@@ -470,11 +503,16 @@ def _is_certainly_empty(stream: StreamRecord) -> bool:
 def _plan_up_to_date_stream(
     situation: Situation, saved: SavedStream, existing: StreamRecord, *, was_restored: bool
 ) -> StreamStep:
-    """Keep a stream that has reached the last saved sequence. Offer to replace it if it lost messages or consumers."""
+    """Keep a stream that has reached the last saved sequence. Offer to replace it if it lost messages or consumers.
+
+    ``was_restored`` means that an earlier restore has created the existing stream.
+    """
     lacks_data = situation.lacks_data.get(saved.key, False)
     may_lack_data = lacks_data is not False  # ``None`` means that the counts prove nothing
-    permanent = {consumer.name for consumer in saved.consumers if not consumer.config.get("inactive_threshold")}
-    lost_consumers = sorted(permanent - {consumer.name for consumer in existing.consumers})
+    permanent_consumers = {
+        consumer.name for consumer in saved.consumers if not consumer.config.get("inactive_threshold")
+    }
+    lost_consumers = sorted(permanent_consumers - {consumer.name for consumer in existing.consumers})
     if not lacks_data and not lost_consumers:
         reason = "It was restored earlier" if was_restored else ""
         return StreamStep(saved, RestoreAction.KEEP, existing, reason, may_lack_data=may_lack_data)
@@ -495,23 +533,32 @@ def _describe_counts(saved: SavedStream, existing: StreamRecord) -> str:
 
 
 def _apply_confirmations(
-    steps: Mapping[Key, StreamStep], names: Mapping[str, str], confirmed: Collection[str], history: History
+    steps: Mapping[Key, StreamStep],
+    account_name_by_key: Mapping[str, str],
+    typed_words: Collection[str],
+    history: History,
 ) -> dict[Key, StreamStep]:
-    """Give each existing stream the word that confirms its replacement, and plan to replace the ``confirmed`` ones."""
-    # a name alone must not confirm the loss of another tenant's stream; mirrors in memory go with their origin
+    """Give each existing stream the word that confirms its replacement, and replace it if the operator typed that.
+
+    The word is the stream's name, or ``ACCOUNT/STREAM`` if several accounts have such a stream. The long form is always
+    accepted, with the account's name or its public key.
+    """
+    # A name alone must not confirm the loss of another tenant's stream. Mirrors in memory do not make a name ambiguous:
+    # they often have the name of their origin, and are rebuilt anyway when it is replaced.
     name_counts = Counter[str]()
-    for (_, name), step in steps.items():
+    for (_, stream_name), step in steps.items():
         if step.existing and not _is_memory_mirror(step.existing):
-            name_counts[name] += 1
+            name_counts[stream_name] += 1
 
     updated_steps = dict(steps)
     for key, step in steps.items():
+        # an existing stream has the action RESTORE if an interrupted restore left it; it has no data of clients
         if step.existing is None or step.action is RestoreAction.RESTORE:
             continue
-        account, name = key
-        qualified_name = f"{names[account]}/{name}"
-        confirm_with = name if name_counts[name] <= 1 else qualified_name
-        is_confirmed = any(word in confirmed for word in (confirm_with, qualified_name, f"{account}/{name}"))
+        account, stream_name = key
+        qualified_name = f"{account_name_by_key[account]}/{stream_name}"
+        confirm_with = stream_name if name_counts[stream_name] <= 1 else qualified_name
+        is_confirmed = any(word in typed_words for word in (confirm_with, qualified_name, f"{account}/{stream_name}"))
         # repeating an interrupted command must not replace a stream for a second time
         is_already_replaced = (
             step.action is RestoreAction.KEEP and key in history.unfinished and is_restored(history, step.existing)
@@ -530,7 +577,8 @@ def _plan_recreated_buckets(
 ) -> dict[Key, StreamStep]:
     """Return new steps for the streams that Symphony has created on new nodes, so that one word confirms them all.
 
-    These are the buckets of Symphony's account, and the users' mirrors of its system buckets.
+    These are the buckets of Symphony's account, and the users' mirrors of its system buckets. ``is_confirmed`` means
+    that the operator has typed that word, ``RECREATED``. Streams from an earlier restore are not included.
     """
     symphony_accounts = {step.saved.account for step in steps.values() if _is_system_bucket(step.saved)}
     new_steps = {}
@@ -538,6 +586,7 @@ def _plan_recreated_buckets(
         existing = step.existing
         if existing is None or step.action not in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}:
             continue
+        # Symphony's account is the one with the system buckets; if several have them, none counts
         is_symphony_bucket = symphony_accounts == {step.saved.account} and step.saved.is_bucket
         is_created_by_symphony = is_symphony_bucket or existing.config.get("mirror", {}).get("name") in SYSTEM_BUCKETS
         if is_created_by_symphony and not is_restored(history, existing):
@@ -555,7 +604,8 @@ def check_feasibility(
 ) -> dict[Key, StreamStep]:
     """Return the steps with a refusal for each stream that cannot be restored, and a replica count for the others.
 
-    ``future_cluster`` has the JWTs that the plan pushes. ``version`` is that of the oldest server.
+    ``future_cluster`` has the JWTs that the plan pushes. ``version`` is that of the oldest server. Of several reasons
+    for a refusal, the last one below is reported. A stream that is kept is never refused.
     """
     account_obstacles = {account.key: _account_obstacle(situation, account, future_cluster) for account in accounts}
     checked_steps = dict(steps)
@@ -583,4 +633,5 @@ def _account_obstacle(situation: Situation, account: AccountStep, future_cluster
         return "Its account is not restored"
     if untimely(token.expires_at, token.not_before, future_cluster.observed_at):
         return "The JWT of its account has expired. Push a new one"
+    # the last possible obstacle is that the doctor cannot log in to the account
     return situation.obstacle(account.key, future_cluster)

@@ -32,26 +32,29 @@ async def prove_settings(loader: Loader, saved: SavedStream, replicas: int, room
 
 
 async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, live: Config) -> None:
-    """Raise ``RequestFailed`` unless a saved stream can take the place of the ``live`` one.
+    """Raise ``RequestFailed`` unless a saved stream can take the place of the existing one, configured as ``live``.
 
-    The servers judge settings, placement, consumers and messages. The room is calculated, because a second full copy
-    would take it from clients. Without room even for a trial stream, the doctor reads the messages itself.
+    The servers judge settings, placement, consumers and messages, on a temporary trial stream that keeps one message.
+    Whether the whole stream fits is calculated from the limits and the usage in ``room``, because a second full copy
+    would take storage from clients. If not even a trial stream fits, the doctor reads the messages itself.
     """
     client = loader.client
     config = await prove_settings(loader, saved, replicas, room)
     head = loader.head(saved)
-    unpacked_size = loader.unpacked_size(saved)
+    # 0 unless the archive is a tar file
+    tar_size = loader.unpacked_size(saved)
     upload_configs = [options.config for options in loader.upload_options(saved, replicas)]
-    if reason := load_obstacle(room, saved, upload_configs, unpacked_size, head.state.get("consumer_count", 0)):
+    if reason := load_obstacle(room, saved, upload_configs, tar_size, head.state.get("consumer_count", 0)):
         raise RequestFailed(reason)
     await _prove_consumers(client, saved, config, live)
     if saved.archive is None:
         return
 
+    # a replay publishes the messages one by one instead of uploading the archive
     is_replayed = loader.replays(saved)
-    trial_size = saved.bytes if is_replayed else unpacked_size
+    trial_size = saved.bytes if is_replayed else tar_size
     # a failed upload of a tar file to several replicas can crash a server before 2.15
-    replica_counts = [1] if unpacked_size else sorted({1, replicas})
+    replica_counts = [1] if tar_size else sorted({1, replicas})
     for count in replica_counts:
         if trial_size and not has_room_beside(room, saved, count, trial_size):
             continue

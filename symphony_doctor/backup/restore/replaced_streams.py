@@ -85,11 +85,12 @@ class ReplacedStreams(Struct):
         """Save a closed stream beside the journal before its deletion, and return its last sequence.
 
         With ``is_first``, the copy is proven to load, and kept for a rollback. Of a stream without content, only the
-        definition is kept, in memory.
+        definition is kept, in memory. ``is_first`` marks the stream that had the name before the restore, as opposed to
+        one that a client has created since.
         """
         key = step.saved.key
         account, name = key
-        # the plan announces a copy of such a mirror, even if it is only a view of a system bucket
+        # the plan has promised to save this mirror, even if ``has_content`` would consider it dispensable
         is_copy_promised = key in self.plan.mirrors and step.action is RestoreAction.REPLACE and info.state.messages
         needs_folder = is_copy_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count)
         if not needs_folder:
@@ -110,6 +111,7 @@ class ReplacedStreams(Struct):
             shutil.rmtree(folder, ignore_errors=True)
             raise
         self.copies.setdefault(key, []).append(str(folder))
+        # PLANNED marks the copy that a rollback loads; DONE only records the folder
         self._record(key, journals.PLANNED if is_first else journals.DONE, str(folder))
         return copy.last_seq
 
@@ -156,7 +158,11 @@ class ReplacedStreams(Struct):
         return None
 
     def release(self, key: Key) -> None:
-        """Record that a stream is open again, so that no later run rolls it back. Its copy stays, and is reported."""
+        """Record that a stream is open to clients again, so that no later run rolls it back.
+
+        The folder with the replaced stream moves from ``folders``, which are for rollbacks, to ``copies``, which the
+        result lists for the operator.
+        """
         folder = self.folders.pop(key, "")
         if not folder:
             return

@@ -42,9 +42,12 @@ async def make_way(
     save: Callable[[StreamInfo], Awaitable[int]],
     check: Callable[[StreamInfo], Awaitable[object]],
 ) -> StreamInfo | None:
-    """Delete the stream that has the name of the saved one, if that is allowed now, and return it.
+    """Close, save and delete the stream that has the name of the saved one. Return it; ``None`` if it does not exist.
 
-    ``check`` runs while clients still use the stream. ``save`` runs when it is closed, and returns its last sequence.
+    The remains of an interrupted restore are deleted at once. Any other stream must be empty, unless the step allows
+    the loss of its messages. ``check`` runs while clients still use the stream, and raises an error to keep it.
+    ``save`` runs when it is closed to clients, and returns its last sequence.
+
     Raises ``StreamInTheWay`` or ``RequestFailed``. The stream then accepts messages as before.
     """
     name = step.saved.name
@@ -58,23 +61,25 @@ async def make_way(
     if restoring(info.config):
         await client.delete_stream(name, info)
         return info
-    config = reopened(info.config)
+    # an interrupted run can have closed the stream already
+    open_config = reopened(info.config)
     # any messages that a stream without subjects has received since the plan are copies from its origins
-    has_only_copies = step.action is RestoreAction.REPLACE_EMPTY and not config.get("subjects")
-    may_have_messages = step.action is RestoreAction.REPLACE or has_only_copies
+    has_only_copies = step.action is RestoreAction.REPLACE_EMPTY and not open_config.get("subjects")
+    may_delete_messages = step.action is RestoreAction.REPLACE or has_only_copies
     try:
         await check(info)
-        if may_have_messages or _is_empty(info):
+        if may_delete_messages or _is_empty(info):
             closed_config = for_replacement(info.config)
+            # this is false for a stream that is sealed or has no subjects, which needs no closing
             if is_replacing(closed_config):
                 info = await close_stream(client, closed_config)
         # a client can have written just before the stream was closed
-        if not may_have_messages and not _is_empty(info):
+        if not may_delete_messages and not _is_empty(info):
             raise StreamInTheWay(f"a client has written to it since the plan. It has {info.state.messages:,} messages")
         saved_last_seq = await save(info)
         latest_info = await client.find_stream(name)
-        # a client that declares its stream gives it its subjects back
-        is_writable = config.get("subjects") and not config.get("sealed")
+        is_writable = open_config.get("subjects") and not open_config.get("sealed")
+        # a client that declares its stream gives it its subjects back, so the copy could lack messages
         if latest_info is not None and is_writable and _was_reopened(latest_info, saved_last_seq):
             raise RequestFailed("a client has opened the existing stream again. Stop that client")
     except (DoctorError, asyncio.CancelledError):
@@ -92,6 +97,7 @@ def _was_reopened(info: StreamInfo, saved_last_seq: int) -> bool:
     """Tell whether a closed stream is open again, or has received messages from clients since it was saved."""
     if not is_replacing(info.config):
         return True
+    # a closed stream still receives messages from its sources
     return info.state.last_seq > saved_last_seq and not info.config.get("sources")
 
 
@@ -109,6 +115,7 @@ async def save_replaced(client: JetStream, template: Manifest, saved: SavedStrea
         if copy.gap:
             raise RequestFailed(f"cannot save the existing stream: {copy.gap}")
         copy = replace(copy, config=reopened(copy.config))
+        # backup.json has the closed configuration too
         if copy.meta is not None:
             head = json.loads((folder / copy.meta.path).read_bytes())
             content = json.dumps({**head, "config": copy.config}, indent=2).encode()

@@ -94,6 +94,7 @@ class Restore(Struct, dict=True):
         self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
         account_steps = [step for step in self.plan.accounts if step.action.changes]
         await for_each(self._push_jwt, account_steps, _ACCOUNTS_AT_ONCE)
+        # ``_following`` handles the streams that mirror or source restored ones, and puts mirrors in later rounds
         await self._following.prepare()
         for steps in self._following.rounds():
             await self._restore_round(steps)
@@ -121,10 +122,15 @@ class Restore(Struct, dict=True):
 
     @cached_property
     def _following(self) -> Following:
+        """Return the handler of the streams that mirror or source the restored ones."""
         return Following(self.backup, self.plan, self.clients, self.recorder, self.result)
 
     @cached_property
     def _replaced_streams(self) -> ReplacedStreams:
+        """Return the keeper of the replaced streams, which starts with the rollback copies of interrupted runs.
+
+        It adds the folders that it writes directly to ``result.copies``.
+        """
         room = Room.of_cluster(self.cluster)
         return ReplacedStreams(
             plan=self.plan,
@@ -145,20 +151,20 @@ class Restore(Struct, dict=True):
         self.result.failed[name] = str(error)
 
     async def _push_jwt(self, step: AccountStep) -> None:
-        """Push a saved JWT, unless a resolver has got a newer one since the plan."""
+        """Push a saved JWT, unless a resolver has got another one since the plan that is at least as new."""
         jwt = step.jwt
         name = self.plan.names[step.key]
         if jwt is None:
             return
         try:
             async with editing(self.system, step.key) as edit:
-                copies = await edit.read()
-                if copies.responded < max(self._running_server_count, copies.servers):
+                resolver_reports = await edit.read()
+                if resolver_reports.responded < max(self._running_server_count, resolver_reports.servers):
                     raise JwtChangeError("not every server reported its JWT")  # noqa: TRY301 - reported below
-                for current in copies.jwts():
+                for current in resolver_reports.jwts():
                     if issued_at(current) >= issued_at(jwt) and current.text != jwt.text:
                         return
-                await edit.push(jwt, copies.servers)
+                await edit.push(jwt, resolver_reports.servers)
         except (JwtChangeError, *FAILURES) as error:
             self._fail(name, f"cannot push its JWT: {error}")
         else:
@@ -187,13 +193,17 @@ class Restore(Struct, dict=True):
         except FAILURES as error:
             failed_names = [self.plan.label(key) for key in to_restore if key not in self.result.restored]
             if not failed_names:
+                # no stream is left to report the error for, so report it for the account
                 failed_names = [self.plan.names[account]]
             for name in failed_names:
                 earlier_reason = self.result.failed.get(name)
                 self._fail(name, earlier_reason or error)
 
     async def _clean_up_interrupted_run(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
-        """Delete leftover trial streams, and reopen the closed streams that this run does not replace."""
+        """Delete leftover trial streams, and reopen the closed streams that this run does not replace.
+
+        A restore tests a backup on a temporary trial stream, and closes a stream to clients before it replaces it.
+        """
         trial_names = {trial_name(step.saved.name) for step in steps if step.existing}
         if trial_names:
             leftover_trials = trial_names.intersection(await client.stream_names())
@@ -243,7 +253,8 @@ class Restore(Struct, dict=True):
             return ""
         with suppress(JournalError):
             self._record_begun([key])
-        # an election can spoil an upload, a node can have failed, and an account can lack a tier for fewer replicas
+        # Try each count twice, because an election can spoil an upload. Fewer replicas help if a node has failed. The
+        # account can lack a tier for them, so the last attempt, whose error is raised, has the original count.
         original_replicas = saved_replicas(copy.stream)
         fewest_replicas = max(1, consumer_replicas(copy.stream))
         for replicas in (original_replicas, original_replicas, fewest_replicas, fewest_replicas):
@@ -252,7 +263,11 @@ class Restore(Struct, dict=True):
         return await self._load_rollback_copy(await get_client(), copy, original_replicas)
 
     async def _prepare_rollback(self, client: JetStream, key: Key) -> RollbackCopy | None:
-        """Clean up after a failed restore. Return the copy of the replaced stream if it has to be loaded again."""
+        """Clean up after a failed restore. Return the copy of the replaced stream if it has to be loaded again.
+
+        Return ``None`` if no copy was saved, if the stream still exists and is reopened, or if it was empty and a
+        client has created it again.
+        """
         _, name = key
         copy = self._replaced_streams.rollback_copy(key, self.backup)
         if key not in self._cleared:
@@ -278,12 +293,14 @@ class Restore(Struct, dict=True):
         """Load and open the copy of a replaced stream. Return a sentence on the outcome, with any differences."""
         stream = copy.stream
         loader = Loader(client.for_new_streams(), copy.backup, self.plan.version, sourced=self._following.sourced)
+        # if a client takes the name meanwhile, this saves and deletes its stream
         clear_name = partial(
             self._replaced_streams.clear, loader, StreamStep(stream, RestoreAction.REPLACE), is_first=False
         )
         await free_name(client, stream.name)
         notes = []
         try:
+            # the streams that source this one must keep their positions in it
             await self._following.move_sources(stream)
         except FAILURES as error:
             notes.append(str(error))
@@ -293,6 +310,7 @@ class Restore(Struct, dict=True):
         without_count = replace(stream, messages=0, fingerprint="", check="blocks")
         loaded = await loader.load(without_count, replicas, clear_name)
 
+        # compare the replicas with the loaded state; asking each server needs the system account's connection
         servers = None if self.system.is_closed else Servers(self.system, self._running_server_count)
         differences = await Ledger(client, servers).compare(Record(stream.account, (loaded.expected,)), {})
         notes += [difference.text for difference in differences if difference.stream]
@@ -304,7 +322,11 @@ class Restore(Struct, dict=True):
         return "; ".join((outcome, *notes))
 
     async def _restore_batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
-        """Restore streams, compare every replica, and open them. A closed stream that differs is restored again."""
+        """Load streams of one account, compare every replica with the backup, and only then open them to clients.
+
+        A stream that fails to load or differs is tried again, up to ``_ATTEMPTS`` times in all. The called methods note
+        each failure in the result, and ``_load`` drops a stream from ``pending`` if a retry is pointless.
+        """
         account = steps[0].saved.account
         ledger = Ledger(client, Servers(self.system, self._running_server_count))
         pending = {step.saved.name: step for step in steps}
@@ -336,6 +358,7 @@ class Restore(Struct, dict=True):
             if difference.stream:
                 self._fail(self.plan.label((account, difference.stream)), difference.text)
             elif difference.kind is Kind.FULL:
+                # a difference without a stream concerns the account; a full one is only worth a note
                 note = f"Account {self.plan.names[account]}: {difference.text}."
                 if note not in self.result.notes:
                     self.result.notes.append(note)
@@ -348,10 +371,11 @@ class Restore(Struct, dict=True):
         ``processStreamAssignmentResults``). Such a name of an earlier upload is freed here.
         """
         names_in_use = set(await client.stream_names()).intersection(names)
+        # the uploads that earlier runs and this run have begun
         begun_uploads = self.history.begun | self._cleared
         suspects = {name for name in names_in_use if (account, name) in begun_uploads}
         if suspects:
-            await asyncio.sleep(GIVEN_UP)
+            await asyncio.sleep(GIVEN_UP)  # until the server has abandoned an interrupted upload
             streams_by_server = await Servers(self.system, len(self.cluster.nodes)).streams(account)
             has_every_server_responded = len(streams_by_server) == len(self.cluster.nodes)
             if has_every_server_responded:
@@ -387,7 +411,8 @@ class Restore(Struct, dict=True):
     ) -> Loaded | None:
         """Restore one stream, and leave it closed. After a failure, note it in the result and return ``None``.
 
-        If a retry would fail in the same way, the stream is also removed from ``pending``.
+        If a retry would fail in the same way, the stream is also removed from ``pending``, which has the steps by
+        stream name. If the name is among ``names_in_use``, the existing stream is first saved and deleted.
         """
         step = pending[name]
         label = self.plan.label(step.saved.key)
@@ -408,6 +433,7 @@ class Restore(Struct, dict=True):
                 return await _load_with_any_replicas(loader, step, clear_name)
         except StreamInTheWay as error:
             del pending[name]
+            # the backup has only the configuration of this mirror, so the client's new one is as good
             if step.saved.method == "definition" and step.existing is None:
                 self.result.notes.append(f"Stream {label}: a client has created this mirror meanwhile.")
             else:
@@ -425,11 +451,13 @@ class Restore(Struct, dict=True):
         except FAILURES as error:
             self._fail(label, f"cannot open the restored stream: {error}")
             return
+        # an earlier attempt can have failed
         self.result.failed.pop(label, None)
         self.result.restored[saved.key] = loaded.messages
         self.result.replicas[saved.key] = loaded.config["num_replicas"]
         if loaded.has_expired:
             self.result.has_expired = True
+        # a gap describes keys or messages that the cluster had and the backup lacks
         gap = loaded.gap or self.plan.gaps.get(saved.key)
         if gap:
             self.result.gaps[saved.key] = gap
@@ -437,7 +465,11 @@ class Restore(Struct, dict=True):
         self.result.notes += [f"Stream {label}: {note}." for note in notes]
 
     async def _open(self, client: JetStream, loaded: Loaded) -> list[str]:
-        """Open a loaded stream to clients by applying its saved configuration. Return notes for the operator."""
+        """Open a loaded stream to clients by applying its saved configuration. Return notes for the operator.
+
+        ``_following`` keeps the positions of its sources, and of the streams that source it. Once it is open, the
+        stream that it replaces can no longer be rolled back.
+        """
         config = await self._following.before_opening(client, loaded)
         notes = list(loaded.notes)
         opened = await client.update_stream(config)
@@ -449,7 +481,10 @@ class Restore(Struct, dict=True):
 
 
 async def _load_with_any_replicas(loader: Loader, step: StreamStep, clear_name: MakeWay) -> Loaded:
-    """Load a stream with the planned replicas. If the servers refuse them, a missing stream comes back with fewer."""
+    """Load a stream with the planned replicas. If the servers refuse them, a missing stream comes back with fewer.
+
+    The replacement of an existing stream fails instead. ``clear_name`` is called whenever the stream's name is taken.
+    """
     is_missing = step.existing is None or restoring(step.existing.config)
     replicas = step.replicas
     first_refusal = None
@@ -484,6 +519,7 @@ def _in_batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
     """
     batch: list[StreamStep] = []
     for step in sorted(steps, key=_added_bytes):
+        # ``_added_bytes`` is infinite if no stream with content is replaced
         is_replacement = _added_bytes(step) < math.inf
         if is_replacement:
             yield [step]
@@ -499,7 +535,10 @@ def _in_batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
 
 
 def _added_bytes(step: StreamStep) -> float:
-    """Return the bytes that a replacement adds; infinity if no stream with content is in the way."""
+    """Return the bytes that a replacement adds; infinity if no stream with content is in the way.
+
+    As a sort key, this puts the replacements first. The remains of an interrupted restore do not count as content.
+    """
     live = step.existing
     if live is None or restoring(live.config):
         return math.inf

@@ -42,7 +42,10 @@ class LastCopied(NamedTuple):
 
 
 def _index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
-    """Return the fields by which the header of a message names a source (stream.go, ``composeIName``)."""
+    """Return the fields by which the header of a message names a source (stream.go, ``composeIName``).
+
+    An API prefix and a consumer's name appear as the same short hash that ``peer_id`` computes for servers.
+    """
     name = source["name"]
     if source.get("external"):
         name += f":{peer_id(source['external'].get('api', ''))}"
@@ -62,6 +65,7 @@ def _source_states(info: StreamInfo) -> list[Config]:
 
 def _is_idle(state: Mapping[str, Any]) -> bool:
     """Tell whether a mirror or a source is in contact with its origin, and has no messages left to copy."""
+    # "active" is the time since the last contact in nanoseconds, or -1 if there was none
     has_recent_contact = 0 <= state.get("active", -1) < _QUIET_SECONDS * timing.NANOSECONDS
     return has_recent_contact and not state.get("lag")
 
@@ -86,6 +90,7 @@ async def positions(client: JetStream, info: StreamInfo) -> tuple[int, ...]:
         if can_ask_origin and _is_idle(state) and not may_lag(info, index):
             with suppress(RequestFailed):
                 origin = await client.stream(state["name"], 0)
+                # a message that is newer than this stream's last one may not be copied yet
                 has_newer_message = (origin.state.last_ts or "") > (info.state.last_ts or "")
                 sequence = 0 if has_newer_message else origin.state.last_seq
         sequences.append(sequence)
@@ -98,23 +103,23 @@ async def last_copied(client: JetStream, stream: str, sources: Sequence[Config])
     Reads the stream backwards, in growing batches, until it has seen every source. Raises ``RequestFailed``.
     """
     info = await client.stream(stream)
-    names = [_index_name(source) for source in sources]
-    last_by_name: dict[tuple[str, ...], LastCopied] = {}
+    source_ids = [_index_name(source) for source in sources]
+    last_by_source: dict[tuple[str, ...], LastCopied] = {}
     first_seq = max(1, info.state.first_seq)
     next_seq = info.state.last_seq
     batch_size = 4
-    while next_seq >= first_seq and any(name not in last_by_name for name in names):
+    while next_seq >= first_seq and any(source_id not in last_by_source for source_id in source_ids):
         sequences = range(next_seq, max(first_seq - 1, next_seq - batch_size), -1)
         for message in await for_each(partial(client.message, stream), sequences):
             header = _SOURCE_HEADER.search(message.hdrs) if message else None
             if header is None:
                 continue
             origin, origin_seq, filters, destinations, creation_time = header.groups()
-            name = tuple(part.decode("utf-8", "replace") for part in (origin, filters, destinations))
-            last_by_name.setdefault(name, LastCopied(int(origin_seq), bool(creation_time)))
+            source_id = tuple(part.decode("utf-8", "replace") for part in (origin, filters, destinations))
+            last_by_source.setdefault(source_id, LastCopied(int(origin_seq), bool(creation_time)))
         next_seq -= batch_size
         batch_size = min(_MAX_BATCH_MESSAGES, 2 * batch_size)
-    return [last_by_name.get(name, LastCopied(0, has_creation_time=False)) for name in names]
+    return [last_by_source.get(source_id, LastCopied(0, has_creation_time=False)) for source_id in source_ids]
 
 
 def with_equivalent_filters(source: Config, start_time: str) -> Config:
@@ -136,6 +141,7 @@ def with_equivalent_filters(source: Config, start_time: str) -> Config:
                 transform["dest"] = new_destination + suffix
             transforms.append(transform)
     else:
+        # this filter cannot be split, so add one that matches no message
         unused_filter = {"src": f"_symphony_doctor.{len(transforms)}.{subject}", "dest": ""}
         transforms += [last_transform, unused_filter]
     settings = {key: value for key, value in source.items() if key not in {"filter_subject", "opt_start_seq"}}
@@ -156,8 +162,9 @@ def with_starts(config: Config, starts: Mapping[int, int]) -> Config:
 async def remove_starts(client: JetStream, config: Config, starts: Mapping[int, int], *, is_new_server: bool) -> Config:
     """Wait until sources have used their start sequences, and remove those from the stream. Return its configuration.
 
-    ``config`` is without the ``starts``. NATS 2.15 needs a start until a message arrives, so there an unreached one
-    stays. An older server would go back to it whenever the stream is empty.
+    ``starts`` is by the index of a source, and ``config`` is without them. The wait also ends at a timeout, or if the
+    remaining sources are idle twice in a row. NATS 2.15 (``is_new_server``) needs a start until a message arrives, so
+    there an unreached one stays. An older server would go back to it whenever the stream is empty.
     """
     unreached = dict(starts)
     was_idle = False
@@ -186,6 +193,7 @@ async def wait_until_filled(client: JetStream, mirror: str, last_seq: int, min_m
     """
     copied_seq = -1
     last_busy_at = 0.0
+    # the time limit comes from ``extend``: the first pass always counts as progress
     async for attempt in poll(0, _POLL_SECONDS):
         info = await client.stream(mirror)
         has_progressed = info.state.last_seq > copied_seq

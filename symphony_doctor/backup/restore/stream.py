@@ -92,6 +92,8 @@ class Loader(Struct, frozen=True):
         open_config = {**reopened(saved.config), "num_replicas": replicas}
         uploaded, current_replicas = await self._upload_within_limits(saved, replicas, make_way)
         message_count, expiry_notes = await require_messages(saved, self.backup, uploaded)
+        # The upload can have used fewer replicas. They are raised after the consumers are restored, unless a consumer
+        # needs more replicas than the stream has.
         if current_replicas < consumer_replicas(saved):
             await scale(self.client, saved.name, replicas)
             current_replicas = replicas
@@ -120,6 +122,7 @@ class Loader(Struct, frozen=True):
             members=(),
             consumers=tuple(consumers),
         )
+        # a count of the keys shows whether the backup lacks some, but only if none has expired
         gap = "" if expiry_notes else gap_after_loading(self.backup, saved, uploaded.state)
         return Loaded(
             saved=saved,
@@ -134,16 +137,18 @@ class Loader(Struct, frozen=True):
         )
 
     def _upload_replicas(self, saved: SavedStream, replicas: int) -> int:
-        """Return the replicas with which an archive is uploaded.
+        """Return the replica count for an upload: 1 if the final count, ``replicas``, is unsafe and can be avoided.
 
         Before 2.15 an empty replica can win an election during the upload. The server that receives the archive then
-        crashes (jetstream_cluster.go, ``monitorStream``). So it starts alone, and the others copy from it.
-        Messages that are published again must not enter a Raft log either: a replica that restarts would apply them
-        without the transform of their subjects.
+        crashes (jetstream_cluster.go, ``monitorStream``). So it starts alone, and the others copy from it. Messages
+        that are published again must not enter a Raft log either: a replica that restarts would apply them without the
+        transform of their subjects.
 
-        On 2.15, the leader of a replicated upload has its own creation time until it restarts. A stream that has it as
-        a source then takes it for a new stream, and copies all messages again. A single replica gets the right time.
+        On 2.15, only the streams that others source (``sourced``) start alone. The leader of a replicated upload has
+        its own creation time until it restarts. A stream that sources it then takes it for a new stream, and copies all
+        messages again. A single replica gets the right time.
         """
+        # such a stream has no archive, and is only created
         if saved.method == "definition":
             return replicas
         is_new_server = self.version >= NEW_ARCHIVES
@@ -155,7 +160,11 @@ class Loader(Struct, frozen=True):
         return 1
 
     def upload_options(self, saved: SavedStream, replicas: int) -> Iterator[UploadOptions]:
-        """Yield the options to try for an upload, the best first. The later ones need less room, or another tier."""
+        """Yield the options to try for an upload, the best first. The later ones need less room, or another tier.
+
+        The replica counts are the safest one, the final one (``replicas``), and the fewest possible. Each is tried with
+        the saved limits first, and then with variants for which the server reserves less storage.
+        """
         consumer_count = max(len(saved.consumers), self.head(saved).state.get("consumer_count", 0))
         closed_config = for_restore(reopened(saved.config), backup_id(self.backup.manifest), consumer_count)
         can_start_alone = saved.archive and consumer_replicas(saved) <= 1
@@ -169,6 +178,7 @@ class Loader(Struct, frozen=True):
             max_bytes = config.get("max_bytes", -1)
             if not tar_size:
                 if saved.archive and not self.replays(saved):
+                    # the server reserves the size that an archive of NATS 2.15 announces, so try announcing none
                     yield UploadOptions(config, is_unsized=True)
             elif max_bytes > 0:
                 # the server reserves both max_bytes and the size of the files, so try without a limit, and a lower one
@@ -209,7 +219,10 @@ class Loader(Struct, frozen=True):
     async def _upload_within_limits(
         self, saved: SavedStream, replicas: int, make_way: MakeWay
     ) -> tuple[StreamInfo, int]:
-        """Upload a stream with the first options that the limits allow. Return its STREAM.INFO and replica count."""
+        """Upload a stream with the first options that the limits allow. Return its STREAM.INFO and replica count.
+
+        ``replicas`` is the final count. ``make_way`` is called whenever the stream's name is taken.
+        """
         refusals = []
         for options in self.upload_options(saved, replicas):
             try:
@@ -238,7 +251,11 @@ class Loader(Struct, frozen=True):
         return await self._upload(saved, options)
 
     async def _upload(self, saved: SavedStream, options: UploadOptions) -> StreamInfo:
-        """Create the stream with its messages, and return its STREAM.INFO."""
+        """Create the stream with its messages, and return its STREAM.INFO.
+
+        Without an archive, it is created empty. If the server cannot read the archive, the messages are published
+        again.
+        """
         if saved.archive is None:
             return await self.client.create_stream({**options.config, "first_seq": saved.config.get("first_seq", 0)})
         with self.archive(saved.archive) as file:

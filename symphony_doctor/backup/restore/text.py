@@ -49,7 +49,8 @@ def _group_by_reason(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
 def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str, verb: str = "") -> str:
     """Rewrite the ``typed`` command line so that it uses ``folder`` instead of ``backup``, and confirms no loss.
 
-    A ``selection`` replaces the options that select accounts and streams. A ``verb`` replaces the subcommand.
+    A ``selection`` replaces the options that select accounts and streams. A ``verb`` replaces the subcommand. The
+    backup's path, ``--at`` and ``--yes-destructive`` are always dropped.
     """
     dropped_options = {"--at", "--yes-destructive"}
     if selection:
@@ -60,6 +61,7 @@ def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str,
 
     kept_arguments = []
     for previous, argument in pairwise(arguments):
+        # drop the backup's path, but not an option's value that happens to be spelled the same
         if Path(argument) in backup_paths and previous not in _OPTIONS_WITH_NAMES:
             continue
         option, _, _ = argument.partition("=")
@@ -118,7 +120,7 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
         yield f"Of these, rebuild {plural(len(mirrors), 'mirror')} from the restored data:"
         yield names_line(mirrors)
 
-    # these views of system buckets are replaced without a copy, but are not empty
+    # users' mirrors of system buckets get REPLACE_EMPTY to skip saving them, so do not list them as empty
     views = {step.saved.key for step in mirrors if step.action is RestoreAction.REPLACE_EMPTY}
     for action, title in (
         (RestoreAction.REPLACE_EMPTY, "Of these, replace {} without messages:"),
@@ -221,6 +223,7 @@ class _Offers(Struct, frozen=True):
         for step in self.plan.streams:
             if step.action not in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}:
                 continue
+            # ``RECREATED`` marks the buckets that Symphony itself has created on new nodes
             is_in_use = step.existing and step.existing.last and step.confirm_with != RECREATED
             can_restore_keys = step.saved.is_bucket and not step.saved.config.get("allow_msg_counter")
             if is_in_use and can_restore_keys:
@@ -239,7 +242,10 @@ class _Offers(Struct, frozen=True):
         yield f"  {retyped(self.typed, self.backup, self.backup.folder)} {options}"
 
     def _commands(self, streams: Sequence[SavedStream], folder: Path, *options: str, verb: str = "") -> Iterator[str]:
-        """Yield commands that select these streams in the backup at ``folder``: one for each of the first accounts."""
+        """Yield commands that select these streams in the backup at ``folder``: one for each of the first accounts.
+
+        ``options`` are added to each command, and a ``verb`` replaces the subcommand that the operator typed.
+        """
         names_by_account = by_key((stream.account, stream.name) for stream in streams)
         accounts = list(names_by_account)
         for account in accounts[:_MAX_LISTED]:
@@ -254,7 +260,10 @@ class _Offers(Struct, frozen=True):
 
 
 def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
-    """Yield the lines of a result. The verdict comes last."""
+    """Yield the lines of a result. The verdict comes last.
+
+    ``typed`` is the operator's command line, on which the suggested commands are based.
+    """
     yield from _replaced_stream_lines(backup, plan, result, typed)
     yield from result.notes
     for key, gap in result.gaps.items():
@@ -272,7 +281,10 @@ def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Seque
 
 
 def _replaced_stream_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
-    """Yield the folders in which replaced streams were saved, and the command that undoes the first replacement."""
+    """Yield the folders in which replaced streams were saved, and the command that undoes the first replacement.
+
+    That command is a variant of ``typed``, the operator's command line.
+    """
     copies = []
     for key, folders in result.copies.items():
         copies += [(plan.label(key), folder) for folder in folders]

@@ -45,12 +45,17 @@ class _Content:
     """A saved stream, and how much of it the copies that were compared so far lack."""
 
     def __init__(self, backup: Backup, saved: SavedStream) -> None:
+        """Start to track how much of a saved stream would be lost if its ``backup`` were removed."""
         self.saved = saved
         self._backup = backup
         self._has_copy = False
+        """another backup has the stream"""
         self._is_read = False
+        """``_read_once`` has set the following attributes"""
         self._keys: set[bytes] | None = None
+        """the subjects of the keys that no compared backup has; ``None`` if only counts can be compared"""
         self._total = 0
+        """the number of keys or messages, of which ``_lost`` are in no compared backup"""
         self._lost = 0
 
     @property
@@ -59,7 +64,11 @@ class _Content:
         return self._has_copy and 2 * self._lost <= self._total
 
     def compare(self, other: Backup, copy: SavedStream) -> None:
-        """Lower the loss by the stream's ``copy`` in another backup: by key if both can be read, else by count."""
+        """Lower the loss by the stream's ``copy`` in another backup: by key if both can be read, else by count.
+
+        The loss, ``_lost``, counts the keys or messages that only this backup has. ``_keys`` holds those keys, if
+        known.
+        """
         self._has_copy = True
         if _content_signature(copy) == _content_signature(self.saved):
             self._lost = 0
@@ -73,7 +82,7 @@ class _Content:
             self.compare_count(_count_keys_or_messages(other, copy))
 
     def compare_count(self, count: int) -> None:
-        """Lower the loss by a copy of which only the number of keys or messages is known."""
+        """Lower the number of keys or messages that only this backup has, given that another one has ``count``."""
         self._has_copy = True
         if count >= self.saved.messages:
             self._lost = 0
@@ -85,11 +94,11 @@ class _Content:
         """Return the part of the stream that none of the compared copies has."""
         self._read_once()
         saved = self.saved
-        names = {account.id: account.name for account in self._backup.manifest.accounts}
+        account_names = {account.id: account.name for account in self._backup.manifest.accounts}
         return Loss(
             folder=self._backup.folder,
             key=saved.key,
-            account_name=names[saved.account] or saved.account,
+            account_name=account_names[saved.account] or saved.account,
             noun=self._noun(),
             total=self._total,
             lost=self._lost,
@@ -130,7 +139,9 @@ def expected_losses(
 ) -> list[Loss]:
     """Predict the data that the removal of ``folder`` loses, if the ``kept`` backups stay and the next one is saved.
 
-    Counts do not show deleted keys, so the ``newest`` backup stands in for the keys of the next one.
+    The streams that the kept backups do not cover are first compared with the message counts that the next backup is
+    expected to have. Counts do not show deleted keys, so a second comparison uses the ``newest`` existing backup in
+    place of the next one. If both find a loss in a stream, the first is reported.
     """
     losses = {}
     uncovered = _uncovered_streams(folder, kept)
@@ -138,11 +149,13 @@ def expected_losses(
         key = content.saved.key
         if key in expected_streams.messages:
             content.compare_count(expected_streams.messages[key])
+        # the streams of an unlisted account are not all known, so the next backup may still have this one
         is_unknown = key not in expected_streams.messages and content.saved.account in expected_streams.unlisted
         if not (content.is_covered or is_unknown):
             losses[key] = content.as_loss()
     if uncovered and folder != newest:
         for loss in losses_of(folder, {*kept, newest}):
+            # no other existing backup has the stream, but the next one will
             will_have_copy = loss.is_only_copy and loss.key in expected_streams.messages
             if not will_have_copy:
                 losses.setdefault(loss.key, loss)

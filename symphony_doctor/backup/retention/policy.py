@@ -32,7 +32,10 @@ class Retention(Struct, frozen=True):
         return f"all backups but: {', '.join(counts)}"
 
     def kept(self, times: Mapping[Path, datetime]) -> Iterator[Path]:
-        """Yield the folders that each rule keeps, so some repeatedly. ``times`` has their start times, newest first."""
+        """Yield the folders that each rule keeps, so some repeatedly. ``times`` has their start times, newest first.
+
+        Each rule keeps its first ``count`` candidates: all backups, or the newest of each day, ISO week or month.
+        """
         if not times:
             return
         folders = list(times)
@@ -78,8 +81,12 @@ class _Summary(Struct, frozen=True):
 
 
 def plan_removal(directory: Path, keep: Retention, new: Manifest, expected_streams: ExpectedStreams) -> Removal:
-    """Return the backups to remove once the ``new`` one is saved, with the expected losses. Raises ``OSError``."""
+    """Return the backups to remove once the ``new`` one is saved, with the expected losses. Raises ``OSError``.
+
+    ``expected_streams`` has the message counts that the new backup will probably have.
+    """
     existing = _backups_of_cluster(directory, new)
+    # the new backup has no folder yet, so ``directory`` stands in for it
     staying = _folders_to_keep([_summary(directory, new), *existing], keep, is_new_whole=new.is_whole)
     folders = [backup.folder for backup in existing if backup.folder not in staying]
     kept = [backup.folder for backup in existing if backup.folder in staying]
@@ -99,22 +106,22 @@ def settle_removal(planned: Removal, keep: Retention, new: Backup) -> Removal:
     existing = _backups_of_cluster(new.folder.parent, new.manifest)
     staying = _folders_to_keep(existing, keep, is_new_whole=new.manifest.is_whole)
     outdated = {backup.folder for backup in existing} - staying
-    folders = [folder for folder in planned.folders if folder in outdated]
-    kept = [backup.folder for backup in existing if backup.folder not in folders]
+    candidates = [folder for folder in planned.folders if folder in outdated]
+    kept = [backup.folder for backup in existing if backup.folder not in candidates]
     announced = {(loss.folder, loss.key) for loss in planned.losses}
     removed: list[Path] = []
     losses: list[Loss] = []
-    spared: list[Loss] = []
-    for folder in folders:
+    avoided_losses: list[Loss] = []
+    for folder in candidates:
         folder_losses = losses_of(folder, kept)
         unannounced = [loss for loss in folder_losses if (folder, loss.key) not in announced]
         if unannounced:
-            spared += unannounced
+            avoided_losses += unannounced
             kept.append(folder)
         else:
             removed.append(folder)
             losses += folder_losses
-    return Removal(removed, losses, spared)
+    return Removal(removed, losses, avoided_losses)
 
 
 def remove_backups(directory: Path, folders: Sequence[Path]) -> None:
@@ -130,7 +137,7 @@ def _folders_to_keep(backups: Sequence[_Summary], keep: Retention, *, is_new_who
 
     An incomplete backup stays if a complete one in its place would. It never counts against the complete ones, and all
     of those stay if the new backup is incomplete. The newest backup with the identity stays, as does the newest
-    complete one with it.
+    complete one with it. The identity is the nodes' encrypted configuration.
     """
     complete_backups = [backup for backup in backups if backup.is_whole]
     staying = set() if is_new_whole else {backup.folder for backup in complete_backups}

@@ -71,15 +71,15 @@ def _loss_warnings(losses: Sequence[Loss], sentence: str) -> Iterator[str]:
 
     ``losses`` has the newest backup first. ``sentence`` is a template with the fields ``data`` and ``backup``.
     """
-    newest = {}
+    by_stream = {}
     for loss in reversed(losses):
-        newest[loss.key] = loss
-    largest_first = sorted(newest.values(), key=lambda loss: (-loss.lost, loss.key))
+        by_stream[loss.key] = loss
+    largest_first = sorted(by_stream.values(), key=lambda loss: (-loss.lost, loss.key))
     yield from warning_lines(
         sentence.format(data=_lost_data(loss), backup=loss.folder.name) for loss in largest_first[:_MAX_WARNINGS]
     )
-    if len(newest) > _MAX_WARNINGS:
-        yield f"Warning: The same applies to {plural(len(newest) - _MAX_WARNINGS, 'more stream')}. --json lists all."
+    if len(by_stream) > _MAX_WARNINGS:
+        yield f"Warning: The same applies to {plural(len(by_stream) - _MAX_WARNINGS, 'more stream')}. --json lists all."
 
 
 def _lost_data(loss: Loss) -> str:

@@ -23,6 +23,7 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.safety.node_store import meta_logs
 
 Key = tuple[str, str]
+"""The public key of an account, and the name of a stream."""
 
 NO_ACCESS: Final = "no credentials for the account"
 
@@ -89,40 +90,49 @@ class SavePlan(Struct, frozen=True):
     def expected_streams(self) -> ExpectedStreams:
         """Return the expected message count of each stream, and the accounts for which some are unknown."""
         messages = {}
-        unlisted = set() if self.sees_all else set(self.accounts)
+        # unless every server has listed its streams, any account can have further ones
+        uncertain_accounts = set() if self.sees_all else set(self.accounts)
         for account, streams in self.accounts.items():
             for name, stream in streams.items():
                 if stream.messages is None:
-                    unlisted.add(account)
+                    uncertain_accounts.add(account)
                 else:
                     messages[account, name] = stream.messages
-        return ExpectedStreams(messages, unlisted)
+        return ExpectedStreams(messages, uncertain_accounts)
 
 
 def plan_save(cluster: Cluster, access: RepairAccess, earlier: EarlierCopies, exclude: Collection[str]) -> SavePlan:
-    """Plan a backup. ``exclude`` has ``ACCOUNT`` or ``ACCOUNT/STREAM``. Raises ``UsageError``."""
+    """Plan a backup. ``exclude`` has ``ACCOUNT`` or ``ACCOUNT/STREAM``. Raises ``UsageError``.
+
+    ``earlier`` has the streams of previous backups, for the estimate of the space. An account to which ``access``
+    allows no login is planned as missing.
+    """
     excluded = frozenset(_parse_exclusion(text, cluster) for text in exclude)
+    # a stream that no server lists and that is not assigned exists only as files on a disk
     live_streams = [stream for stream in cluster.streams if stream.listed_by or stream.assigned]
-    ranks = _ranks(live_streams)
+    save_order = _ranks(live_streams)
     assigned = _assignments(cluster)
     sees_all = _sees_all_streams(cluster)
 
-    accounts: dict[str, dict[str, PlannedStream]] = {}
+    streams_by_account: dict[str, dict[str, PlannedStream]] = {}
     if not sees_all:
         # only an account's own list has the streams of servers that do not respond
-        accounts = {account: {} for account in _accounts_that_may_have_streams(cluster, assigned)}
+        streams_by_account = {account: {} for account in _accounts_that_may_have_streams(cluster, assigned)}
     for stream in live_streams:
         key = (stream.account, stream.name)
         if key not in excluded:
-            accounts.setdefault(stream.account, {})[stream.name] = _plan_stream(stream, ranks[key], earlier)
+            streams_by_account.setdefault(stream.account, {})[stream.name] = _plan_stream(
+                stream, save_order[key], earlier
+            )
 
-    included = [account for account in accounts if (account, "") not in excluded]
-    locked = {account for account in included if not access.can_log_in(account, cluster)}
-    accessible = {account: accounts[account] for account in included if account not in locked}
+    # an empty stream name excludes the whole account
+    included = [account for account in streams_by_account if (account, "") not in excluded]
+    without_login = {account for account in included if not access.can_log_in(account, cluster)}
+    accessible = {account: streams_by_account[account] for account in included if account not in without_login}
     return SavePlan(
         accounts=accessible,
         temporary_keys=tuple(account for account in accessible if not access.has_key(account, cluster)),
-        missing=tuple(Omission(account, stream="", reason=NO_ACCESS) for account in sorted(locked)),
+        missing=tuple(Omission(account, stream="", reason=NO_ACCESS) for account in sorted(without_login)),
         excluded=excluded,
         warnings=tuple(_warnings(cluster, exclude, sees_all=sees_all)),
         sees_all=sees_all,
@@ -141,7 +151,10 @@ def _assignments(cluster: Cluster) -> dict[Key, Assignment]:
 
 
 def _accounts_that_may_have_streams(cluster: Cluster, assigned: Mapping[Key, Assignment]) -> list[str]:
-    """Return the ordinary accounts with JetStream; if any assignment is known, only those that have one."""
+    """Return the ordinary accounts with JetStream; if any assignment is known, only those that have one.
+
+    ``assigned`` has the streams in the meta group's log, and is empty if that log was not read.
+    """
     accounts = {account.key for account in cluster.accounts if account.token.grants_jetstream}
     accounts -= {system_account(cluster)}
     if assigned:
@@ -150,7 +163,10 @@ def _accounts_that_may_have_streams(cluster: Cluster, assigned: Mapping[Key, Ass
 
 
 def _plan_stream(stream: Stream, rank: _Rank, earlier: EarlierCopies) -> PlannedStream:
-    """Return the plan for one stream. Its size is 0 if it is unknown, or if only the configuration is saved."""
+    """Return the plan for one stream. Its size is 0 if it is unknown, or if only the configuration is saved.
+
+    ``rank`` is its place in the order of saving. ``earlier`` has the streams of previous backups.
+    """
     state = stream.state
     size = state.stored_bytes if state and not is_memory_mirror(stream) else 0
     return PlannedStream(
@@ -164,7 +180,10 @@ def _plan_stream(stream: Stream, rank: _Rank, earlier: EarlierCopies) -> Planned
 
 
 def _warnings(cluster: Cluster, exclude: Collection[str], *, sees_all: bool) -> Iterator[str]:
-    """Yield the warnings about streams that are not saved: the excluded ones, and those that exist only on a disk."""
+    """Yield the warnings about streams that are not saved: the excluded ones, and those that exist only on a disk.
+
+    The latter can be identified only with ``sees_all``, which means that every server has listed its streams.
+    """
     if exclude:
         yield f"Excluded: {first_few(sorted(exclude), 10)}"
     unloaded = [stream.name for stream in cluster.streams if not (stream.listed_by or stream.assigned)]
@@ -178,28 +197,29 @@ def _warnings(cluster: Cluster, exclude: Collection[str], *, sees_all: bool) -> 
 def unchanged_accounts(
     plan: SavePlan, reported: Iterable[StreamRecord], earlier: EarlierCopies, doubtful: Collection[str]
 ) -> Iterator[tuple[str, list[EarlierCopy]]]:
-    """Yield each account whose streams all equal earlier copies, with these copies.
+    """Yield each account whose streams all equal their copies in ``earlier`` backups, with these copies.
 
-    ``reported`` has the streams of all servers. The ``doubtful`` accounts always count as changed.
+    ``reported`` has the streams of all servers. The accounts in ``doubtful`` are never yielded, nor is one with a
+    stream that another account mirrors or sources.
     """
-    live = {record.key: record for record in reported}
-    copies = defaultdict(list)
+    live_streams = {record.key: record for record in reported}
+    copies_by_account = defaultdict(list)
     changed_accounts = set()
-    for key in {*live, *earlier, *plan.assigned} - plan.excluded:
+    for key in {*live_streams, *earlier, *plan.assigned} - plan.excluded:
         account, _ = key
-        if account in doubtful or key not in live:
+        if account in doubtful or key not in live_streams:
             changed_accounts.add(account)
-        elif copy := _first_equal_copy(live[key], earlier.get(key, ())):
-            copies[account].append(copy)
+        elif copy := _first_equal_copy(live_streams[key], earlier.get(key, ())):
+            copies_by_account[account].append(copy)
         else:
             changed_accounts.add(account)
     for account, streams in plan.accounts.items():
-        if account in changed_accounts or not copies[account]:
+        if account in changed_accounts or not copies_by_account[account]:
             continue
-        # an origin must not be older than its mirror in another account
+        # a later phase means that another account copies from the stream, whose backup must not be the older one
         is_followed_by_other_account = any(stream.phase > 0 for stream in streams.values())
         if not is_followed_by_other_account:
-            yield account, copies[account]
+            yield account, copies_by_account[account]
 
 
 def _first_equal_copy(live: StreamRecord, copies: Iterable[EarlierCopy]) -> EarlierCopy | None:
@@ -212,6 +232,7 @@ def _first_equal_copy(live: StreamRecord, copies: Iterable[EarlierCopy]) -> Earl
 
 def _is_unchanged(live: StreamRecord, saved: SavedStream) -> bool:
     """Tell whether the reports of their leaders show that a stream and its durable consumers are as they were saved."""
+    # ``copies`` has an entry for each server that has reported its replica
     if live.leader not in live.copies:
         return False
     if not _has_same_consumers(live, saved):
@@ -221,7 +242,8 @@ def _is_unchanged(live: StreamRecord, saved: SavedStream) -> bool:
     if not saved.files:
         # only the configuration of a mirror in memory is saved
         return True
-    # older backups have no positions
+    # a copy cannot be reused if it lacks the positions of its sources, as in older backups, or if it has no
+    # fingerprint, because the stream changed during its snapshot
     has_source_positions = len(saved.positions) == len(saved.config.get("sources") or ())
     if not saved.fingerprint or not has_source_positions:
         return False
@@ -293,6 +315,7 @@ def _estimate_space(stream: Stream, size: int, earlier: EarlierCopies) -> int:
     if state := stream.state:
         for saved in copies:
             has_same_counts = saved.last_seq == state.last_sequence and saved.messages == state.messages
+            # only a copy that did not change during its snapshot has a fingerprint, and can be reused
             if saved.fingerprint and has_same_counts:
                 return 0
     # an earlier archive shows how well the stream compresses
@@ -306,7 +329,11 @@ def _estimate_space(stream: Stream, size: int, earlier: EarlierCopies) -> int:
 
 
 def _ranks(streams: Collection[Stream]) -> Mapping[Key, _Rank]:
-    """Return phase and depth of each stream, so that each origin comes after the streams that copy from it."""
+    """Return phase and depth of each stream, so that each origin comes after the streams that copy from it.
+
+    Streams are saved by phase, then by depth. An origin in the account of its follower (a mirror, or a stream with
+    sources) gets a greater depth; one in another account gets a later phase.
+    """
     links = list(_followers_and_origins(streams))
     ranks: dict[Key, _Rank] = defaultdict(_Rank)
     # each pass carries the ranks at least one link further along a chain
@@ -327,7 +354,7 @@ def _followers_and_origins(streams: Collection[Stream]) -> Iterator[tuple[Key, K
     """
     accounts_by_stream_name = defaultdict(list)
     for stream in streams:
-        # the tenants' copies of a stream often have its name, and are not each other's origins
+        # tenants often name a mirror after its origin; such mirrors are not candidates for each other's origin
         if stream.name not in _origin_names(stream):
             accounts_by_stream_name[stream.name].append(stream.account)
     for stream in streams:

@@ -80,6 +80,7 @@ class AccountSaver:
     """The JWTs of all accounts. They are read before and after the streams, for new keys and revocations."""
 
     def __init__(self, clients: AccountClients, access: RepairAccess) -> None:
+        """Collect the public keys of all accounts that the cluster, its streams or any node names."""
         self._clients = clients
         self._access = access
         cluster = clients.cluster
@@ -89,6 +90,7 @@ class AccountSaver:
             if isinstance(node.accounts, Seen):
                 keys.update(node.accounts.value)
         self._jwts: dict[str, Jwt | None] = dict.fromkeys(sorted(keys))
+        """the JWT to save, by the account's public key; ``None`` until one is read"""
         # every account counts as missing until its JWT is read
         self.missing = {key: Omission(key, "", "no server returned the JWT of the account") for key in self._jwts}
 
@@ -148,6 +150,7 @@ class StreamSaver:
     def __init__(
         self, plan: SavePlan, clients: AccountClients, folder: OpenFolder, earlier: EarlierCopies, progress: Progress
     ) -> None:
+        """Prepare to save the plan's streams to ``folder``. Unchanged ones are linked from ``earlier`` backups."""
         self._plan = plan
         self._clients = clients
         self._folder = folder
@@ -155,14 +158,22 @@ class StreamSaver:
         self._progress = progress
         self._slots = asyncio.Semaphore(_STREAMS_AT_ONCE)
         self._large_slots = asyncio.Semaphore(_LARGE_STREAMS_AT_ONCE)
+        """a large stream needs one of these in addition to one of ``_slots``"""
         self._bytes_since_space_check = 0
         self.saved: dict[tuple[str, str], SavedStream] = {}
+        """the entries for the manifest, by account key and stream name"""
         self.offline_mirrors: list[str] = []
+        """the names of the mirrors in memory that did not respond, which is not a failure"""
         self.trials: list[str] = []
+        """the names of the skipped temporary streams with which a restore tests a backup"""
         self.missing: dict[tuple[str, str], Omission] = {}
+        """the failures, by account key and stream name; the name is empty for a whole account"""
 
     async def run(self) -> None:
-        """Save all streams, one phase after the other. Raises ``OSError`` and ``NoSpaceError``."""
+        """Save all streams, one phase after the other. Raises ``OSError`` and ``NoSpaceError``.
+
+        The phases put each stream before the streams of other accounts that it mirrors or sources.
+        """
         accounts_by_phase = defaultdict(list)
         for account, streams in self._plan.accounts.items():
             # an account without planned streams can have some that no server has reported
@@ -173,9 +184,9 @@ class StreamSaver:
             await for_each(partial(self._save_account, phase), accounts_by_phase[phase], _ACCOUNTS_AT_ONCE)
 
     async def _save_account(self, phase: int, account: str) -> None:
-        """Save an account's streams of one phase, and add the failures to ``missing``.
+        """Save those streams of an account that the plan puts in this ``phase``, and add the failures to ``missing``.
 
-        An unchanged account needs no login if its earlier copies can be linked.
+        An unchanged account needs no login if its streams can be hard-linked from earlier backups.
         """
         if account in self._plan.unchanged:
             is_linked = await self._link_account(self._plan.unchanged[account])
@@ -202,13 +213,13 @@ class StreamSaver:
         async for attempt in poll(every=_RETRY_SECONDS):
             is_last_attempt = attempt.count == _MAX_ATTEMPTS
             try:
-                # a large stream should not cross a route, where it would delay the replication
+                # connect to the largest stream's leader: on a route, its snapshot would delay the replication
                 async with self._clients.connect(login, largest.leader) as client:
                     failures = await self._save_streams(
                         client, account, phase, done, at_once, is_last_attempt=is_last_attempt
                     )
                     if client.is_closed:
-                        # each snapshot needs a subscription, and the account can limit them
+                        # the cause can be the account's limit on subscriptions, of which each snapshot needs one
                         at_once = 1
             except (RepairRefused, RequestFailed) as error:
                 failures = {_ALL_STREAMS: f"{error}{self._login_hint(account)}"}
@@ -235,13 +246,15 @@ class StreamSaver:
     async def _save_streams(
         self, client: JetStream, account: str, phase: int, done: set[str], at_once: int, *, is_last_attempt: bool
     ) -> dict[str, str]:
-        """List an account's streams, and save those of one phase that are not ``done``, in the order of their depth.
+        """List an account's streams, and save those of one phase that are not ``done``, ``at_once`` at a time.
 
-        Add the finished ones to ``done``. Return the reason of each failure, by the name of the stream.
+        They are saved by rising depth, which puts a mirror before its origin. A stream that the plan lacks belongs to
+        the account's first phase. Add the names of the finished ones to ``done``. Return the reason of each failure, by
+        the name of the stream.
         """
         planned = self._plan.accounts[account]
         names = await client.stream_names(ELECTION_SECONDS)
-        # some file systems ignore case
+        # names that differ only in case need distinct folders, because some file systems ignore case
         spelling_counts = Counter(name.lower() for name in names)
         first_phase = min((stream.phase for stream in planned.values()), default=0)
         unplanned = PlannedStream(phase=first_phase)
@@ -271,7 +284,7 @@ class StreamSaver:
 
         for depth in sorted(names_by_depth):
             await for_each(save, names_by_depth[depth], at_once)
-            # origins wait for the next attempt of their mirrors
+            # an origin must be saved after its mirrors, so stop here if a failed stream will be tried again
             if failures and not is_last_attempt:
                 break
         return failures
@@ -293,6 +306,7 @@ class StreamSaver:
             self._progress.advance(key, written_bytes, size)
             self._check_space(written_bytes)
 
+        # forget the result of an earlier attempt
         self.saved.pop(key, None)
         live = await self._read_live_stream(client, account, name)
         if live is None:
@@ -302,6 +316,7 @@ class StreamSaver:
         if is_trial(config):
             self.trials.append(name)
             return
+        # the doctor closes a stream to clients by giving it a private subject
         if restoring(config) or has_own_subjects(config):
             raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
         if config.get("mirror") and config.get("storage") == "memory":
@@ -341,7 +356,11 @@ class StreamSaver:
         return replace(live, unanswered=unanswered)
 
     def _may_be_offline_mirror(self, account: str, name: str) -> bool:
-        """Tell whether a stream is a mirror in memory, which has nothing to save, on a node that may be down."""
+        """Tell whether a stream is a mirror in memory, which has nothing to save, on a node that may be down.
+
+        It is not if every server has listed its streams. Otherwise, the first available evidence decides: the observed
+        configuration, the latest backup, the stream's name.
+        """
         cluster = self._clients.cluster
         if self._plan.sees_all:
             return False
@@ -363,11 +382,15 @@ class StreamSaver:
         if not copies:
             return
         latest = copies[0].stream
+        # a copy with files is of another kind of stream that had this name
         if not latest.files:
             self.saved[account, name] = latest
 
     async def _reuse_if_unchanged(self, account: str, live: LiveStream, relative: str) -> SavedStream | None:
-        """Link the first intact earlier copy that has the stream's fingerprint. Return its entry, or ``None``."""
+        """Link the first intact earlier copy that has the stream's fingerprint. Return its entry, or ``None``.
+
+        ``relative`` is the stream's directory within the new backup.
+        """
         for copy in self._earlier.get((account, live.info.name), ()):
             fingerprint = copy.stream.fingerprint
             if not fingerprint or fingerprint != live.fingerprint:
@@ -377,13 +400,16 @@ class StreamSaver:
         return None
 
     async def _reuse(self, copy: EarlierCopy, relative: str) -> SavedStream | None:
-        """Verify and link an earlier copy, a large one in a thread. Return its entry; ``None`` if that fails."""
+        """Verify and link an earlier copy, a large one in a thread. Return its entry; ``None`` if that fails.
+
+        ``relative`` is the stream's directory within the new backup.
+        """
         if copy.stream.bytes > _LARGE_STREAM_BYTES:
             return await asyncio.to_thread(self._folder.reuse, copy, relative)
         return self._folder.reuse(copy, relative)
 
     async def _link_account(self, copies: list[EarlierCopy]) -> bool:
-        """Take over the earlier copies of all streams of an account. Return false if one is damaged."""
+        """Hard-link all streams of an account from earlier backups into this one. Return false if one fails."""
         for copy in copies:
             meta = copy.stream.meta
             if meta is None:

@@ -40,7 +40,7 @@ def plan_lines(plan: SavePlan, directory: Path, free_bytes: int, account_names: 
 
 
 def missing_lines(missing: Iterable[Omission], account_names: Mapping[str, str]) -> Iterator[str]:
-    """Yield the parts that a backup lacks, with the reasons."""
+    """Yield the accounts and streams that a backup lacks, with the reasons. ``account_names`` is by public key."""
     locked_accounts = []
     others = []
     for omission in missing:
@@ -60,7 +60,11 @@ def missing_lines(missing: Iterable[Omission], account_names: Mapping[str, str])
 
 
 def plan_document(plan: SavePlan, directory: Path, free_bytes: int, *, has_lasting_keys: bool) -> dict[str, Any]:
-    """Return the plan for ``--dry-run --json``."""
+    """Return the plan for ``--dry-run --json``.
+
+    ``plan.temporary_keys`` lists the accounts that need a signing key for the login. With ``has_lasting_keys``
+    (``--lasting-keys``), all get one that stays. Otherwise, only the changed accounts get a temporary one.
+    """
     temporary_keys = []
     lasting_keys = []
     if has_lasting_keys:
@@ -132,7 +136,10 @@ def _warning_and_missing_lines(manifest: Manifest) -> Iterator[str]:
 
 
 def saved_lines(backup: Backup, removal_lines: Iterable[str]) -> Iterator[str]:
-    """Yield the result of a backup, with the verdict last."""
+    """Yield the result of a backup, with the verdict last.
+
+    ``removal_lines`` report the old backups that were removed.
+    """
     linked = sum(1 for stream in backup.manifest.streams if stream.is_linked)
     yield f"Saved {_totals(backup)}"
     if linked:
@@ -171,18 +178,19 @@ def _describe_identity(identity: SavedIdentity | None) -> str:
 
 def _contents_table(manifest: Manifest, *, is_detailed: bool) -> Iterator[str]:
     """Yield a table with a row for each account, and with ``is_detailed`` for each of its streams."""
-    names = names_of(manifest)
-    by_account = defaultdict(list)
+    account_names = names_of(manifest)
+    streams_by_account = defaultdict(list)
     for stream in manifest.streams:
-        name = names[stream.account] or stream.account
-        by_account[name, stream.account].append(stream)
+        account_name = account_names[stream.account] or stream.account
+        streams_by_account[account_name, stream.account].append(stream)
     yield _row("ACCOUNT / STREAM", "MESSAGES", "LAST SEQ", "CONSUMERS", "SIZE")
-    for (name, _), streams in sorted(by_account.items()):
-        label = f"{cut_middle(one_line(name), 20)} ({plural(len(streams), 'stream')})"
+    for (account_name, _), streams in sorted(streams_by_account.items()):
+        label = f"{cut_middle(one_line(account_name), 20)} ({plural(len(streams), 'stream')})"
         yield _streams_row(label, streams, last_seq="")
         if not is_detailed:
             continue
         for stream in streams:
+            # only a mirror in memory is saved without files
             if stream.files:
                 yield _streams_row(f"  {one_line(stream.name)}", [stream], last_seq=f"{stream.last_seq:,}")
         if mirrors := [stream for stream in streams if not stream.files]:
@@ -208,19 +216,22 @@ def _row(name: str, messages: str, last_seq: str, consumers: str, size: str) -> 
 
 
 def reasons_document(reasons: Mapping[tuple[str, str], str]) -> list[dict[str, str]]:
-    """Return streams with a reason each, for ``--json``."""
+    """Return streams with a reason each, for ``--json``. ``reasons`` is by account key and stream name."""
     return [{"account": account, "name": name, "reason": reason} for (account, name), reason in sorted(reasons.items())]
 
 
 def verified_lines(backup: Backup, damaged: Mapping[str, str], gaps: Gaps) -> Iterator[str]:
-    """Yield the result of ``backup verify``, with the verdict last. ``damaged`` has a reason for each path."""
+    """Yield the result of ``backup verify``, with the verdict last. ``damaged`` has a reason for each path.
+
+    ``gaps`` describes the keys or messages that saved streams lack, by account key and stream name.
+    """
     manifest = backup.manifest
     yield f"{backup.folder}: {_totals(backup)}"
     yield from _warning_and_missing_lines(manifest)
-    names = names_of(manifest)
-    already_shown = {(part.account, part.stream) for part in manifest.missing}
+    account_names = names_of(manifest)
+    already_shown = {(omission.account, omission.stream) for omission in manifest.missing}
     for account, stream in sorted(gaps.keys() - already_shown):
-        label = f"{names[account] or account}/{stream}"
+        label = f"{account_names[account] or account}/{stream}"
         yield from _wrapped(one_line(gap_warning(label, gaps[account, stream])))
     yield from (f"  {path}: {reason}" for path, reason in damaged.items())
     file_count = plural(sum(1 for _ in manifest.files()), "file")
@@ -266,10 +277,12 @@ def list_row(listed: Listed, accounts: Collection[str], streams: Collection[str]
 
 def _select_streams(manifest: Manifest, accounts: Collection[str], stream_names: Collection[str]) -> list[SavedStream]:
     """Filter the streams by the key or name of their account, and by their own name. An empty filter selects all."""
-    names = names_of(manifest)
+    account_names = names_of(manifest)
     streams = list(manifest.streams)
     if accounts:
-        streams = [stream for stream in streams if stream.account in accounts or names[stream.account] in accounts]
+        streams = [
+            stream for stream in streams if stream.account in accounts or account_names[stream.account] in accounts
+        ]
     if stream_names:
         streams = [stream for stream in streams if stream.name in stream_names]
     return streams
