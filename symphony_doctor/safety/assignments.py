@@ -35,25 +35,30 @@ class Assignments:
     def assignments(self) -> Mapping[StreamKey, Assignment] | None:
         """The stream assignments, from the newest meta group state on any disk and from the servers that respond.
 
-        Nodes with different identities have separate meta groups, and all are included. ``None`` if unknown.
+        A server's report overrides the disks. Nodes with different system accounts have separate meta groups, and all
+        are included. ``None`` if unknown: no meta log was read, although one may exist, and a server did not report.
         """
-        newest_by_account: dict[str, MetaStore] = {}
+        newest_by_system_account: dict[str, MetaStore] = {}
         for _, store in meta_logs(self._cluster):
-            newest = newest_by_account.get(store.system_account)
+            newest = newest_by_system_account.get(store.system_account)
             if newest is None or store.index > newest.index:
-                newest_by_account[store.system_account] = store
-        is_known = bool(newest_by_account) or self._all_report_streams or self._no_store_has_meta_group
+                newest_by_system_account[store.system_account] = store
+        is_known = bool(newest_by_system_account) or self._all_report_streams or self._no_store_has_meta_group
         if not is_known:
             return None
-        return assignments_in(*newest_by_account.values()) | self._live_assignments()
+        return assignments_in(*newest_by_system_account.values()) | self._live_assignments()
 
     @cached_property
     def _all_report_streams(self) -> bool:
+        """Tell whether the server of every node has responded to the request for its streams."""
         return all(isinstance(node.jetstream, Seen) for node in self._cluster.nodes)
 
     @cached_property
     def _no_store_has_meta_group(self) -> bool:
-        """Tell whether every store is known to lack a meta group, so that the next start creates a new one."""
+        """Tell whether every store is known to lack a meta group, so that the next start creates a new one.
+
+        At least one store must exist and have been read.
+        """
         if not any(isinstance(node.store, Seen) for node in self._cluster.nodes):
             return False
         metas = [meta_store(node) for node in self._cluster.nodes]
@@ -61,7 +66,7 @@ class Assignments:
 
     @cached_property
     def is_complete(self) -> bool:
-        """Tell whether all assignments are known. A disk that may be behind the leader is not enough."""
+        """Tell whether all assignments are known: every server reports, or a meta log was read that is up to date."""
         if self._all_report_streams:
             return True
         # the log of a stopped node can only fall behind while the meta group has a leader
@@ -74,7 +79,7 @@ class Assignments:
 
     @cached_property
     def unassigned(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """The streams on each node's disk that were never assigned. The next start with a leader deletes them."""
+        """By node name, the streams on disk without an assignment. The next start with a meta leader deletes them."""
         streams_by_node = {}
         for node in self._cluster.nodes:
             # a key without a name stands for the streams of an account that were not read in time
@@ -84,6 +89,7 @@ class Assignments:
 
     @cached_property
     def _nodes_by_peer(self) -> Mapping[str, Node]:
+        """The nodes by their Raft peer id, which is a hash of the server name."""
         return {self.peer(node.name): node for node in self._cluster.nodes}
 
     @cached_property
@@ -104,11 +110,14 @@ class Assignments:
         return guessed_name or peer
 
     def peer(self, name: str) -> str:
-        """Return the peer id of a node or a former peer. Any other name is treated as a peer id."""
+        """Return the Raft peer id for a node's name, or for the server name of a peer in a stored meta group state.
+
+        Any other ``name`` is taken to be a peer id already, and is returned unchanged.
+        """
         node = self._cluster.node(name)
         if node is not None:
             return peer_id(node.peer_name)
-        # a server that restarted without its peers knows only their ids
+        # the disks list only peer ids, so compare the id that this name would have
         for member in self._cluster.nodes:
             meta = meta_store(member)
             if isinstance(meta, Seen) and peer_id(name) in meta.value.peers:
@@ -116,6 +125,7 @@ class Assignments:
         return name
 
     def _reports_streams(self, name: str) -> bool:
+        """Tell whether the server of the named node has responded to the request for its streams."""
         node = self._cluster.node(name)
         return node is not None and isinstance(node.jetstream, Seen)
 
@@ -126,7 +136,7 @@ class Assignments:
         members_up = [node for node in self._cluster.nodes if node.name in quorum.members and not node.is_down]
         if len(members_up) < quorum.needed:
             return False
-        # only the meta leader lists the streams of an account
+        # only the meta leader responds to a request for an account's streams, so such a list proves that it exists
         for listing in self._cluster.listings:
             if any(state.replicas for state in items_of(listing.streams)):
                 return True
@@ -155,23 +165,27 @@ class Assignments:
         peers = {peer_id(name) for name in (state.leader, *follower_names) if name}
         peers.update(replica.peer for replica in state.replicas if replica.peer)
         if not stream.by_leader:
-            # a server omits itself from the list
+            # this is a follower's report, which omits that follower, so add the nodes that list the stream
             peers.update(self.peer(name) for name in stream.listed_by)
         return peers
 
     def _unassigned_on(self, node: Node) -> list[StreamKey]:
-        """Return the streams on a node's disk that the meta group will not know after the node's next start."""
+        """Return the streams on a node's disk that the meta group will not know after the node's next start.
+
+        A healthy server with a meta leader has finished its recovery. Its candidates are the streams that it has not
+        loaded, or runs without a Raft group. On any other node, they are those that its own meta log lacks. A candidate
+        counts if the cluster has no assignment for it. If the assignments are unknown, none counts.
+        """
         if not will_be_clustered(node, self._cluster):
             return []
         if node.name in self._nodes_with_new_meta_group:
+            # a new meta group knows no stream at all
             return [] if self.assignments is None else list(held_streams(node))
-        # during recovery no stream has a Raft group yet
         has_recovered = bool(meta_leader(node)) and is_healthy(node)
         stored = self._unloaded_on(node) if has_recovered else self._missing_from_meta_log(node)
         candidates = [key for key in stored if not self._is_unknown_account(key.account)]
         if has_recovered:
             candidates.extend(self._without_raft_group(node))
-        # if the state of the meta group is unreadable, that is unknown and not a loss
         if not candidates or self.assignments is None:
             return []
         return [key for key in candidates if key not in self.assignments]
@@ -189,6 +203,9 @@ class Assignments:
         """Return the streams on a disk that its own state of the meta group lacks; none if that is unknown.
 
         A stream in this state but not in the newest one was deleted on purpose while the node was down.
+
+        Without any state on the disk, all streams are returned. The same holds if its assignments were not read but
+        those of the cluster are complete, because the caller compares the result with these.
         """
         meta = meta_store(node)
         if isinstance(meta, Missing):
@@ -202,6 +219,8 @@ class Assignments:
         """Return the streams on a disk whose account has no stream on any server, as when its JWT arrived late.
 
         The server loads them at its next start. In other accounts, an unloaded stream may just have been deleted.
+
+        The result is empty unless an up-to-date meta log was read, which shows whether they are assigned.
         """
         if not self._has_current_meta_log:
             return frozenset()
@@ -216,14 +235,20 @@ class Assignments:
         return frozenset(accounts)
 
     def _is_unknown_account(self, account: str) -> bool:
-        """Tell whether no node has the JWT of an account: a server neither loads nor deletes its streams."""
+        """Tell whether no node has the JWT of an account: a server neither loads nor deletes its streams.
+
+        False if the accounts are unknown, or if ``account`` is a name such as ``$G``, which needs no JWT.
+        """
         if self._known_accounts is None:
             return False
         return account not in self._known_accounts and is_account_key(account)
 
     @cached_property
     def _known_accounts(self) -> frozenset[str] | None:
-        """The accounts that any node has; ``None`` if they are unknown on a node whose files were read."""
+        """The public keys of the accounts that any node has in its resolver, as a preload or as its system account.
+
+        ``None`` if a node lists no account at all, or if its accounts are unknown although it has a directory to read.
+        """
         accounts: set[str] = set()
         for node in self._cluster.nodes:
             if node.directory is None and isinstance(node.accounts, Missing):

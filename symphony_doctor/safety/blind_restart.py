@@ -22,20 +22,21 @@ from symphony_doctor.safety.node_store import StreamKey, denied_data, meta_store
 
 
 def is_blind(cluster: Cluster) -> bool:
-    """Tell whether servers are up, and the access does not show their streams."""
+    """Tell whether servers are up but none reports its streams, as without credentials of the system account."""
     nodes_up = [node for node in cluster.nodes if node.is_up]
     return bool(nodes_up) and not any(isinstance(node.jetstream, Seen) for node in nodes_up)
 
 
 def needs_pause(cluster: Cluster, lost: Collection[str]) -> bool:
-    """Tell whether the restart that loads the signing key may pause the cluster, because no wait would help.
+    """Tell whether the restart that gives the doctor the system account may interrupt the cluster's quorum.
 
-    That holds if the only missing peers never return: ``lost`` nodes, or stale peers. Their removal needs the key.
+    That holds if waiting cannot help, because the only missing peers never return: the ``lost`` nodes, or stale peers.
+    Their removal needs the system account. It never holds with gateways or with a replicated memory stream.
     """
     lacks_peers = any(node.is_down for node in cluster.nodes) or quorum_of(cluster).size > cluster.size
-    remaining = [node for node in cluster.nodes if node.name not in lost]
-    are_remaining_connected = all(node.is_up and not is_cut_off(cluster, node) for node in remaining)
-    if not lacks_peers or not are_remaining_connected:
+    surviving = [node for node in cluster.nodes if node.name not in lost]
+    are_survivors_connected = all(node.is_up and not is_cut_off(cluster, node) for node in surviving)
+    if not lacks_peers or not are_survivors_connected:
         return False
     # a replica in memory starts empty, and its group can then need every peer to elect a leader
     if any(not stream.config.is_file and stream.config.num_replicas != 1 for stream in cluster.streams):
@@ -44,9 +45,11 @@ def needs_pause(cluster: Cluster, lost: Collection[str]) -> bool:
 
 
 def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent:
-    """Return the objections that a person accepts with the plan to restart a node for the signing key.
+    """Return the objections that a person accepts with the restart that gives the doctor the system account.
 
-    They include the risks that only the system account could see. With ``pauses``, the plan pauses the cluster.
+    On a single server, these are all except a lost quorum and the loss of data on disk. With ``pauses``, the plan
+    announces that the cluster loses its quorum, so any unavailability is accepted. Otherwise only that of single copies
+    is. Unknown risks of a running node are always accepted, because only the system account could see them.
     """
     if cluster.size == 1:
         return Consent(planned=frozenset(Ground) - {Ground.QUORUM, Ground.VOLUME, Ground.NEXT_START})
@@ -57,7 +60,10 @@ def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent
 
 
 def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bool = False) -> str:
-    """Return why a node must not start or restart just to load the signing key; empty if it may."""
+    """Return why a node must not start or restart just to load the signing key; empty if it may.
+
+    The key gives the doctor the system account. With ``pauses``, the cluster may lose its quorum during the restart.
+    """
     name = node.name
     cluster = gate.cluster
     if not node.is_up and _is_outside_meta_group(cluster, node):
@@ -88,21 +94,29 @@ def _is_outside_meta_group(cluster: Cluster, node: Node) -> bool:
 
 
 def _streams_stored_only_on(cluster: Cluster, node: Node) -> list[str]:
-    """Return the replicated streams whose files all other nodes have lost. These could elect a leader without them."""
+    """Return the names of the replicated streams whose files only this running node still has.
+
+    While it restarts, the other nodes could elect an empty leader. Only complete listings of their disks count.
+    """
     others = [other for other in cluster.nodes if other is not node]
     if not node.is_up or not all(isinstance(other.stream_directories, Seen) for other in others):
         return []
-    unlisted: set[str] = set()
+    partly_listed_accounts: set[str] = set()
     for other in others:
-        unlisted.update(unlisted_accounts(other.stream_directories))
+        partly_listed_accounts.update(unlisted_accounts(other.stream_directories))
     replicated = (stream for stream in cluster.streams if stream.config.num_replicas > 1)
     return [
-        stream.name for stream in replicated if stream.directories == {node.name} and stream.account not in unlisted
+        stream.name
+        for stream in replicated
+        if stream.directories == {node.name} and stream.account not in partly_listed_accounts
     ]
 
 
 def is_cut_off(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a node is up, leads no stream, and responds to none of the leaders that report its replicas."""
+    """Tell whether a node is up, leads no replicated stream, and all leaders of its replicas cannot reach it.
+
+    False if no leader reports a replica on the node.
+    """
     if not node.is_up:
         return False
     replicas: list[Replica] = []
@@ -117,7 +131,7 @@ def is_cut_off(cluster: Cluster, node: Node) -> bool:
 
 
 def _is_unreachable(replica: Replica) -> bool:
-    """Tell whether a leader has no contact with a replica. ``active`` is the seconds since the last one, or 0."""
+    """Tell whether a leader has no contact with a replica. ``active`` is the seconds since contact, 0 for never."""
     has_never_responded = not replica.current and not replica.active
     return replica.offline or replica.active > timing.LOST_QUORUM or has_never_responded
 
@@ -127,17 +141,18 @@ def lacking_files(cluster: Cluster, node: Node) -> list[str]:
     if not node.is_up or not isinstance(node.stream_directories, Seen):
         return []
     on_disk = stream_directories(node)
-    unlisted = unlisted_accounts(node.stream_directories)
-    names = []
+    partly_listed_accounts = unlisted_accounts(node.stream_directories)
+    stream_names = []
     for stream in cluster.streams:
-        if not stream.config.is_file or stream.account in unlisted:
+        if not stream.config.is_file or stream.account in partly_listed_accounts:
             continue
         if StreamKey(stream.account, stream.name) in on_disk:
             continue
         if stream.by_leader and stream.state is not None:
             may_lead = stream.state.leader == node.peer_name
         else:
+            # the leader is unknown, so it can be any node with a replica
             may_lead = node.name in stream.assigned
         if may_lead:
-            names.append(stream.name)
-    return names
+            stream_names.append(stream.name)
+    return stream_names

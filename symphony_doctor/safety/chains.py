@@ -31,7 +31,7 @@ class IncompleteChain(Struct, frozen=True):
 
 
 def incomplete_chains(cluster: Cluster) -> tuple[IncompleteChain, ...]:
-    """Return the incomplete chains that the ports of the nodes present, and those in their files."""
+    """Return the certificate chains, on ports and in files, that peers or clients refuse for a missing intermediate."""
     evidence = _Evidence(cluster)
     incomplete = []
     for node in cluster.nodes:
@@ -47,7 +47,10 @@ def incomplete_chains(cluster: Cluster) -> tuple[IncompleteChain, ...]:
 
 
 def route_certificates(node: Node) -> tuple[PortCertificate, ...]:
-    """Return the certificates of a node's routes. Symphony uses that of the client port if routes have none."""
+    """Return the readable certificates of a node's routes, from the port and from files; none without route TLS.
+
+    If nats.config names a certificate for the client port but not for the routes, Symphony uses it for both.
+    """
     if not _has_route_tls(node):
         return ()
     readable = [entry for entry in items_of(node.certificates) if isinstance(entry.certificate, Seen)]
@@ -94,10 +97,14 @@ class _Evidence:
     """The chains and CA files of all nodes."""
 
     def __init__(self, cluster: Cluster) -> None:
+        """Collect the certificate chains and CA files of all nodes, so that a chain can be compared with the others."""
         self._majority = cluster.majority
         self._ca_files: dict[str, RouteTrust] = {}
+        """by node name, the CA certificates that it accepts on its routes"""
         self._route_chains: list[tuple[str, Chain]] = []
+        """the chain of each route certificate, with the name of its node"""
         self._port_chains: list[tuple[Port, Chain]] = []
+        """the chain of each other certificate, with the kind of its port"""
         for node in cluster.nodes:
             ca_file = route_trust(node)
             if ca_file is not None:
@@ -120,7 +127,11 @@ class _Evidence:
         return signers
 
     def may_be_incomplete(self, chain: Chain) -> bool:
-        """Tell whether the issuer's certificate is missing, and may be that of an intermediate CA."""
+        """Tell whether a chain may lack an intermediate certificate. One that ends at a known root CA does not.
+
+        Any other may if the certificate came alone, with its issuer as the only signer, or if the chain is known to end
+        at an intermediate CA.
+        """
         ends_at_root = any(signer.is_root and signer.matches(chain.signers[-1]) for signer in self._signers)
         if ends_at_root:
             return False
@@ -128,11 +139,18 @@ class _Evidence:
 
     def is_intermediate(self, chain: Chain) -> bool:
         """Tell whether a chain is known to end at an intermediate CA."""
-        is_known = any(signer.is_root is False and signer.matches(chain.signers[-1]) for signer in self._signers)
-        return is_known or _lacks_public_issuer(chain)
+        # is_root is None for a CA whose own certificate was not read
+        ends_at_known_intermediate = any(
+            signer.is_root is False and signer.matches(chain.signers[-1]) for signer in self._signers
+        )
+        return ends_at_known_intermediate or _lacks_public_issuer(chain)
 
     def routes_refuse(self, node: Node, chain: Chain) -> bool:
-        """Tell whether the other nodes refuse a chain, by their CA files, or else by the node's own."""
+        """Tell whether the other nodes refuse the chain of a node's route certificate.
+
+        Their CA files decide, and one that accepts the chain is enough. If none of them was read, the node's own CA
+        file stands in for them, and without that the CAs that the doctor trusts.
+        """
         own_ca_file = self._ca_files.get(node.name)
         ca_files = [ca_file for name, ca_file in self._ca_files.items() if name != node.name]
         if not ca_files and own_ca_file is not None:
@@ -143,14 +161,21 @@ class _Evidence:
             return False
         if own_ca_file is not None:
             return True
-        # if the only CA file that was read rejects most nodes, that file may be the fault
+        # the node's own CA file is unknown, and those that were read may be the fault. So blame the chain only if they
+        # accept most nodes, or if it is known to end at an intermediate CA
         accepted_nodes = {name for name, peer_chain in self._route_chains if _any_accepts(ca_files, peer_chain)}
         return len(accepted_nodes) >= self._majority or self.is_intermediate(chain)
 
     def clients_refuse(self, node: Node, port: Port, chain: Chain) -> bool:
-        """Tell whether clients refuse the chain of a port, judged by the CAs that accept this port of other nodes.
+        """Tell whether clients refuse the certificate chain of a node's port.
 
-        The CA files of clients are unknown, so those of the doctor and of the routes stand in for them.
+        The CA files of clients are unknown, so those of the doctor and of the routes stand in for them. The first rule
+        that applies decides:
+
+        - Refused if the doctor should have the CA, and still distrusts the chain.
+        - Accepted if the doctor or a CA file of the routes trusts it.
+        - Refused if the node uses it on its routes too, and it is refused there.
+        - Otherwise refused only if it ends at an intermediate CA, while a CA file accepts another chain of this port.
         """
         peer_chains = [peer_chain for peer_port, peer_chain in self._port_chains if peer_port is port]
         if _doctor_refuses(chain, peer_chains):
@@ -165,12 +190,18 @@ class _Evidence:
 
 
 def _doctor_refuses(chain: Chain, peer_chains: list[Chain]) -> bool:
-    """Tell whether the doctor distrusts a chain although it should have the CA: a public one, or that of a peer."""
+    """Tell whether the doctor distrusts a certificate chain, although it should have the root CA.
+
+    It should if the CA is public, or if it trusts one of ``peer_chains``, which the nodes use on the same port.
+    """
     if chain.trusted is not None:
         return False
     return _lacks_public_issuer(chain) or any(peer_chain.trusted for peer_chain in peer_chains)
 
 
 def _lacks_public_issuer(chain: Chain) -> bool:
-    """Tell whether a certificate of a public CA came without the intermediate certificate that it always needs."""
+    """Tell whether a certificate of a public CA came without the intermediate certificate that it always needs.
+
+    The chain of a certificate that came alone has one signer: its issuer.
+    """
     return chain.is_public and len(chain.signers) == 1

@@ -39,7 +39,10 @@ _MIN_PEERS_TO_OVERRULE: Final = 2
 
 
 def damage_of(cluster: Cluster, node: Node) -> tuple[DamagedFile, ...]:
-    """Return the damaged files of a node, each with the peers to derive it from; none if one has no such peer."""
+    """Return the damaged configuration files of a node, each with the peers whose intact files can mend it.
+
+    The result is empty unless all damaged files can be mended in this way.
+    """
     files = tuple(file for file in (_nats_damage(cluster, node), _symphony_damage(cluster, node)) if file is not None)
     return files if all(file.sources for file in files) else ()
 
@@ -50,7 +53,10 @@ def is_empty(setting: Setting) -> bool:
 
 
 def is_unusable(evidence: Seen[NatsConfig] | Seen[SymphonyConfig] | Missing) -> bool:
-    """Tell whether a file is known to be absent, empty or unparsable. One that only the doctor cannot read is not."""
+    """Tell whether a configuration file is known to be absent, empty or unparsable (``State.UNREADABLE``).
+
+    A file that the doctor merely cannot reach, or has no permission for, does not count.
+    """
     if isinstance(evidence, Seen):
         # only a nats.config has parts that the doctor could not resolve
         unresolved = getattr(evidence.value, "unknown", ())
@@ -58,9 +64,9 @@ def is_unusable(evidence: Seen[NatsConfig] | Seen[SymphonyConfig] | Missing) -> 
     return evidence.state in {State.ABSENT, State.UNREADABLE}
 
 
-def _written_at(model: tuple[str, NatsConfig | SymphonyConfig]) -> float:
-    """Return the modification time of a peer's file, as a sort key; 0 if it is unknown."""
-    _, config = model
+def _written_at(peer_and_config: tuple[str, NatsConfig | SymphonyConfig]) -> float:
+    """Return the modification time of the file in a pair of a peer's name and its file; 0 if it is unknown."""
+    _, config = peer_and_config
     return config.written_at or 0.0
 
 
@@ -68,7 +74,10 @@ def _written_at(model: tuple[str, NatsConfig | SymphonyConfig]) -> float:
 
 
 def nats_models(cluster: Cluster, node: Node) -> list[tuple[str, NatsConfig]]:
-    """Return the peers whose nats.config is whole, with that file. The oldest is first, since it was edited least."""
+    """Return the name and the nats.config of each other node whose file is intact, and so can serve as a model.
+
+    The oldest file is first, since it was edited least.
+    """
     models = []
     for peer in cluster.nodes:
         if peer is node or not isinstance(peer.nats_config, Seen):
@@ -101,22 +110,27 @@ def _includes_files(config: NatsConfig) -> bool:
 
 
 def _nats_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
-    """Return the nats.config of a node as a damaged file, if it is unusable or the files of its peers reveal faults."""
+    """Return the nats.config of a node as a damaged file, if it is unusable or the files of its peers reveal faults.
+
+    The faults are lines that prevent a start, keys that only this file lacks, and a damaged identity. The intact files
+    of the peers are the models to compare with. A file with includes is not compared. A file that looks intact is
+    compared only with several models, or with an older one.
+    """
     models = nats_models(cluster, node)
-    sources = tuple(name for name, _ in models)
+    peer_names = tuple(name for name, _ in models)
     if is_unusable(node.nats_config):
-        return DamagedFile(NATS, sources)
+        return DamagedFile(NATS, peer_names)
     if not models or not isinstance(node.nats_config, Seen) or _includes_files(node.nats_config.value):
         return None
     config = node.nats_config.value
     peer_configs = [model for _, model in models]
     if _is_intact(node, config) and not _can_overrule(config, peer_configs):
         return None
-    oldest = peer_configs[0]
-    faulty_lines = set(_refused_lines(node, config, oldest))
+    oldest_peer_config = peer_configs[0]
+    faulty_lines = set(_refused_lines(node, config, oldest_peer_config))
     faulty_lines.update(_line_of(place) for place in unusable_listeners(node, config, peer_configs))
-    if faulty_lines or lacking_keys(config, peer_configs) or _has_damaged_nats_identity(config, oldest):
-        return DamagedFile(NATS, sources, tuple(sorted(faulty_lines)))
+    if faulty_lines or lacking_keys(config, peer_configs) or _has_damaged_nats_identity(config, oldest_peer_config):
+        return DamagedFile(NATS, peer_names, tuple(sorted(faulty_lines)))
     return None
 
 
@@ -131,19 +145,23 @@ def _can_overrule(config: NatsConfig | SymphonyConfig, models: Sequence[NatsConf
 
 
 def lacking_keys(config: NatsConfig, models: Sequence[NatsConfig]) -> list[KeyPath]:
-    """Return the outermost blocks and keys that all ``models``, the files of peers, set and ``config`` does not."""
-    present = _paths_with_blocks(config.settings) | {unknown.path for unknown in config.unknown}
+    """Return the outermost blocks and keys that all ``models``, the files of peers, set and ``config`` does not.
+
+    Omitted are settings that describe one machine, and those that ``config`` sets in another form or place, such as
+    ``listen`` for ``port``. A setting whose value the doctor could not resolve counts as set.
+    """
+    present_paths = _paths_with_blocks(config.settings) | {unknown.path for unknown in config.unknown}
     has_store = config.jetstream is not None and config.jetstream.store_dir is not None
     lacking = []
-    for path in sorted(_shared_paths(models) - present):
+    for path in sorted(_shared_paths(models) - present_paths):
         block = path[:-1]
         key = path[-1]
-        is_outermost = not block or block in present
+        is_outermost = not block or block in present_paths
         if not is_outermost or path[0] in OF_ONE_MACHINE:
             continue
         if key == "store_dir" and has_store:
             continue
-        siblings = {other[-1] for other in present if other[:-1] == block}
+        siblings = {other[-1] for other in present_paths if other[:-1] == block}
         if not is_set_otherwise(key, siblings):
             lacking.append(path)
     return lacking
@@ -156,7 +174,7 @@ def _shared_paths(configs: Sequence[NatsConfig | SymphonyConfig]) -> set[KeyPath
 
 
 def is_set_otherwise(key: str, siblings: Iterable[str]) -> bool:
-    """Tell whether a block that has the keys ``siblings`` sets in another way what ``key`` would set."""
+    """Tell whether the keys of a block, ``siblings``, have an alternative to ``key``, as ``listen`` is to ``port``."""
     present = set(siblings)
     for first_form, second_form in ALTERNATIVES:
         if key in first_form and present & second_form:
@@ -180,7 +198,10 @@ def _paths_with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
 
 
 def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterator[int]:
-    """Yield the numbers of the lines that keep a server from starting, if the peer's file ``model`` differs there."""
+    """Yield the line numbers of the first setting that prevents a start, if the peer's file ``model`` can correct it.
+
+    It cannot if it has the same value, or if the setting concerns TLS.
+    """
     problem = first_problem(node, config)
     if problem is None:
         return
@@ -195,11 +216,15 @@ def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterato
     if settings_on_line or problem.message.startswith("unknown field"):
         yield line
     else:
+        # no setting is on that line, so the problem concerns a block that begins there
         yield from _differing_lines_of_block(config, model, line)
 
 
 def _differing_lines_of_block(config: NatsConfig, model: NatsConfig, line: int) -> Iterator[int]:
-    """Yield the lines of the resolver block, if it begins at ``line``, whose values differ from the model's."""
+    """Yield the lines of the resolver block, if it begins at ``line``, whose values differ from the model's.
+
+    ``model`` is the intact file of a peer. ``resolver.dir`` is ignored, because it may differ between nodes.
+    """
     if config.resolver is None or _line_of(config.resolver.where) != line:
         return
     model_values = {(setting.path, setting.shown) for setting in model.settings}
@@ -210,9 +235,10 @@ def _differing_lines_of_block(config: NatsConfig, model: NatsConfig, line: int) 
 
 
 def unusable_listeners(node: Node, config: NatsConfig, models: Sequence[NatsConfig]) -> list[str]:
-    """Return the places of the addresses on which a server cannot listen: a malformed host, or a reserved port.
+    """Return the ``file:line:column`` of each address that a server cannot listen on: a bad host, or a reserved port.
 
-    A reserved port counts only if all peers use an unreserved one, and the server has not started with it.
+    A port below 1024 counts only if all ``models``, the intact files of the peers, have a higher one, and the server
+    has not started with it.
     """
     places = []
     for block, listen in _listeners(config).items():
@@ -234,14 +260,17 @@ def _is_reserved(port: int | None) -> bool:
 
 
 def _listeners(config: NatsConfig) -> dict[KeyPath, Listen]:
-    """Return the addresses for clients, WebSocket and routes that a file sets, by the path of their block."""
+    """Return the addresses for clients, WebSocket and routes that a file sets, by the path of their block.
+
+    The address for clients is at the top level, so its path is empty.
+    """
     route = config.cluster.listen if config.cluster else None
     listeners = {(): config.client, ("websocket",): config.websocket, ("cluster",): route}
     return {block: listen for block, listen in listeners.items() if listen is not None}
 
 
 def _is_malformed(host: str) -> bool:
-    """Tell whether a host is neither a name nor an address."""
+    """Tell whether a host consists of digits and dots, but is not a valid IP address."""
     if not _NUMERIC_HOST.fullmatch(host):
         return False
     try:
@@ -252,18 +281,22 @@ def _is_malformed(host: str) -> bool:
 
 
 def _has_started_with(node: Node, config: NatsConfig | SymphonyConfig) -> bool:
-    """Tell whether a server may be running with the present file."""
+    """Tell whether a server may be running with the present file, because it started after the last write.
+
+    If one of the two times is unknown, that holds unless the node is known to be down.
+    """
     started_at = node.instance.value.started_at if isinstance(node.instance, Seen) else None
     if node.has_process and started_at is not None and config.written_at is not None:
-        # the time of a start is up to a second too early
+        # the recorded start time can be up to a second earlier than the real one
         return config.written_at <= started_at + 1
     return not node.is_down
 
 
 def _has_damaged_nats_identity(config: NatsConfig, model: NatsConfig) -> bool:
-    """Tell whether a nats.config has an invalid JWT, lacks an identity key of a peer, or has another system account.
+    """Tell whether the identity in a nats.config is damaged: its operator, system account or preloaded accounts.
 
-    A JWT that was reissued is valid, and does not count as damage.
+    It is if a JWT is invalid, or if ``model``, the intact file of a peer, has further such settings or another system
+    account. A JWT that was reissued is valid, and does not count as damage.
     """
     if not _are_jwts_valid(config):
         return True
@@ -287,19 +320,24 @@ def _line_of(where: str) -> int:
 
 def has_damaged_identity(cluster: Cluster, node: Node) -> bool:
     """Tell whether the symphony.config of a node lacks a seed or a JWT that all its peers have."""
-    models = [config for _, config in _symphony_models(cluster, node)]
-    if not models or not isinstance(node.symphony_config, Seen):
+    intact_peer_configs = [config for _, config in _symphony_models(cluster, node)]
+    if not intact_peer_configs or not isinstance(node.symphony_config, Seen):
         return False
-    shared_keys = set.intersection(*map(_identity_of, models))
+    shared_keys = set.intersection(*map(_identity_of, intact_peer_configs))
     return not shared_keys.issubset(_identity_of(node.symphony_config.value))
 
 
 def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
-    """Return the symphony.config of a node as a damaged file, if it is unusable or its peers' files reveal faults."""
+    """Return the symphony.config of a node as a damaged file, if it is unusable or its peers' files reveal faults.
+
+    The faults are a reserved UI port, and settings, seeds or JWTs that only this file lacks. The intact files of the
+    peers are the models to compare with. A file that looks intact is compared only with several models, or with an
+    older one.
+    """
     models = _symphony_models(cluster, node)
-    sources = tuple(name for name, _ in models)
+    peer_names = tuple(name for name, _ in models)
     if is_unusable(node.symphony_config):
-        return DamagedFile(SYMPHONY, sources)
+        return DamagedFile(SYMPHONY, peer_names)
     if not models or not isinstance(node.symphony_config, Seen):
         return None
     config = node.symphony_config.value
@@ -307,22 +345,25 @@ def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
     is_intact = config.has_identity and not _has_garbled_key(config, peer_configs)
     if is_intact and not _can_overrule(config, peer_configs):
         return None
-    port = reserved_ui_port(cluster, node)
-    if port is not None:
-        return DamagedFile(SYMPHONY, sources, (_line_of(port.where),))
+    port_setting = reserved_ui_port(cluster, node)
+    if port_setting is not None:
+        return DamagedFile(SYMPHONY, peer_names, (_line_of(port_setting.where),))
     lacking_paths = _shared_paths(peer_configs) - _paths_with_blocks(config.settings)
     if lacking_paths or has_damaged_identity(cluster, node):
-        return DamagedFile(SYMPHONY, sources)
+        return DamagedFile(SYMPHONY, peer_names)
     return None
 
 
 def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
-    """Return network.uiport of a node if it is below 1024, unlike that of its peers, and may not work."""
-    models = [model for _, model in _symphony_models(cluster, node)]
-    if not models or not isinstance(node.symphony_config, Seen):
+    """Return network.uiport of a node if it is below 1024, unlike that of its peers, and may not work.
+
+    It may not work if the process runs while the UI is unreachable, or if the node has not started with this file yet.
+    """
+    peer_configs = [peer_config for _, peer_config in _symphony_models(cluster, node)]
+    if not peer_configs or not isinstance(node.symphony_config, Seen):
         return None
     config = node.symphony_config.value
-    if not _is_reserved(config.ui_port) or any(_is_reserved(model.ui_port) for model in models):
+    if not _is_reserved(config.ui_port) or any(_is_reserved(peer_config.ui_port) for peer_config in peer_configs):
         return None
     is_port_closed = isinstance(node.ui, Missing) and node.ui.state is State.UNREACHABLE and node.has_process
     if is_port_closed or not _has_started_with(node, config):
@@ -342,6 +383,7 @@ def _symphony_models(cluster: Cluster, node: Node) -> list[tuple[str, SymphonyCo
 
 
 def _symphony_configs(cluster: Cluster) -> dict[str, SymphonyConfig]:
+    """Return each symphony.config that was read, by node name."""
     return {node.name: node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)}
 
 
@@ -353,7 +395,7 @@ def valid_key_paths(config: SymphonyConfig) -> set[KeyPath]:
 
 
 def _has_garbled_key(config: SymphonyConfig, others: Iterable[SymphonyConfig]) -> bool:
-    """Tell whether a file has other text in a setting where another file has a valid seed or JWT."""
+    """Tell whether a file has an invalid value in a setting for which one of ``others`` has a valid seed or JWT."""
     valid_somewhere: set[KeyPath] = set()
     for other in others:
         valid_somewhere.update(valid_key_paths(other))
@@ -363,6 +405,6 @@ def _has_garbled_key(config: SymphonyConfig, others: Iterable[SymphonyConfig]) -
 
 
 def _identity_of(config: SymphonyConfig) -> set[str]:
-    """Return the public keys of the valid seeds and JWTs in a file."""
+    """Return a label for each valid seed and JWT in a file, with its kind and public key, for comparing files."""
     seeds = {f"seed {seed.public_key}" for seed in config.seeds}
     return seeds | {f"JWT {token.value.subject}" for token in config.tokens if token.value.signature_valid}

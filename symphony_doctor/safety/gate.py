@@ -96,7 +96,15 @@ class Consent(Struct, frozen=True):
         return self.planned == frozenset(Ground) and not self.excluded_dangers
 
     def covers(self, objection: Objection, effects: Stopping) -> bool:
-        """Tell whether this consent accepts an objection to a stop with these predicted ``effects``."""
+        """Tell whether this consent accepts an objection to a stop with these predicted ``effects``.
+
+        Two rules override the rest: the plan has announced this kind of objection and does not exclude its danger, or
+        stopping nodes that are down is allowed and all of these are. Otherwise each kind needs a specific consent:
+
+        - Lost data in memory: ``losses`` names every stopping node.
+        - Unknown effects: ``unknown``, and the meta group keeps its quorum.
+        - Unavailable streams or consumers: ``pauses``. With several replicas, the stop must be the only cause.
+        """
         if objection.ground in self.planned and objection.danger not in self.excluded_dangers:
             return True
         are_all_down = set(effects.down) == set(effects.nodes)
@@ -111,6 +119,7 @@ class Consent(Struct, frozen=True):
             are_other_replicas_in_sync = all(
                 stopped.left == stopped.stream.config.num_replicas - 1 for stopped in effects.unavailable
             )
+            # effects.consumers are the consumers that lack a replica even before the stop
             return self.pauses and are_other_replicas_in_sync and not effects.consumers
         return self.pauses and objection.ground is Ground.SINGLE_COPY
 
@@ -123,22 +132,30 @@ class Gate:
     """Decisions on one snapshot of a cluster. For ``is_preview``, see ``stopping``."""
 
     def __init__(self, cluster: Cluster, *, is_preview: bool = False) -> None:
+        """Prepare to decide whether nodes may stop, by one snapshot of a cluster.
+
+        Set ``is_preview`` for a plan: it trusts a leader's report that a replica is current, without a second sample.
+        """
         self.cluster = cluster
         self._is_preview = is_preview
         self._stoppings: dict[tuple[str, ...], Stopping] = {}
+        """a cache of the predicted effects, by the names of the nodes that stop together"""
 
     @property
     def has_quorum(self) -> bool:
         """Return whether the meta group has a majority now."""
         quorum = quorum_of(self.cluster)
-        absent = absent_members(self.cluster)
+        up_but_not_voting = absent_members(self.cluster)
         nodes_up = {node.name for node in self.cluster.nodes if node.is_up}
-        return quorum.votes(nodes_up - absent) >= quorum.needed
+        return quorum.votes(nodes_up - up_but_not_voting) >= quorum.needed
 
     def serves(self, names: Iterable[str]) -> bool:
-        """Return whether other nodes may rely on one of these nodes. False only if each is down or cut off."""
-        idle = {node.name for node in self.cluster.nodes if node.is_down} | absent_members(self.cluster)
-        return self.cluster.size > 1 and not idle.issuperset(names)
+        """Tell whether other nodes may rely on one of these nodes.
+
+        False only on a single server, or if each of them is down or cut off.
+        """
+        down_or_cut_off = {node.name for node in self.cluster.nodes if node.is_down} | absent_members(self.cluster)
+        return self.cluster.size > 1 and not down_or_cut_off.issuperset(names)
 
     def stopping(self, names: Iterable[str]) -> Stopping:
         """Return all consequences of stopping some nodes together."""
@@ -150,7 +167,8 @@ class Gate:
     def objections(self, names: Iterable[str], operation: Operation = Operation.RESTART) -> tuple[Objection, ...]:
         """Return the reasons not to start, stop or restart nodes for a repair; none if it is known to be safe.
 
-        Unlike ``ok-to-stop``, this permits a node that serves no client, such as one that hangs.
+        A start is judged only by the data that it can destroy. A stop is judged like a restart. Unlike in
+        ``ok-to-stop``, lost availability is ignored if no other node relies on these, as when they hang.
         """
         nodes = tuple(names)
         if operation is Operation.START:
@@ -159,9 +177,9 @@ class Gate:
         if self.serves(nodes):
             return tuple(objections(effects))
         # the other nodes work without these already, or there are no others, so only lasting harm counts
-        lasting = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
+        lasting_grounds = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
         risks = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
-        harms = [objection for objection in objections(effects) if objection.ground in lasting]
+        harms = [objection for objection in objections(effects) if objection.ground in lasting_grounds]
         doubts = [Objection(Ground.UNKNOWN, danger_words(risk)) for risk in risks if not isinstance(risk, Loss)]
         return (*harms, *doubts)
 
@@ -180,10 +198,13 @@ class Gate:
         )
 
     def consent_to_step(self, names: Sequence[str], *, is_gated: bool) -> Consent:
-        """Return what a person accepts with a step of `fix` that is planned now, and that has these nodes down at once.
+        """Return the objections that a person accepts by confirming a step of `fix` that has these nodes down at once.
 
-        That is every pause. A lost quorum, data in memory, an unusable configuration and damaged data block the stop if
-        they arise later. If the step ``is_gated``, its plan has judged the quorum. An outage accepts everything.
+        If the step stops a majority, or the quorum is lost already, it is a planned outage and accepts everything.
+
+        Any other step accepts all but a lost quorum, lost data in memory, an unusable configuration and damaged data.
+        It accepts these too if this snapshot foresees them, so that only new ones block it. For the quorum, that also
+        needs ``is_gated``: the plan of the step has judged the effect of its stops on the quorum.
 
         Changed settings are accepted, because a step can edit them before its stop. The volumes of a pod are left to
         the plan, because they do not change while the pod runs.
@@ -207,6 +228,7 @@ def objections(effects: Stopping) -> Iterator[Objection]:
             Ground.QUORUM, f"Quorum: {counts}. All writes would stop", advice="Start the nodes that are down first"
         )
     elif not effects.keeps_quorum:
+        # is_blind: the quorum depends on nodes whose state is unknown
         yield Objection(Ground.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
     yield from _losses(effects)
     for node in effects.unstartable:
@@ -215,8 +237,10 @@ def objections(effects: Stopping) -> Iterator[Objection]:
     for node in effects.denied:
         text = f"{node} may not start again, because another user owns a part of its data"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
-    for node, flaw in effects.refused:
-        yield Objection(Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {flaw}", advice=repair_advice())
+    for node, certificate_flaw in effects.refused:
+        yield Objection(
+            Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {certificate_flaw}", advice=repair_advice()
+        )
     for node in effects.loading:
         yield Objection(
             Ground.LOADING, f"{node} is still loading its streams. If you stop it, the next start begins again"
@@ -246,7 +270,10 @@ def _losses(effects: Stopping) -> Iterator[Objection]:
 
 
 def _outages(effects: Stopping) -> Iterator[Objection]:
-    """Yield the objections about streams and consumers that are unavailable while the nodes are down."""
+    """Yield the objections about streams and consumers that are unavailable while the nodes are down.
+
+    ``stopped_consumers`` have too few replicas to lose one. ``consumers`` lack a replica even before the stop.
+    """
     if effects.unavailable:
         is_replicated = any(stopped.stream.config.num_replicas > 1 for stopped in effects.unavailable)
         yield Objection(
@@ -281,6 +308,7 @@ def _describe_stream(stopped: StoppedStream) -> str:
         messages = plural(shortfall.messages, "message")
         notes.append(f"{cut_middle(shortfall.server)} is behind by {messages}")
     if stream.config.mirror is not None:
+        # a mirror counts as stopped only if its origin cannot refill it
         notes.append("a mirror that keeps more than its origin")
     account = cut_middle(stream.account_name or stream.account)
     return f"{cut_middle(stream.name, 40)} of account {account} ({'; '.join(notes)})"

@@ -32,7 +32,7 @@ class Position(Struct, frozen=True):
     consumer: int
 
     def is_before(self, other: Position) -> bool:
-        """Tell whether both sequences are lower.
+        """Tell whether both the stream sequence and the consumer sequence are lower than in another position.
 
         One is not enough: only a leader skips filtered messages, and a recreated consumer counts from zero.
         """
@@ -128,13 +128,19 @@ def is_durable(config: Mapping[str, Any]) -> bool:
 
 
 def origin_key(origin: Mapping[str, Any]) -> str:
-    """Return the key in ``StreamCopy.silent`` of a ``mirror`` or an entry of ``sources``."""
+    """Return a text that identifies the origin in a stream's ``mirror``, or in an entry of its ``sources``.
+
+    It is a JSON list that begins with the origin's name, and serves as the key in ``StreamCopy.silent``.
+    """
     parts = (origin.get(key) for key in ("name", "external", "filter_subject", "subject_transforms"))
     return json.dumps([_without_defaults(part) or None for part in parts], sort_keys=True)
 
 
 def followed(silent: Mapping[str, float]) -> list[str]:
-    """Return the origins that a stream had recent contact with."""
+    """Return the keys of the origins that a mirror or a stream with sources had recent contact with.
+
+    ``silent`` has the seconds since the last contact by ``origin_key``, and -1 for never.
+    """
     return [key for key, seconds in silent.items() if 0 <= seconds <= timing.SOURCE_STALLED]
 
 
@@ -155,21 +161,22 @@ def _tiers(account_info: Mapping[str, Any]) -> Mapping[str, Mapping[str, Any]]:
 def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the storage limits that an account has reached, by the response to $JS.API.INFO."""
     reached = []
-    for name, tier in _tiers(account_info).items():
+    for tier_name, tier in _tiers(account_info).items():
         # the limit of a tier, such as R3, is for one replica (jetstream.go, wouldExceedLimits)
-        replicas = int(name[1:]) if name[1:].isdigit() else 1
+        replicas = int(tier_name[1:]) if tier_name[1:].isdigit() else 1
         limits = tier.get("limits") or {}
-        in_tier = f" in tier {name}" if name else ""
+        in_tier = f" in tier {tier_name}" if tier_name else ""
         for kind in ("storage", "memory"):
             used = tier.get(kind, 0)
             limit = limits.get(f"max_{kind}", -1) * replicas
+            # a negative limit means unlimited
             if 0 <= limit <= used and used > 0:
                 reached.append(f"the {kind} limit of the account{in_tier}")
     return tuple(reached)
 
 
 def full_servers(jsz: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
-    """Return the storage limits that servers have reached, by the JSZ of each."""
+    """Describe each storage limit that a server has reached. ``jsz`` has the JSZ responses by server name."""
     reached = []
     for server, response in sorted(jsz.items()):
         config = response.get("config") or {}
@@ -182,7 +189,10 @@ def full_servers(jsz: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
 
 
 def newly_full(record: Record, full: Iterable[str]) -> list[Difference]:
-    """Return the limits that were not reached before."""
+    """Return a difference for each storage limit that the change has filled.
+
+    ``full`` describes the limits that are reached now, and ``record.full`` those that were before the change.
+    """
     return [
         Difference(Kind.FULL, "", f"{limit} is reached, so clients cannot write")
         for limit in full
@@ -215,11 +225,13 @@ def _without_defaults(value: Any) -> Any:  # noqa: ANN401 - any JSON
 def compare(
     record: Record, earlier: Reading, later: Reading, replicas: Mapping[str, int], *, allows_deletion: bool
 ) -> list[Difference]:
-    """Return the differences from the record, and those between the replicas.
+    """Return how streams differ from their ``record`` of before a change, and how their replicas differ.
 
-    ``later`` began after ``earlier`` was complete, or is the same reading. ``replicas`` are the planned replica counts
-    by stream. With ``allows_deletion``, a missing or recreated stream or consumer is attributed to a client, because
-    the change cannot delete any.
+    ``earlier`` and ``later`` are both readings from after the change: two are needed while clients write. ``later``
+    began after ``earlier`` was complete, or is the same reading. A stream needs the same leader in both.
+
+    ``replicas`` are the planned replica counts by stream. With ``allows_deletion``, a missing or recreated stream or
+    consumer is attributed to a client, because the change cannot delete any.
     """
     differences: list[Difference] = []
     for recorded in record.streams:
@@ -246,7 +258,10 @@ def compare(
 
 
 def _is_recreated(before: StreamCopy | ConsumerCopy, now: StreamCopy | ConsumerCopy) -> bool:
-    """Tell whether a stream or consumer was recreated. A server's and the meta group's times differ slightly."""
+    """Tell whether a stream or consumer was recreated, by its creation times; false if one of them is unknown.
+
+    A small difference is ignored, because a server and the meta group record slightly different times.
+    """
     if not (before.created and now.created):
         return False
     time_between = datetime.fromisoformat(now.created) - datetime.fromisoformat(before.created)
@@ -263,7 +278,7 @@ def _describe_contents(copy: Copy) -> str:
 
 
 def _may_remove(config: Mapping[str, Any]) -> bool:
-    """Tell whether clients or limits can remove messages."""
+    """Tell whether a stream's configuration lets acknowledgements, expiry, limits or clients remove messages."""
     if config.get("retention", "limits") != "limits":
         return True
     if any(config.get(key) for key in _REMOVING_SETTINGS):
@@ -274,7 +289,11 @@ def _may_remove(config: Mapping[str, Any]) -> bool:
 
 
 def lost_messages(stream: str, before: Copy, now: Copy, *, is_mirror: bool = False, may_remove: bool = True) -> str:
-    """Return a sentence if a stream has lost messages since ``before``; else an empty string."""
+    """Return a sentence if a stream has lost messages since ``before``; else an empty string.
+
+    It has if its last sequence went back, or its first one did, which is normal only for a mirror. Removed messages
+    count too, unless the configuration of the stream allows removals (``may_remove``).
+    """
     # a stream that restarted empty can already have passed its former last sequence
     began_again = bool(before.messages and now.messages) and now.first < before.first and not is_mirror
     has_forbidden_removals = now.removed > before.removed and not may_remove
@@ -294,6 +313,7 @@ def _compare_messages(before: StreamCopy, now: StreamCopy) -> Iterator[Differenc
 
 def _compare_configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterator[Difference]:
     """Yield a difference if a stream has other settings than before, or not the planned number of ``replicas``."""
+    # ignore the temporary settings that an interrupted scaling had left
     expected = {**without_mark(before.config), "num_replicas": replicas}
     if changed := settings_changed(expected, now.config):
         yield Difference(
@@ -304,7 +324,10 @@ def _compare_configuration(before: StreamCopy, now: StreamCopy, replicas: int) -
 
 
 def _compare_origins(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
-    """Yield a difference for each origin that a stream followed before, and has no recent contact with."""
+    """Yield a difference for each origin that a stream followed before, and has no recent contact with.
+
+    An origin is a stream that it mirrors or sources. ``silent`` has the seconds since contact with each, -1 for never.
+    """
     for key in followed(before.silent):
         seconds_since_contact = now.silent.get(key, -1)
         if not 0 <= seconds_since_contact <= timing.SOURCE_CONTACT:
@@ -317,7 +340,9 @@ def _compare_followers(
 ) -> Iterator[Difference]:
     """Compare each replica of a stream with the leader, and yield a difference for the side that lacks messages.
 
-    ``current`` is the leader's report. ``earlier`` and ``later`` are two readings of the copies, by server.
+    ``recorded`` is the stream before the change, and ``current`` the leader's latest report. ``earlier`` and ``later``
+    are two readings of the copies after the change, by server. The leader is a member too, so it is also compared with
+    its own earlier reading.
     """
     name = current.name
     for server in current.members:
@@ -327,7 +352,8 @@ def _compare_followers(
         pair = (server, current.leader)
         later_copies = {member: later[member].on(member) for member in pair}
         earlier_copies = {member: earlier[member].on(member) for member in pair}
-        # any removal is allowed, because a scaling can change the retention between two readings
+        # by default, a Comparison assumes that messages can be removed in any way. That is needed here, because a
+        # scaling can change the retention between two readings
         comparison = Comparison(later_copies, earlier_copies)
         follower = later_copies[server]
         leader = later_copies[current.leader]
@@ -342,15 +368,24 @@ def _compare_followers(
 
 
 def _follower_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy) -> bool:
-    """Tell whether a follower is not proven to have all messages of its leader."""
-    # a leader that is behind cannot confirm that later messages have replaced the removed ones
+    """Tell whether a follower is not proven to have all messages of its leader.
+
+    ``comparison.lag(a, b)`` is how far ``a`` is behind ``b``. ``Relation.SAME`` means that ``a`` lacks nothing of
+    ``b``.
+    """
+    # the follower is ahead and has removed more. Its newer messages may have replaced those, but the leader cannot
+    # confirm that before it has them too
     if comparison.lag(leader, follower) and follower.removed > leader.removed:
         return True
     return comparison.relation(follower, leader) is not Relation.SAME
 
 
 def _leader_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy, recorded: StreamCopy) -> bool:
-    """Tell whether a follower may have messages that its leader lacks. ``recorded`` is the stream before the change."""
+    """Tell whether a follower may have messages that its leader lacks. ``recorded`` is the stream before the change.
+
+    ``comparison.lag(a, b)`` is how far ``a`` is behind ``b``. ``Relation.SAME`` means that ``a`` lacks nothing of
+    ``b``.
+    """
     # on 2.10, a new replica skips all older messages if a new one reaches it first (jetstream_cluster.go,
     # applyStreamEntries). It then has fewer gaps than the former single copy, but no additional message
     was_single_copy = recorded.members == (leader.node,)
@@ -364,10 +399,11 @@ def _leader_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy,
 
 
 def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, ConsumerCopy]]:
-    """Return the copies of a stream's consumers, by name and server."""
+    """Return the copies of a stream's consumers, by consumer name and then by server."""
     copies: dict[str, dict[str, ConsumerCopy]] = {}
     for server, stream_copy in reading.copies[stream].items():
         for consumer in stream_copy.consumers:
+            # if only leaders were queried, the report comes from the consumer's leader, which may not be the stream's
             holder = server if reading.has_followers else consumer.leader
             copies_by_server = copies.setdefault(consumer.name, {})
             copies_by_server[holder] = consumer
@@ -377,19 +413,24 @@ def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, Consu
 def _compare_consumers(
     stream: StreamCopy, earlier: Reading, later: Reading, *, allows_deletion: bool
 ) -> Iterator[Difference]:
-    """Yield a difference for each recorded consumer of a stream that is missing, leaderless, changed or set back."""
-    earlier_copies = _consumer_copies(earlier, stream.name)
-    later_copies = _consumer_copies(later, stream.name)
+    """Yield a difference for each recorded consumer of a stream that is missing, leaderless, changed or set back.
+
+    ``stream`` is the record from before a change; ``earlier`` and ``later`` are two readings after it. With
+    ``allows_deletion``, a missing or recreated consumer is attributed to a client. One with an inactive threshold may
+    always be missing, because it expires.
+    """
+    earlier_by_consumer = _consumer_copies(earlier, stream.name)
+    later_by_consumer = _consumer_copies(later, stream.name)
     stream_replicas = max(copy.config["num_replicas"] for copy in later.copies[stream.name].values())
     for recorded in stream.consumers:
-        copies = later_copies.get(recorded.name, {})
+        copy_by_server = later_by_consumer.get(recorded.name, {})
         title = _describe_consumer(stream, recorded)
-        if not copies:
+        if not copy_by_server:
             may_be_deleted = allows_deletion or recorded.config.get("inactive_threshold")
             if not may_be_deleted:
                 yield Difference(Kind.MISSING, stream.name, f"{title} is missing", consumer=recorded.name)
             continue
-        leader_copy = _consumer_leader(copies)
+        leader_copy = _consumer_leader(copy_by_server)
         if leader_copy is None:
             yield Difference(Kind.UNKNOWN, stream.name, f"{title} has no leader", consumer=recorded.name)
             continue
@@ -399,16 +440,19 @@ def _compare_consumers(
             text = f"the configuration of {title} differs in {', '.join(changed)}"
             yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=recorded.name)
         leader = leader_copy.leader
-        earlier_leader_copy = earlier_copies.get(recorded.name, {}).get(leader, recorded)
+        earlier_leader_copy = earlier_by_consumer.get(recorded.name, {}).get(leader, recorded)
         servers = leader_copy.members if later.has_followers else (leader,)
         for server in servers:
             yield from _compare_position(
-                stream, recorded, earlier_leader_copy, copies.get(server), server, is_leader=server == leader
+                stream, recorded, earlier_leader_copy, copy_by_server.get(server), server, is_leader=server == leader
             )
 
 
 def _consumer_leader(copies: Mapping[str, ConsumerCopy]) -> ConsumerCopy | None:
-    """Return the copy of the first server that reports itself as the leader of a consumer."""
+    """Return the copy of the first server that reports itself as the leader of a consumer.
+
+    ``copies`` are by server name. A report without a leader can have the empty name, and is skipped.
+    """
     for server, copy in copies.items():
         if server and copy.leader == server:
             return copy
@@ -418,10 +462,15 @@ def _consumer_leader(copies: Mapping[str, ConsumerCopy]) -> ConsumerCopy | None:
 def _changed_consumer_settings(
     stream: StreamCopy, recorded: ConsumerCopy, current: ConsumerCopy, stream_replicas: int
 ) -> list[str]:
-    """Return the keys of a consumer's settings that have changed, except a replica count that its stream dictates."""
+    """Return the keys of a consumer's settings that have changed, except a replica count that its stream dictates.
+
+    ``stream`` and ``recorded`` are from before the change, ``current`` and ``stream_replicas`` from after it.
+    ``unpinned`` and ``without_mark`` remove the temporary settings that an interrupted scaling had left.
+    """
     expected = unpinned(recorded.config)
     if replicas := expected.get("num_replicas", 0):
-        # a consumer has no more replicas than its stream, and as many where acknowledgements remove messages
+        # a consumer cannot have more replicas than its stream. With interest or work queue retention, it must have
+        # exactly as many
         is_dictated = replicas > stream_replicas or without_mark(stream.config).get("retention") != "limits"
         if is_dictated:
             expected = {**expected, "num_replicas": current.config.get("num_replicas")}
@@ -440,7 +489,8 @@ def _compare_position(
 ) -> Iterator[Difference]:
     """Yield a difference if a server does not report its ``copy`` of a consumer, or if that copy is behind.
 
-    It must have reached the recorded position, and have delivered as much as the leader had at the earlier reading.
+    It must have reached the position that was ``recorded`` before the change. It must also have delivered as much as
+    the leader had at the first of two readings after the change. With ``is_leader``, the server leads the consumer.
     """
     title = _describe_consumer(stream, recorded)
     if copy is None:
@@ -466,10 +516,10 @@ def _describe_progress(copy: ConsumerCopy) -> str:
 
 
 def original_holder(before: StreamCopy, differences: Iterable[Difference]) -> str:
-    """Return the server whose copy may replace all others; empty if a person has to decide.
+    """Return the server whose copy of a stream may replace all others; empty if a person has to decide.
 
-    That is the server that had the only replica before the change, if it lacks nothing. With several older copies,
-    counts are not enough: each may have messages that the others lack.
+    That is the server that had the only replica ``before`` the change, if no difference blames it and every comparison
+    was possible. With several older copies, counts are not enough: each may have messages that the others lack.
     """
     of_stream = [difference for difference in differences if difference.stream == before.name]
     for difference in of_stream:

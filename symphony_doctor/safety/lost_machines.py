@@ -32,21 +32,22 @@ def voters(cluster: Cluster) -> list[Node]:
 
 
 def has_lost_store(node: Node) -> bool:
-    """Tell whether a node is known to have neither streams nor a state of the meta group from a leader."""
+    """Tell whether a node has no stream directories, and its meta group state is absent or never had a leader."""
     meta = meta_store(node)
     has_no_state = meta.value.is_new if isinstance(meta, Seen) else meta.is_absence
     return has_no_state and not items_of(node.stream_directories)
 
 
 def needs_replacement(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a node without a store cannot be filled, because a quorum needs a host that is unreachable."""
+    """Tell whether a node has lost its store and its peers cannot refill it: no quorum, and a host is unreachable."""
     return has_lost_store(node) and _is_any_host_unreachable(cluster) and not _has_quorum(cluster)
 
 
 def peers_to_start_first(cluster: Cluster, node: Node) -> list[str]:
-    """Return the nodes that must be up before one without a store starts.
+    """Return the stopped nodes with streams, which must start before a node that has lost its store.
 
-    Without a leader, an empty node votes for any peer, also for one that lacks the last writes.
+    Without a leader, an empty node votes for any peer, also for one that lacks the last writes. The result is empty if
+    the node has its store, or if the cluster has a quorum.
     """
     if not has_lost_store(node) or _has_quorum(cluster):
         return []
@@ -59,7 +60,10 @@ def _has_quorum(cluster: Cluster) -> bool:
 
 
 def is_needed_for_replacement(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a host is unreachable, and the stop of a running node would leave no quorum."""
+    """Tell whether a running node must not stop before a lost machine is replaced.
+
+    That holds if a host is unreachable, and the meta group would have no quorum without this node.
+    """
     if not node.is_up or not _is_any_host_unreachable(cluster):
         return False
     other_voters = [voter for voter in voters(cluster) if voter is not node]
@@ -85,23 +89,28 @@ def name_of(cluster: Cluster, peer: str) -> str:
 
 
 def is_host_unreachable(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a node is down, its files were not read, and its host does not even refuse connections."""
+    """Tell whether a node is down, its files were not read, and its host does not even refuse connections.
+
+    At least one route to the node must be configured, and the probe of each must have failed to reach the host.
+    """
     config = node.nats_config
     was_disk_reached = not isinstance(config, Missing) or config.state in {State.ABSENT, State.DENIED}
     if not node.is_down or was_disk_reached:
         return False
-    dead_ends = _dead_ends(cluster, node)
-    return bool(dead_ends) and all(dead_ends)
+    unreachable_per_route = _dead_ends(cluster, node)
+    return bool(unreachable_per_route) and all(unreachable_per_route)
 
 
 def has_moved(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a server runs, although a route to it leads to an unreachable host, which is not its own."""
-    dead_ends = _dead_ends(cluster, node)
-    if not node.is_up or not any(dead_ends):
+    """Tell whether a server runs at a new address, while a configured route to it leads to an unreachable host.
+
+    That holds if only some of its routes are unreachable. If all are, its directory must be unreachable too.
+    """
+    unreachable_per_route = _dead_ends(cluster, node)
+    if not node.is_up or not any(unreachable_per_route):
         return False
-    if not all(dead_ends):
+    if not all(unreachable_per_route):
         return True
-    # the server runs, and yet neither its routes nor its files can be reached at the known address
     config = node.nats_config
     return node.directory is not None and isinstance(config, Missing) and config.state is State.UNREACHABLE
 

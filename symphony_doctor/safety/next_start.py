@@ -28,7 +28,10 @@ _UNCHANGEABLE: Final = frozenset({SERVER_NAME, CLUSTER_NAME})
 
 
 def configured_system_account(config: NatsConfig) -> str | None:
-    """Return the system account that a server gets from its nats.config, or from the operator JWT in it."""
+    """Return the system account that a server gets from its nats.config, or from the operator JWT in it.
+
+    ``None`` if neither names one, or if the doctor could not resolve the setting, which overrides the JWT.
+    """
     if config.system_account is not None:
         return config.system_account.value
     if config.lacking("system_account") is not None:
@@ -40,7 +43,7 @@ def configured_system_account(config: NatsConfig) -> str | None:
 
 
 def first_problem(node: Node, config: NatsConfig) -> ConfigProblem | None:
-    """Return the first setting with which the server of a node refuses to start."""
+    """Return the first problem in a nats.config that keeps the node's server version from starting, if any."""
     version = node.version.value if isinstance(node.version, Seen) else None
     for problem in config.problems:
         if problem.concerns(version):
@@ -49,9 +52,14 @@ def first_problem(node: Node, config: NatsConfig) -> ConfigProblem | None:
 
 
 def cannot_start(node: Node) -> bool:
-    """Return whether a server refuses to start with the configuration of its node."""
+    """Return whether a server refuses to start with the configuration of its node.
+
+    The causes are an absent or unparsable nats.config, a refused setting, a missing certificate file, and clustered
+    JetStream without a server name.
+    """
     if isinstance(node.nats_config, Missing):
         is_unusable = node.nats_config.state in {State.ABSENT, State.UNREADABLE}
+        # a readable symphony.config shows that this is really the directory of a node
         return is_unusable and isinstance(node.symphony_config, Seen)
     config = node.nats_config.value
     if first_problem(node, config) is not None or missing_certificates(node):
@@ -66,7 +74,7 @@ def missing_certificates(node: Node) -> tuple[str, ...]:
     paths = []
     for entry in items_of(node.certificates):
         if entry.live:
-            continue
+            continue  # presented by a port, not read from a file
         is_absent = isinstance(entry.certificate, Missing) and entry.certificate.reason is Reason.NOT_FOUND
         if is_absent and entry.where.startswith(f"{directory}/"):
             paths.append(entry.where)
@@ -86,7 +94,7 @@ class SeparatingSetting(Struct, frozen=True):
 
 
 def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, ...]:
-    """Return the changes that were made after the server loaded nats.config and that separate the node.
+    """Return the edits of nats.config that the server has not loaded, and that separate it from its cluster.
 
     Changes in the files of all nodes are omitted, because they apply to the whole cluster. The exceptions are the
     cluster name and the server names: after they change, existing streams cannot be scaled (nats-server, PR 7418).
@@ -95,7 +103,10 @@ def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting
 
 
 def store_in_use(node: Node) -> str:
-    """Return the store of a running server, as it reports or has last logged it; empty if unknown."""
+    """Return the store path of a running server: as it reports, or else the last one on which all its logs agree.
+
+    Empty if it is unknown, or if JetStream is disabled.
+    """
     if isinstance(node.jetstream, Seen):
         return node.jetstream.value.store_dir if node.jetstream.value.enabled else ""
     logged = [log.store_directories[-1] for log in items_of(node.log) if log.store_directories]
@@ -104,10 +115,13 @@ def store_in_use(node: Node) -> str:
 
 
 def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:
-    """Yield store_dir if the server runs with one, the other nodes set one, and the node's nats.config does not."""
+    """Yield store_dir if the server runs with one, another node sets one, and the node's nats.config does not.
+
+    The next start would then use the default store in the temporary directory, without the node's data.
+    """
     config = node.configured(STORE_DIR, "store_dir")
-    block = config.value.jetstream if isinstance(config, Seen) else None
-    if block is None or not block.enabled or block.store_dir is not None:
+    jetstream_block = config.value.jetstream if isinstance(config, Seen) else None
+    if jetstream_block is None or not jetstream_block.enabled or jetstream_block.store_dir is not None:
         return
     store = store_in_use(node)
     if not store or store.endswith(_DEFAULT_STORE):
@@ -115,12 +129,16 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
     configs = [other.nats_config.value for other in cluster.nodes if isinstance(other.nats_config, Seen)]
     if any(other.jetstream and other.jetstream.store_dir for other in configs):
         yield SeparatingSetting(
-            STORE_DIR, running=store.removesuffix("/jetstream"), written="not set", where=block.where
+            STORE_DIR, running=store.removesuffix("/jetstream"), written="not set", where=jetstream_block.where
         )
 
 
 def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, ...]:
-    """Return the names, the identity and the route TLS in nats.config that differ from those of the running server."""
+    """Return the names, the identity and the route TLS in nats.config that differ from those of the running server.
+
+    Only a running member of a cluster counts, and only a file that was written after the server loaded it. A new server
+    name does not count if the present one is unusable, because that edit is a repair.
+    """
     if cluster.size == 1 or not node.is_up or not isinstance(node.nats_config, Seen):
         return ()
     config = node.nats_config.value
@@ -133,17 +151,20 @@ def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, 
     is_loaded = bool(config.digest) and config.digest == server.config_digest
     if is_loaded or (config.written_at or 0.0) <= server.config_loaded_at:
         return ()
-    running = _settings_to_keep(cluster, node, server)
+    running_values = _settings_to_keep(cluster, node, server)
     other_files = [
         dict(_written_settings(other.nats_config.value))
         for other in cluster.nodes
         if other is not node and isinstance(other.nats_config, Seen)
     ]
-    return tuple(_separating(config, running, other_files))
+    return tuple(_separating(config, running_values, other_files))
 
 
 def _settings_to_keep(cluster: Cluster, node: Node, server: Server) -> dict[str, str]:
-    """Return the running values that must not change: a usable server name, and those that all servers share."""
+    """Return by key the values with which a server runs and that an edit of its nats.config must not change.
+
+    These are its server name, unless that is unusable, and the cluster settings on which all servers agree.
+    """
     running = dict(_running_settings(server))
     if _needs_new_name(cluster, node, server):
         del running[SERVER_NAME]
@@ -157,7 +178,7 @@ def _settings_to_keep(cluster: Cluster, node: Node, server: Server) -> dict[str,
 
 
 def _needs_new_name(cluster: Cluster, node: Node, server: Server | Greeting) -> bool:
-    """Tell whether a server needs a new name, because its name is its id or another node's name."""
+    """Tell whether a server has the name of another node, or has none and therefore reports its id as its name."""
     if server.server_name == server.server_id:
         return True
     other_names = [other.server_name for other in cluster.nodes if other is not node]
@@ -170,13 +191,13 @@ def _separating(
     """Yield the settings of a nats.config that differ from their ``running`` values, and so separate the node.
 
     ``other_files`` are the settings in the files of the other nodes, as far as they were read. If none of those keeps
-    the running value, the change applies to the whole cluster. That is allowed, except for the names.
+    the running value, the change applies to the whole cluster. That is allowed, except for server and cluster names.
     """
     for key, written in _written_settings(config):
         running_value = running.get(key)
         if not running_value or running_value == written.value:
             continue
-        # Symphony also encrypts routes if only the client port has TLS
+        # Symphony uses the TLS of the client port for routes too, so this file alone does not prove a change
         if key == ROUTE_TLS and config.has_client_tls and not other_files:
             continue
         is_kept_elsewhere = any(key in file and file[key].value == running_value for file in other_files)
@@ -203,6 +224,7 @@ def _written_settings(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
     if config.cluster is not None:
         if config.cluster.name is not None:
             yield CLUSTER_NAME, config.cluster.name
+        # lacking() returns None if the doctor could resolve these settings
         if config.lacking(ROUTE_TLS, "tls") is None:
             yield ROUTE_TLS, Located(_describe_tls(is_on=config.cluster.has_tls), config.cluster.where)
     operators = [operator.value.subject for operator in config.operators if isinstance(operator.value, Token)]

@@ -44,7 +44,10 @@ def operators_of(node: Node) -> frozenset[str]:
 
 
 def has_identity_conflict(cluster: Cluster, node: Node) -> bool:
-    """Tell whether the files of the nodes have different operators, or this node's store is of another identity."""
+    """Tell whether the files of the nodes have different operators, or this node's store is from another cluster.
+
+    A store is from another cluster if it has streams, but no directory for the system account of any other node.
+    """
     operators_by_node = [operators_of(member) for member in cluster.nodes]
     identities = {operators for operators in operators_by_node if operators}
     if len(identities) > 1:
@@ -60,14 +63,16 @@ def has_identity_conflict(cluster: Cluster, node: Node) -> bool:
 
 
 def made_alone(cluster: Cluster, node: Node) -> dict[StreamKey, str]:
-    """Return the replicated streams that a member created again while it ran alone, each with its Raft group.
+    """Return the replicated streams that a member recreated while it ran alone, each with its Raft group's name.
 
-    Such a copy has other messages under the same numbers, and no server notices that after the node has rejoined.
+    The signs: its nats.config has no routes, and its disk has a stream with one replica that the other nodes assign to
+    it as one of several. Such a copy has other messages under the same sequences, and no server notices that after the
+    node has rejoined.
     """
     config = node.nats_config
-    name = own_name(cluster, node)
+    server_name = own_name(cluster, node)
     has_routes = isinstance(config, Seen) and config.value.cluster is not None and bool(config.value.cluster.routes)
-    if has_routes or name is None:
+    if has_routes or server_name is None:
         return {}
     # a server that runs alone reports no Raft groups, so the disks of the others decide
     other_metas = [meta for other, meta in meta_logs(cluster) if other is not node]
@@ -78,7 +83,7 @@ def made_alone(cluster: Cluster, node: Node) -> dict[StreamKey, str]:
         assignment = assignments.get(key)
         if assignment is None or directory.config is None:
             continue
-        should_be_replica = len(assignment.peers) > 1 and peer_id(name) in assignment.peers
+        should_be_replica = len(assignment.peers) > 1 and peer_id(server_name) in assignment.peers
         if should_be_replica and directory.config.num_replicas == 1:
             raft_groups[key] = assignment.raft_group
     return raft_groups
@@ -90,12 +95,12 @@ def unknown_streams(cluster: Cluster, node: Node) -> frozenset[StreamKey]:
     for other in cluster.nodes:
         if other is not node:
             known_elsewhere |= held_streams(other)
-    # a server keeps the streams of an account that no longer exists
+    # omit the streams of accounts that no longer exist, because a server does not delete those
     return frozenset(key for key in held_streams(node) - known_elsewhere if cluster.account(key.account) is not None)
 
 
 def meta_peers(cluster: Cluster) -> dict[str, str | None]:
-    """Return the peers of the meta group by id, with their names if a server reports them."""
+    """Return the server name of each meta group peer by its id; ``None`` if only the id is known, as from a disk."""
     names_by_peer: dict[str, str | None] = {}
     for node in cluster.nodes:
         meta = meta_store(node)
@@ -113,7 +118,15 @@ def meta_peers(cluster: Cluster) -> dict[str, str | None]:
 
 
 def own_name(cluster: Cluster, node: Node) -> str | None:
-    """Return the server name under which the cluster knows a node; ``None`` if the evidence does not decide it."""
+    """Return the server name under which the cluster knows a node; ``None`` if the evidence does not decide it.
+
+    The candidates come from its server, file, log, node name and route hosts, without the names of other nodes.
+
+    - If no peers of the meta group are known, the first candidate wins. If any node has streams, it must be a name that
+      this node has really used.
+    - Otherwise the first candidate that is a peer wins.
+    - Failing that, the node is the only peer that no other node accounts for.
+    """
     others = [other for other in cluster.nodes if other is not node]
     other_names = {other.server_name.value for other in others if isinstance(other.server_name, Seen)}
     candidates = [name for name in _possible_names(cluster, node) if name not in other_names]
@@ -125,7 +138,7 @@ def own_name(cluster: Cluster, node: Node) -> str | None:
             candidates = [name for name in candidates if name in used_names]
         return candidates[0] if candidates else None
 
-    # a leader does not list itself
+    # names_by_peer can lack the meta leader, which lists only its followers
     views = [meta_view(member) for member in cluster.nodes]
     leaders = {peer_id(view.leader) for view in views if view is not None}
     for name in candidates:
@@ -141,7 +154,7 @@ def own_name(cluster: Cluster, node: Node) -> str | None:
 
 
 def _used_names(node: Node) -> Iterator[str]:
-    """Yield the names in the server, the file and the log of a node."""
+    """Yield the server names that a node has used: the present one first, then those in its logs."""
     if isinstance(node.server_name, Seen) and node.server_name.value:
         yield node.server_name.value
     for log in items_of(node.log):
@@ -176,24 +189,29 @@ def route_plan(cluster: Cluster, node: Node) -> RoutePlan | None:
 
 
 def _addresses(cluster: Cluster, name: str, reader: Node) -> list[str]:
-    """Return the route addresses of a node: those that ``reader`` uses already, then the most common ones."""
-    counts: Counter[str] = Counter()
+    """Return the ``host:port`` addresses under which routes reach the node ``name``, the best first.
+
+    ``reader`` is the node whose nats.config will get the address. Those that it uses already come first, then the most
+    common ones. If no route is known to lead to the node, its address is guessed from those that lead to no node.
+    """
+    weight_by_address: Counter[str] = Counter()
     for node in cluster.nodes:
         # a route of the reader to another node outweighs the routes of all others
         is_preferred = node is reader and node.name != name
         weight = cluster.size if is_preferred else 1
         for route in items_of(node.configured_routes):
             if route.targets == (name,):
-                counts[route.address] += weight
-    if not counts:
+                weight_by_address[route.address] += weight
+    if not weight_by_address:
         return _unclaimed_addresses(cluster, name)
-    return [address for address, _ in counts.most_common()]
+    return [address for address, _ in weight_by_address.most_common()]
 
 
 def _unclaimed_addresses(cluster: Cluster, name: str) -> list[str]:
-    """Return the route address of a node whose own file does not show its route port; none unless exactly one fits.
+    """Guess the route address of the node ``name`` among those that lead to no known node or other cluster.
 
-    An address that leads to no known node fits if its host has the node's name, or if all other nodes have an address.
+    An address fits if its host has the node's name. Failing that, any fits if all other nodes have an address. The
+    result is empty unless exactly one fits.
     """
     unclaimed = set()
     nodes_with_address = set()
@@ -216,9 +234,9 @@ def _unclaimed_addresses(cluster: Cluster, name: str) -> list[str]:
 
 
 def known_store(node: Node) -> str:
-    """Return the store_dir that has the data of a node, as its server sees it; empty if unknown."""
+    """Return the store_dir that has a node's data, as its server sees it; empty if it is unknown or the default."""
     store = _store_with_data(node)
-    # without store_dir, a server uses a temporary directory
+    # this is the default store in the temporary directory, which a server uses without store_dir
     if store.endswith("/nats/jetstream"):
         return ""
     return store.removesuffix("/jetstream")
@@ -228,10 +246,10 @@ def _store_with_data(node: Node) -> str:
     """Return the path of a node's store: from its server, else from its disk, else from its log; empty if unknown."""
     if store := store_in_use(node):
         return store
-    # the doctor reads a Compose service at the source of its volume, which the server does not see
-    has_other_paths = is_in_container(node) or isinstance(node.pod, Seen)
+    # in a container or a pod, the server can see its store under another path than the doctor does
+    is_containerized = is_in_container(node) or isinstance(node.pod, Seen)
     path_on_disk = node.store.value.path if isinstance(node.store, Seen) else ""
-    if path_on_disk and stream_directories(node) and not has_other_paths:
+    if path_on_disk and stream_directories(node) and not is_containerized:
         return path_on_disk
     for log in items_of(node.log):
         if log.store_directories:

@@ -82,6 +82,8 @@ def runs_with_other_store(node: Node) -> bool:
 
     At its start, a server loads all stored streams of known accounts. So this one started with another directory: a
     relative path depends on the working directory, and a volume may have been replaced.
+
+    This needs the complete report of a healthy server, and at least two stored streams.
     """
     if not isinstance(node.jetstream, Seen) or not isinstance(node.accounts, Seen) or node.jetstream.lacking:
         return False
@@ -96,14 +98,19 @@ def runs_with_other_store(node: Node) -> bool:
 def are_stored_streams_known(node: Node) -> bool:
     """Tell whether it is known which streams a node has on its disk.
 
-    A directory without a store may be a copy of the configuration alone, unless the node is known to be down.
+    An absent store counts as "no streams" only if the node is down. Otherwise the doctor may have read a mere copy of
+    the node's configuration directory.
     """
     directories = node.stream_directories
     return isinstance(directories, Seen) or (directories.is_absence and node.is_down)
 
 
 def will_be_clustered(node: Node, cluster: Cluster) -> bool:
-    """Tell whether a node will be in a meta group after its next start, from nats.config or else its server."""
+    """Tell whether a node will be in a meta group after its next start.
+
+    The routes in its nats.config decide. If they are unknown, the present state of its server does, and failing that
+    the number of nodes.
+    """
     if isinstance(node.nats_config, Seen) and node.nats_config.value.lacking("cluster.routes") is None:
         block = node.nats_config.value.cluster
         return block is not None and bool(block.routes)
@@ -113,33 +120,38 @@ def will_be_clustered(node: Node, cluster: Cluster) -> bool:
 
 
 def store_change(node: Node) -> tuple[str, str] | None:
-    """Return the store in use and the store in nats.config, if they differ; else ``None``.
+    """Return the paths of the store with a node's data and of the one for its next start; ``None`` unless they differ.
 
-    For a stopped server, an unused store counts as the one in use if the configured store is empty. A relative path is
-    compared as a suffix, because the server's working directory is unknown.
+    If the server reports its store, that path is compared with nats.config. Even if they match, the directory may have
+    been moved while the server ran. Without a report, the disk decides: if the configured store is empty, the largest
+    other store has the data.
     """
     if not isinstance(node.nats_config, Seen):
         return None
     if not isinstance(node.jetstream, Seen):
         is_running = node.is_up or node.has_process
-        # a server creates its store at its start, so it does not run with one that does not exist
+        # a running server is assumed to use the configured store, unless that is absent: its start would have created
+        # it
         is_store_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
         if is_running and not is_store_absent:
             return None
         return _store_change_from_disk(node)
     used = node.jetstream.value.store_dir
-    block = node.nats_config.value.jetstream
-    if not used or block is None or block.store_dir is None:
+    jetstream_block = node.nats_config.value.jetstream
+    if not used or jetstream_block is None or jetstream_block.store_dir is None:
         return None
     # the server appends its own folder (jetstream.go, EnableJetStream)
-    configured = f"{block.store_dir.value.rstrip('/')}/jetstream"
+    configured = f"{jetstream_block.store_dir.value.rstrip('/')}/jetstream"
     if _is_same_path(used, configured):
         return _moved_store(node)
     return used, configured
 
 
 def _is_same_path(used: str, configured: str) -> bool:
-    """Tell whether two paths can name the same store. A relative path must be a suffix of the other one."""
+    """Tell whether two paths can name the same store.
+
+    A relative path must be a suffix of the other one, because the server's working directory is unknown.
+    """
     if not configured.startswith("/"):
         return f"/{_normalize(used)}".endswith(f"/{_normalize(configured)}")
     if not used.startswith("/"):
@@ -148,7 +160,11 @@ def _is_same_path(used: str, configured: str) -> bool:
 
 
 def _moved_store(node: Node) -> tuple[str, str] | None:
-    """Return the path of the data and that of the empty configured store, if a running server's store was moved."""
+    """Return the path of the data and that of the empty configured store, if a running server's store was moved.
+
+    The data is in the first other store on the node that has the present state of the server's streams. ``None`` if no
+    store has, or if the configured one is unknown or has directories of accounts.
+    """
     if isinstance(node.store, Missing) or node.store.value.accounts:
         return None
     served = _served_file_streams(node)
@@ -159,7 +175,11 @@ def _moved_store(node: Node) -> tuple[str, str] | None:
 
 
 def _is_current(store: UnusedStore, served: dict[StreamKey, StreamState]) -> bool:
-    """Tell whether a directory has the streams of a running server, and is not an older copy of its store."""
+    """Tell whether a directory has the streams of a running server, and is not an older copy of its store.
+
+    ``served`` are the file streams that the server reports, and there must be some. The directory may be a few seconds
+    behind them, because it was read at another moment. A negative last sequence was not read.
+    """
     positions = {StreamKey(position.account, position.stream): position for position in store.streams}
     if not served or not served.keys() <= positions.keys():
         return False
@@ -177,16 +197,22 @@ def _served_file_streams(node: Node) -> dict[StreamKey, StreamState]:
 
 
 def has_vanished_store(node: Node) -> bool:
-    """Tell whether the store that a running server uses is missing or empty, and was not found elsewhere."""
+    """Tell whether the store that a running server uses is missing or empty, and was not found elsewhere.
+
+    The empty path must match the one that the server uses, and there must be proof that it should have files:
+
+    - In the directory of a real process or pod: the server is clustered, or reports a file stream.
+    - In any directory, which may be a mere copy: the store itself was read, and the server reports several file
+      streams.
+    """
     store = node.store
     if not is_store_empty(node) or not node.is_up:
         return False
     if not store.where.endswith("/jetstream") or store_change(node) is not None:
         return False
-    used = store_in_use(node)
-    if not used or not have_same_ending(_normalize(used), _normalize(store.where)):
+    path_in_use = store_in_use(node)
+    if not path_in_use or not have_same_ending(_normalize(path_in_use), _normalize(store.where)):
         return False
-    # a copy of the node's directory can lack the store
     is_original_directory = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
     if isinstance(node.jetstream, Seen):
         served_count = len(_served_file_streams(node))
@@ -205,9 +231,9 @@ def have_same_ending(path: str, other_path: str) -> bool:
 
 
 def stopped_beside_vanished(cluster: Cluster) -> tuple[str, ...]:
-    """Return the stopped nodes without a store, if they and running ones with a vanished store leave no quorum.
+    """Return the names of the stopped nodes without a store, if an interrupted repair of vanished stores left them so.
 
-    An interrupted repair of vanished stores leaves this state.
+    That is assumed if the store of a running node has vanished too, and the nodes with a store are not a majority.
     """
     stopped = tuple(node.name for node in cluster.nodes if _is_stopped_without_store(node))
     if not stopped:
@@ -234,7 +260,10 @@ def is_store_empty(node: Node) -> bool:
 
 
 def _store_change_from_disk(node: Node) -> tuple[str, str] | None:
-    """Return the paths of the largest unused store and of the configured one, if the latter has no streams."""
+    """Return the paths of the largest unused store and of the configured one, if the latter has no streams.
+
+    An unused store is a directory with streams that nats.config does not name. The largest has the most streams.
+    """
     if isinstance(node.store, Missing) or not node.store.value.unused:
         return None
     directories = node.stream_directories
@@ -246,7 +275,10 @@ def _store_change_from_disk(node: Node) -> tuple[str, str] | None:
 
 
 def is_missing_from_peers(node: Node) -> bool:
-    """Tell whether a node's server is missing from the peers in the meta group state on its own disk."""
+    """Tell whether a node's server is missing from the peers in the meta group state on its own disk.
+
+    False if that state is unknown or lists no peers.
+    """
     meta = meta_store(node)
     if not isinstance(meta, Seen) or not meta.value.peers:
         return False
@@ -269,14 +301,18 @@ def is_renamed(node: Node) -> bool:
 
 
 def former_system_account(node: Node) -> str | None:
-    """Return a node's former system account, if its next start creates a new meta group under another one."""
+    """Return the key of the account under which a node stores its meta group, if nats.config names another one.
+
+    The meta group lives in the directory of the system account, so the next start would create a new, empty one. The
+    running server is consulted first, then the disk. ``None`` if no such change is known.
+    """
     if changes_system_account(node):
         return node.server.get().system_account
     return node.store.value.former_system_account if isinstance(node.store, Seen) else None
 
 
 def changes_system_account(node: Node) -> bool:
-    """Tell whether the next start of a running server uses a system account that its store does not have."""
+    """Tell whether nats.config gives a running server another system account, which has no directory in its store."""
     if not isinstance(node.server, Seen) or not isinstance(node.nats_config, Seen) or isinstance(node.store, Missing):
         return False
     configured = configured_system_account(node.nats_config.value)
@@ -316,7 +352,7 @@ def meta_logs(cluster: Cluster) -> list[tuple[Node, MetaStore]]:
 
 
 def assignments_in(*metas: MetaStore) -> dict[StreamKey, Assignment]:
-    """Return the assignments in some states of the meta group."""
+    """Return the stream assignments in some states of the meta group. For the same stream, the last state wins."""
     assignments = {}
     for meta in metas:
         for assignment in meta.assignments or ():

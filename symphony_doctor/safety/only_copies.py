@@ -83,14 +83,21 @@ class Holdings:
     """The placement of a cluster's streams and consumers, cached for repeated queries."""
 
     def __init__(self, cluster: Cluster, prediction: Prediction | None = None) -> None:
+        """Prepare to find the data that only some nodes hold. Pass an existing ``prediction`` to share its caches."""
         self._cluster = cluster
         self._prediction = prediction or Prediction(cluster)
         self.origins = Origins(cluster)
+        """finds the streams that mirrors copy from"""
         self.sync = ReplicaSync(cluster)
+        """finds the replicas of a stream that are in sync"""
         self._losses_by_stopped_nodes: dict[frozenset[str], tuple[OnlyCopy | PossibleLoss, ...]] = {}
+        """a cache of the data in memory that is lost, by the names of the nodes that are down together"""
 
     def lost_with(self, operation: Operation, names: Iterable[str]) -> tuple[OnlyCopy | PossibleLoss, ...]:
-        """Return the data that an operation on some nodes loses; see the function ``lost_with``."""
+        """Return the data that an operation on the named nodes loses: certain losses first, then possible ones.
+
+        A removal or a replacement loses their disks too, a stop or a restart only their memory, and a start nothing.
+        """
         unique_names = tuple(dict.fromkeys(names))
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             return _in_order(self._lost_with_disks(operation, unique_names))
@@ -101,7 +108,10 @@ class Holdings:
         return _in_order(self._lost_with_memory(running))
 
     def lost_in_turn(self, steps: Iterable[tuple[Operation, str]]) -> tuple[OnlyCopy | PossibleLoss, ...]:
-        """Return the data in memory that is lost when nodes are stopped, started and restarted in this order."""
+        """Return the data in memory that is lost when nodes are stopped, started and restarted in this order.
+
+        Each step is an operation and the name of its node.
+        """
         risks: list[OnlyCopy | PossibleLoss] = []
         for names in _down_together(steps):
             if names not in self._losses_by_stopped_nodes:
@@ -110,25 +120,33 @@ class Holdings:
         return _in_order(risks)
 
     def _lost_with_memory(self, nodes: list[Node]) -> Iterator[OnlyCopy | PossibleLoss]:
-        """Yield the streams and consumer positions in memory that are lost, or may be, if these nodes stop together."""
-        lost_peers = frozenset(peer_id(node.peer_name) for node in nodes)
-        for stream, holders in self._memory_streams:
-            if holders.isdisjoint(lost_peers):
+        """Yield the streams and consumer positions in memory that are lost, or may be, if these nodes stop together.
+
+        A stream is lost if no replica that stays up is in sync, and a position if no replica stays up at all. A
+        possible loss of a stream is attributed to the first node.
+        """
+        stopping_peers = frozenset(peer_id(node.peer_name) for node in nodes)
+        for stream, holding_peers in self._memory_streams:
+            if holding_peers.isdisjoint(stopping_peers):
                 continue
-            staying = holders - lost_peers
+            staying = holding_peers - stopping_peers
             staying_in_sync = staying - self._peers_behind(stream, staying, nodes)
             if not staying_in_sync:
-                yield from self._lost_messages(stream, lost_peers, nodes[0].name)
-        yield from self._unreported_memory_streams(lost_peers)
+                yield from self._lost_messages(stream, stopping_peers, nodes[0].name)
+        yield from self._unreported_memory_streams(stopping_peers)
         for consumer in self.consumers:
-            is_affected = consumer.is_in_memory and not consumer.peers.isdisjoint(lost_peers)
-            if is_affected and consumer.peers.issubset(lost_peers | self._peers_down):
+            is_affected = consumer.is_in_memory and not consumer.peers.isdisjoint(stopping_peers)
+            if is_affected and consumer.peers.issubset(stopping_peers | self._peers_down):
                 yield _lost_position(consumer)
         for node in nodes:
             yield from self._unknown_data(node.name)
 
     def _unreported_memory_streams(self, lost_peers: frozenset[str]) -> Iterator[OnlyCopy]:
-        """Yield the memory streams in the meta log that only those ``lost_peers`` have which could not be queried."""
+        """Yield the loss of the memory streams that are known only from the meta group's log.
+
+        One is lost if all its replicas are on stopping peers, ``lost_peers``, whose servers did not report their
+        streams.
+        """
         unqueried_peers = lost_peers - self._reporting_peers
         for key, assignment in self._logged_assignments.items():
             if assignment.storage == "file" or self._cluster.stream(key.account, key.name) is not None:
@@ -137,7 +155,11 @@ class Holdings:
                 yield from _lost_assignment(assignment)
 
     def _peers_behind(self, stream: Stream, staying: frozenset[str], stopping: list[Node]) -> frozenset[str]:
-        """Return the peers that lack messages of a stream. This needs two samples, since a busy stream always lags."""
+        """Return the ids of the peers that lack messages of a stream, before the nodes ``stopping`` stop.
+
+        Empty without an earlier sample, since a busy stream lags in any single one. Also empty if no leader reports the
+        replicas, or if no peer with a copy is ``staying`` up, so that the answer does not matter.
+        """
         if not staying or isinstance(self._cluster.earlier, Missing):
             return frozenset()
         group = self.sync.group(stream, {node.peer_name for node in stopping})
@@ -149,7 +171,7 @@ class Holdings:
         """Yield the streams and consumer positions that are lost, or may be, if these nodes are removed or replaced."""
         lost_peers = frozenset(map(self._prediction.peer, names))
         for risk in self._prediction.forecast(operation, names).risks:
-            # possible losses are yielded below, together with the consumers
+            # take only the certain losses: _unknown_data below finds the possible ones, for consumers too
             if isinstance(risk, Loss):
                 for key in risk.streams:
                     yield OnlyCopy(Content.STREAM, key.account, key.name)
@@ -160,6 +182,7 @@ class Holdings:
         for name in names:
             if possible_losses := tuple(self._unknown_data(name)):
                 yield from possible_losses
+                # the node's data is not fully known, but its stream directories can still prove some losses
                 yield from self._only_directories(name, names)
 
     def _streams_only_on(self, lost_peers: frozenset[str], names: tuple[str, ...]) -> Iterator[OnlyCopy | PossibleLoss]:
@@ -179,7 +202,11 @@ class Holdings:
     def _lost_messages(
         self, stream: Stream, lost_peers: frozenset[str], node: str
     ) -> Iterator[OnlyCopy | PossibleLoss]:
-        """Yield the loss that results if all copies of a stream are gone."""
+        """Yield the loss that results if all copies of a stream are gone with ``lost_peers``.
+
+        A mirror loses nothing if its origin survives and can refill it completely. If that is unknown, the result is a
+        possible loss, which is attributed to ``node``.
+        """
         # an empty stream counts only on a standalone server, which also loses its definition
         is_empty = stream.state is not None and not stream.state.messages
         if is_empty and self._cluster.size > 1:
@@ -195,7 +222,10 @@ class Holdings:
             yield OnlyCopy(Content.MIRROR, stream.account, stream.name)
 
     def _loses_origin(self, mirror: Stream, lost_peers: frozenset[str]) -> bool:
-        """Tell whether the origin of a mirror is lost too, because only the memory of these peers has it."""
+        """Tell whether the origin of a mirror is lost too, because only the memory of these peers has it.
+
+        A user's mirror of a system bucket does not count, because Symphony creates it again.
+        """
         if is_system_view(mirror.config.mirror or "", mirror.config.storage):
             return False
         return any(
@@ -203,9 +233,10 @@ class Holdings:
         )
 
     def _only_directories(self, name: str, lost_nodes: tuple[str, ...]) -> Iterator[OnlyCopy]:
-        """Yield the streams on a node's disk that no remaining node has; none if the streams of one are unknown.
+        """Yield the streams on the disk of the node ``name`` that no node outside ``lost_nodes`` has.
 
-        This compares only directories, so it works for an encrypted store too.
+        Nothing is yielded if the streams of a remaining node are unknown. This compares only directories, so it works
+        for an encrypted store too.
         """
         node = self._cluster.node(name)
         if node is None:
@@ -220,12 +251,15 @@ class Holdings:
             yield OnlyCopy(Content.STREAM, key.account, key.name)
 
     def _unknown_data(self, name: str) -> Iterator[PossibleLoss]:
-        """Yield a possible loss if neither a node's server nor a current meta log lists all its data."""
+        """Yield a possible loss if the streams and consumers of the named node are not all known.
+
+        If its server reports, that report must be complete. Otherwise an up-to-date meta log must have been read.
+        """
         node = self._cluster.node(name)
         if node is not None and isinstance(node.jetstream, Seen):
-            lacking = node.jetstream.lacking or node.jetstream.value.consumers_lacking
-            if lacking is not None:
-                yield PossibleLoss(name, lacking)
+            gap_in_report = node.jetstream.lacking or node.jetstream.value.consumers_lacking
+            if gap_in_report is not None:
+                yield PossibleLoss(name, gap_in_report)
         elif not self._prediction.is_complete or not meta_logs(self._cluster):
             question = f"whether {name} has the only copy of a stream or a consumer"
             yield PossibleLoss(name, Missing.of(Reason.UNKNOWN, detail=question))
@@ -233,11 +267,11 @@ class Holdings:
     @cached_property
     def consumers(self) -> tuple[PlacedConsumer, ...]:
         """The durable consumers with one or two replicas, from their servers or else from the meta group's log."""
-        consumers: dict[tuple[StreamKey, str], PlacedConsumer] = {}
+        by_stream_and_name: dict[tuple[StreamKey, str], PlacedConsumer] = {}
         # the report of a server comes later, and so replaces the entry from the log
         for consumer in (*self._logged_consumers(), *self._reported_consumers()):
-            consumers[consumer.stream, consumer.name] = consumer
-        return tuple(consumers[key] for key in sorted(consumers))
+            by_stream_and_name[consumer.stream, consumer.name] = consumer
+        return tuple(by_stream_and_name[key] for key in sorted(by_stream_and_name))
 
     def _logged_consumers(self) -> Iterator[PlacedConsumer]:
         """Yield the durable consumers with one or two replicas in the meta log, if none of their servers responded."""
@@ -260,7 +294,8 @@ class Holdings:
                 stream = self._cluster.stream(consumer.account, consumer.stream)
                 if stream is None:
                     continue
-                # a server that has just started reports no followers, even if there are some
+                # use the configured count, because a server that has just started reports no followers. 0 means as many
+                # as the stream has
                 configured_replicas = consumer.num_replicas or stream.config.num_replicas
                 if configured_replicas <= _MAX_REPLICAS_WITHOUT_FAILOVER:
                     yield PlacedConsumer(
@@ -276,7 +311,10 @@ class Holdings:
         return tuple((stream, self._holders(stream)) for stream in self._cluster.streams if not stream.config.is_file)
 
     def _holders(self, stream: Stream) -> frozenset[str]:
-        """Return the peers that have a copy of a stream. A copy in memory counts only while its server runs."""
+        """Return the ids of the peers with a copy of a stream. A copy in memory counts only while its server runs.
+
+        These are the nodes that list the stream or are assigned to it, and the reported followers that are not offline.
+        """
         state = stream.state
         peers = {self._peer_ids[name] for name in stream.listed_by | stream.assigned}
         if state is not None:
@@ -285,6 +323,7 @@ class Holdings:
 
     @cached_property
     def _peer_ids(self) -> Mapping[str, str]:
+        """The Raft peer id of each node, by node name."""
         return {node.name: peer_id(node.peer_name) for node in self._cluster.nodes}
 
     @cached_property
@@ -293,6 +332,7 @@ class Holdings:
 
     @cached_property
     def _reporting_peers(self) -> frozenset[str]:
+        """The peer ids of the nodes whose servers have reported their streams."""
         return frozenset(self._peer_ids[node.name] for node in self._cluster.nodes if isinstance(node.jetstream, Seen))
 
     @cached_property
@@ -306,13 +346,17 @@ class Holdings:
 
 
 def unknown_origin(mirror: Stream, node: str) -> PossibleLoss:
-    """Return the risk of a mirror whose origin could not be compared with it."""
+    """Return the possible loss of a mirror on ``node``, if the stream that it copies could not be compared with it."""
     question = f"whether the origin of mirror {mirror.name} still has all its messages"
     return PossibleLoss(node, Missing.of(Reason.UNKNOWN, detail=question))
 
 
 def _down_together(steps: Iterable[tuple[Operation, str]]) -> list[frozenset[str]]:
-    """Return the sets of nodes that are down at the same time, at each stop or restart of some steps; each set once."""
+    """Return the sets of nodes that are down at the same time, at each stop or restart of some steps; each set once.
+
+    Each step is an operation and the name of its node. A stopped node stays down until it is started, restarted or
+    replaced.
+    """
     stopped: set[str] = set()
     node_sets = []
     for operation, name in steps:
@@ -334,7 +378,10 @@ def _in_order(risks: Iterable[OnlyCopy | PossibleLoss]) -> tuple[OnlyCopy | Poss
 
 
 def _lost_assignment(assignment: Assignment) -> Iterator[OnlyCopy]:
-    """Yield the loss of a stream that is known only from the meta group's log."""
+    """Yield the loss of a stream that is known only from the meta group's log.
+
+    A user's mirror of a system bucket is not a loss, because Symphony creates it again.
+    """
     if not assignment.is_mirror:
         content = Content.STREAM if assignment.storage == "file" else Content.MEMORY_STREAM
         yield OnlyCopy(content, assignment.account, assignment.stream)

@@ -28,9 +28,17 @@ def seconds_to_wait(
     reporting: Collection[str],
     elections: float,
 ) -> float:
-    """Return how long further samples can change the answer: 0 if it is final, infinity if it needs a second sample.
+    """Return for how many seconds it is worth asking the gate again whether the named nodes may stop or start.
 
-    ``reporting`` are the nodes that have listed their streams before, and ``elections`` the seconds for an election.
+    The first rule that applies decides. Infinity means that a second sample is needed, however long it takes.
+
+    - Infinity before a stop, if the copies of a stream seem to differ in the only sample.
+    - 0 if ``consent`` covers all objections without accepting unknown risks.
+    - Infinity if replicas were behind in the only sample.
+    - The time to catch up before a stop, if a stream would be unavailable and has replicas that are behind.
+    - ``elections``, the seconds for an election, if one may be in progress. The same if one of ``reporting``, the nodes
+      that have listed their streams before, did not respond.
+    - Otherwise 0: the answer is final.
     """
     cluster = gate.cluster
     effects = gate.stopping(names)
@@ -56,7 +64,11 @@ def seconds_to_wait(
 
 
 def _is_electing(cluster: Cluster, objections: Iterable[Objection], effects: Stopping) -> bool:
-    """Return whether a leader changed while the servers were asked, or the objections can end with an election."""
+    """Tell whether a leader election may be in progress, so that the objections to a stop may soon end.
+
+    That holds if a leader changed while the servers were queried. It also holds if all nodes respond, an objection
+    concerns replicas or unknown effects, and a stream or a consumer lacks its leader or a current replica.
+    """
     if any(isinstance(node.jetstream, Missing) and node.jetstream.reason in _LEADER_CHANGES for node in cluster.nodes):
         return True
     grounds = {objection.ground for objection in objections}

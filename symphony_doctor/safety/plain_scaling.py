@@ -36,7 +36,10 @@ class PlainScaling:
         self._cluster = cluster
 
     def obstacle(self, step: ScaleStream) -> str:
-        """Return why even the doctor does not add these replicas; empty if nothing known rules that out."""
+        """Return why a stream cannot get more replicas safely, even with the doctor's precautions.
+
+        Empty if no reason is known, or if the step does not raise the count above the present one, ``step.had``.
+        """
         stream = self._cluster.stream(step.account, step.stream)
         if stream is None or step.replicas <= step.had:
             return ""
@@ -44,7 +47,11 @@ class PlainScaling:
         return stream_obstacle(stream, known_versions)
 
     def hazard(self, step: ScaleStream) -> str:
-        """Return what can go wrong with one plain request, as a clause; empty if that request is safe."""
+        """Return what can go wrong if a person scales a stream with one STREAM.UPDATE; empty if that is safe.
+
+        The stream goes from ``step.had`` to ``step.replicas`` replicas. The result is a clause on the first hazard, and
+        missing evidence counts as one.
+        """
         stream = self._cluster.stream(step.account, step.stream)
         if stream is None:
             return "nothing checks that the stream can be scaled"
@@ -62,7 +69,7 @@ class PlainScaling:
 
     @cached_property
     def _versions(self) -> list[str]:
-        """Return the versions of the servers that are not down."""
+        """The distinct server versions, never an empty list. An unknown one is included unless its node is down."""
         versions = set()
         for node in self._cluster.nodes:
             if isinstance(node.version, Seen):
@@ -78,23 +85,32 @@ class PlainScaling:
         return by_key(((consumer.account, consumer.stream), consumer) for consumer in consumers)
 
     def _hazard_of_more(self, stream: Stream, state: StreamState, step: ScaleStream) -> str:
-        """Return what can go wrong if one plain request adds replicas to a stream; empty if nothing can."""
+        """Return what can go wrong if one plain request adds replicas to a stream; empty if nothing can.
+
+        ``step.had`` is the replica count before. Each precaution that the doctor would take on one of the server
+        versions is a hazard: scaling in stages, scaling the consumers separately, and comparing the replicas
+        afterwards.
+        """
         for replica in state.replicas:
-            # a stream that comes from one replica has given up those that are behind
+            # if the step begins at one replica, a follower that is behind now will have been dropped by then
             if replica.offline or (not replica.current and step.had > 1):
                 return "a replica that is not current can leave the stream without a quorum"
         for version in self._versions:
-            servers = f"on NATS {version}" if version else "on old versions of NATS"
+            on_version = f"on NATS {version}" if version else "on old versions of NATS"
             if stages(api_config(stream.config), api_state(state), version, step.had, step.replicas):
-                return f"an empty replica can become the leader {servers}"
+                return f"an empty replica can become the leader {on_version}"
             if needs_pins(version) and step.had == 1 and state.consumers:
-                return f"a consumer can lose its position {servers}"
+                return f"a consumer can lose its position {on_version}"
             if can_skip_messages(version) and state.last_sequence:
-                return f"a new replica can skip messages {servers}"
+                return f"a new replica can skip messages {on_version}"
         return ""
 
     def _hazard_of_fewer(self, stream: Stream, step: ScaleStream) -> str:
-        """Return what can go wrong if one plain request lowers or keeps the replica count; empty if nothing can."""
+        """Return what can go wrong if one plain request lowers or keeps the replica count; empty if nothing can.
+
+        ``step.had`` is the replica count before. Consumers are at risk in two cases: a server before 2.15 can move them
+        to another node, and after a temporary step only the stream gets its replicas back.
+        """
         shrinks_to_one = step.replicas == 1 and step.had > 1
         if stream.config.sources and shrinks_to_one:
             return "the stream can skip messages of its sources"
@@ -113,7 +129,7 @@ class PlainScaling:
 
 
 def _hazard_of_kind(stream: Stream) -> str:
-    """Return why a stream of this kind never gets more replicas by hand; empty for other kinds."""
+    """Return why a person must not add replicas to an interest stream, a mirror or one with sources; else empty."""
     if setting(stream.config, "retention") == "interest":
         return "an interest stream can lose messages"
     if stream.config.mirror or stream.config.sources:

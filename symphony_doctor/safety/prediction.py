@@ -111,6 +111,7 @@ class Prediction(WholeCopies):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self._forecasts: dict[tuple[Operation, tuple[str, ...]], Forecast] = {}
+        """a cache of the predicted losses, by the operation and the names or peer ids of its nodes"""
 
     def forecast(self, operation: Operation, nodes: Iterable[str]) -> Forecast:
         """Return the losses that an operation on some nodes would cause. ``nodes`` are names or peer ids."""
@@ -121,7 +122,11 @@ class Prediction(WholeCopies):
         return self._forecasts[step]
 
     def _forecast(self, operation: Operation, names: tuple[str, ...]) -> Forecast:
-        """Compute the losses of an operation on some nodes, without the cache. A stop destroys nothing on disk."""
+        """Compute the losses of an operation on some nodes, without the cache. A stop destroys nothing on disk.
+
+        Each start or restart has the dangers of its node. A start without a meta leader has one more: nodes with empty
+        stores can form a majority, and then all streams of the nodes with data (``holders``) are lost.
+        """
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             return self._removal_forecast(names)
         losses: list[Loss] = []
@@ -138,7 +143,10 @@ class Prediction(WholeCopies):
         return Forecast(tuple(losses), tuple(unknown))
 
     def _removal_forecast(self, names: tuple[str, ...]) -> Forecast:
-        """Return the streams that lose their last whole copy with these nodes, and the nodes that may have more."""
+        """Return for each named node the streams that lose their last complete copy if all these nodes are removed.
+
+        If not all assignments are known, each of the nodes that does not report its streams is a possible loss too.
+        """
         lost_streams = self.last_copies(names)
         losses = []
         for name in names:
@@ -156,7 +164,8 @@ class Prediction(WholeCopies):
     def obstacle(self, *, needs_quorum: bool, repairs_identity: bool = False) -> str:
         """Return the reason why a change would now fail or reach only some nodes; an empty string if none.
 
-        Set ``needs_quorum`` for a change of streams or peers.
+        Differing operators, system accounts or preloads block any change but one that ``repairs_identity``. Set
+        ``needs_quorum`` for a change of streams or peers: it needs all nodes, or more than a bare majority.
         """
         if not repairs_identity and self._differing_identity:
             return f"{self._differing_identity} differ between the nodes. Repair the identity first"
@@ -165,11 +174,12 @@ class Prediction(WholeCopies):
         size = self._cluster.size
         majority = self._cluster.majority
         nodes_up = [node for node in self._cluster.nodes if node.is_up]
-        running = len(nodes_up) - len(absent_members(self._cluster))
-        if running < majority:
-            return f"the quorum is lost or unknown: {running} of {size} nodes are known to be up and connected"
-        if running == majority and running < size:
-            return f"the quorum is at risk: {running} of {size} nodes are up and connected, the minimum for a quorum"
+        # absent members are up, but not active in the meta group
+        connected = len(nodes_up) - len(absent_members(self._cluster))
+        if connected < majority:
+            return f"the quorum is lost or unknown: {connected} of {size} nodes are known to be up and connected"
+        if connected == majority and connected < size:
+            return f"the quorum is at risk: {connected} of {size} nodes are up and connected, the minimum for a quorum"
         return ""
 
     @cached_property
@@ -190,25 +200,30 @@ class Prediction(WholeCopies):
     def affected(self, operation: Operation, names: Iterable[str]) -> tuple[StreamKey, ...]:
         """Return the streams that a step on some nodes affects, even if it loses no data.
 
-        A removal or a replacement affects all streams with a copy on these nodes. Any other step affects the streams
-        that are unavailable without them.
+        A removal or a replacement affects all streams with a complete copy on these nodes. Any other step affects those
+        whose complete copies are all there. If the store of any node has vanished, it affects instead the streams that
+        have no quorum without these nodes.
         """
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             removed_peers = {self.peer(name) for name in names}
             return tuple(sorted(key for key, holders in self.copies.items() if holders & removed_peers))
         if any(has_vanished_store(node) for node in self._cluster.nodes):
-            # the replicas of a busy stream that count as whole then change with each sample, so use the assignments
+            # with a vanished store, the complete copies of a busy stream vary between samples; the assignments do not
             return self.unavailable_without(names)
         return self.last_copies(names)
 
     def _start_losses(self, name: str) -> Iterator[Loss]:
-        """Yield a loss for each danger of the next start of a node."""
+        """Yield a loss for each danger of the next start of the named node. ``Danger`` explains each kind.
+
+        A loss that concerns the whole node lists no streams. A vanished store takes the place of missing stream files.
+        """
         if name in self.unassigned:
             yield Loss(name, Danger.UNASSIGNED, self.unassigned[name])
         if name in self.store_changes:
             yield Loss(name, Danger.STORE_CHANGE, ())
         if self.renamed.get(name):
             yield Loss(name, Danger.RENAME, self.renamed[name])
+        # the node has lost a disk with only copies. If empty nodes are a majority, _forecast reports that instead
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
         node = self._cluster.node(name)
@@ -223,7 +238,11 @@ class Prediction(WholeCopies):
             yield Loss(name, Danger.SEPARATION, ())
 
     def _contested_streams(self, name: str) -> tuple[StreamKey, ...]:
-        """Return the streams with differing copies that a node leads, or of which it has the only copy to keep."""
+        """Return the streams with differing copies that a node leads, or of which it has the only copy to keep.
+
+        Each vote concerns a stream whose copies have diverged, and ``kept`` are the copies that should replace the
+        others.
+        """
         streams = []
         for vote in self._votes:
             nodes_to_keep = [copy.node for copy in vote.kept]
@@ -246,7 +265,7 @@ class Prediction(WholeCopies):
 
     @cached_property
     def holders(self) -> tuple[str, ...]:
-        """Nodes whose stores hold streams that a meta group knows."""
+        """The names of the nodes with data: they have followed a meta leader, and store assignments or streams."""
         names = []
         for node in self._cluster.nodes:
             meta = meta_store(node)
@@ -258,15 +277,21 @@ class Prediction(WholeCopies):
 
     @cached_property
     def store_changes(self) -> Mapping[str, tuple[str, str]]:
-        """Nodes that will start with another store than the one with their streams: (in use, configured)."""
+        """By node name, the paths of the store with its streams and of the one for its next start, if these differ."""
         changes = {node.name: store_change(node) for node in self._cluster.nodes}
         return {name: change for name, change in changes.items() if change is not None}
 
     @cached_property
     def unused(self) -> Mapping[str, tuple[UnusedStore, tuple[StreamKey, ...]]]:
-        """Each node's largest unused store, with its streams that exist nowhere else or only with fewer messages."""
-        stores = {node.name: (*unused_stores(node), *self._configured_and_unused(node)) for node in self._cluster.nodes}
-        if not any(stores.values()):
+        """By node name, the unused store with the most stranded streams, and those streams. The first wins a tie.
+
+        An unused store is a directory with streams that the server does not run with. A stream in it is stranded if the
+        cluster lacks it, or has it only up to a lower sequence. Nodes without such a stream are omitted.
+        """
+        stores_by_node = {
+            node.name: (*unused_stores(node), *self._configured_and_unused(node)) for node in self._cluster.nodes
+        }
+        if not any(stores_by_node.values()):
             return {}
         last_sequences = {
             StreamKey(stream.account, stream.name): stream.state.last_sequence
@@ -278,7 +303,7 @@ class Prediction(WholeCopies):
             streams_in_use.update(held_streams(node))
 
         largest_by_node = {}
-        for name, stores_of_node in stores.items():
+        for name, stores_of_node in stores_by_node.items():
             largest_count = 0
             for store in stores_of_node:
                 stranded = _stranded_streams(store, streams_in_use, last_sequences)
@@ -297,7 +322,11 @@ class Prediction(WholeCopies):
 
     @cached_property
     def renamed(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """Nodes whose server starts under another name, with the streams that have no whole copy elsewhere."""
+        """By node name, the streams that are lost because its server starts under another name and deletes its copies.
+
+        For a running server, these have no complete copy elsewhere, not even on a node that keeps the same server name.
+        For a stopped one, they are the streams on its disk that are assigned only to peers without a node.
+        """
         renamed_nodes = {node.name for node in self._cluster.nodes if is_renamed(node)}
         last_copies = self.last_copies(renamed_nodes) if renamed_nodes else ()
         lost_by_node = {}
@@ -307,7 +336,7 @@ class Prediction(WholeCopies):
             if lost := tuple(key for key in held_here if key not in held_elsewhere):
                 lost_by_node[name] = lost
 
-        # a node that is known only by its address may be any peer
+        # a peer can only be shown to have no node if the server names of all nodes are known
         if not all(isinstance(node.server_name, Seen) for node in self._cluster.nodes):
             return lost_by_node
         # a stopped server reports no name, so only its streams reveal that it had another one
@@ -319,7 +348,7 @@ class Prediction(WholeCopies):
         return lost_by_node
 
     def _held_by_namesake(self, name: str) -> frozenset[StreamKey]:
-        """Return the streams on the disks of other nodes whose server has the same name, and keeps it."""
+        """Return the streams on the disks of other nodes that have this node's server name and will keep it."""
         streams: set[StreamKey] = set()
         for node in self._cluster.nodes:
             is_namesake = node.name != name and self.peer(node.name) == self.peer(name)
@@ -340,7 +369,7 @@ class Prediction(WholeCopies):
 
     @cached_property
     def files_gone(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """Streams that a running server leads and whose directory is gone: their next leader may have no messages."""
+        """By node name, the streams that it leads although their directory is gone. Their next leader may be empty."""
         streams_by_node = {}
         for node in self._cluster.nodes:
             if streams := self._led_without_files(node):
@@ -355,11 +384,11 @@ class Prediction(WholeCopies):
             return ()  # the directories are those of another store
         server_name = node.peer_name
         on_disk = {StreamKey(directory.account, directory.name) for directory in node.stream_directories.value}
-        unlisted = unlisted_accounts(node.stream_directories)
+        partly_listed_accounts = unlisted_accounts(node.stream_directories)
         streams = []
         for state in node.jetstream.value.streams:
             leads_file_stream = state.config.is_file and state.leader == server_name
-            if not leads_file_stream or state.account in unlisted:
+            if not leads_file_stream or state.account in partly_listed_accounts:
                 continue
             key = StreamKey(state.account, state.config.name)
             age = self._cluster.observed_at - state.created_at
@@ -383,6 +412,8 @@ class Prediction(WholeCopies):
         streams_by_node: dict[str, list[StreamKey]] = {}
         for key, assignment in (self.assignments or {}).items():
             nodes = [self._nodes_by_peer[peer] for peer in assignment.peers if peer in self._nodes_by_peer]
+            # self.copies has the peers with a complete copy. It omits mirrors and memory streams, which do not count
+            # here
             has_no_copy = key in self.copies and not self.copies[key]
             if has_no_copy and all(node.is_down for node in nodes):
                 for node in nodes:
@@ -390,9 +421,10 @@ class Prediction(WholeCopies):
         return {name: tuple(sorted(streams)) for name, streams in streams_by_node.items()}
 
     def is_restarting(self, name: str, seconds: float) -> bool:
-        """Tell whether a node went down less than ``seconds`` ago, and its disk still has streams.
+        """Tell whether a node that is down stopped less than ``seconds`` ago, and its disk still has streams.
 
-        The time comes from the end of the node's log, else from its last contact with the meta leader.
+        The time comes from the end of the node's log, else from its last contact with the meta leader. Without either,
+        the stop counts as recent.
         """
         node = self._cluster.node(name)
         if node is None or not isinstance(node.stream_directories, Seen) or not held_streams(node):
@@ -417,22 +449,25 @@ class Prediction(WholeCopies):
         return is_new and not held_streams(node)
 
     def _unknown_majority(self, starting: Iterable[str]) -> Iterator[tuple[str, Missing]]:
-        """Yield the starting nodes whose stores may be empty, if empty nodes could be a majority."""
-        metas = {node.name: meta_store(node) for node in self._cluster.nodes}
+        """Yield each starting node whose store may be empty, with the reason why its meta group state is unknown.
+
+        Nothing is yielded unless such nodes and those known to be empty are a majority, which could outvote the data.
+        """
+        meta_by_node = {node.name: meta_store(node) for node in self._cluster.nodes}
         empty_count = 0
-        unread: dict[str, Missing] = {}
-        for name, meta in metas.items():
+        why_unread_by_node: dict[str, Missing] = {}
+        for name, meta in meta_by_node.items():
             if not isinstance(meta, Missing):
                 continue
             if meta.is_absence:
                 empty_count += 1
             elif not self._reports_streams(name):
-                unread[name] = meta
-        if empty_count + len(unread) < self._cluster.majority:
+                why_unread_by_node[name] = meta
+        if empty_count + len(why_unread_by_node) < self._cluster.majority:
             return
         for name in starting:
-            if name in unread:
-                yield name, unread[name]
+            if name in why_unread_by_node:
+                yield name, why_unread_by_node[name]
 
 
 def _preloaded_jwts(node: Node) -> frozenset[tuple[str, str]]:
@@ -447,7 +482,10 @@ def _preloaded_jwts(node: Node) -> frozenset[tuple[str, str]]:
 def _stranded_streams(
     store: UnusedStore, streams_in_use: set[StreamKey], last_sequences: Mapping[StreamKey, int]
 ) -> tuple[StreamKey, ...]:
-    """Return the streams of an unused store that the cluster lacks, or has only up to a lower sequence."""
+    """Return the streams of an unused store that the cluster lacks, or has only up to a lower sequence.
+
+    ``streams_in_use`` are all streams of the cluster, and ``last_sequences`` are those that its servers report.
+    """
     stranded = []
     for position in store.streams:
         key = StreamKey(position.account, position.stream)

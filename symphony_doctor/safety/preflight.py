@@ -108,19 +108,22 @@ class Verdict(Struct, frozen=True):
 
     @property
     def reason(self) -> str:
-        """Return the sentences of all needs, without a full stop at the end."""
+        """Return why the change does not fit, a sentence for each obstacle, without the last full stop; else empty."""
         return ". ".join(need.sentence for need in self.needs)
 
 
 def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
-    """Return a verdict for each change, in their order. A stream may be changed once."""
+    """Judge in order whether each change of a replica count fits the limits of the nodes and accounts in ``room``.
+
+    A change that fits leaves less room for later ones. A stream may be changed only once.
+    """
     wanted = tuple(changes)
     judge = _Judge(room, wanted)
     return tuple(map(judge.verdict, wanted))
 
 
 def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
-    """Return a verdict for each pair of a stream and its wanted replica count, in order."""
+    """Judge in order whether the cluster has room for each pair of a stream and its wanted replica count."""
     scalings = tuple(wanted)
     if not scalings:
         return ()
@@ -129,9 +132,10 @@ def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) ->
 
 
 def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
-    """Return verdicts for the largest round size that every stream of unknown size may have; none if that is small.
+    """Judge pairs of a stream and its wanted replica count, with an assumed size for all streams of unknown size.
 
-    That size is in ``Verdict.change.stream``.
+    Return the verdicts for the largest of a few round sizes at which all changes fit. That size is in
+    ``Verdict.change.stream``. Return none if the wanted streams all have known sizes, or if even the smallest fails.
     """
     scalings = tuple(wanted)
     if all(stream.state is not None for stream, _ in scalings):
@@ -181,11 +185,16 @@ class _Judge:
     """The usage counters of a preflight: before any change, after the accepted ones, and after all requested ones."""
 
     def __init__(self, room: Room, changes: tuple[Change, ...]) -> None:
+        """Prepare to judge ``changes`` one by one, with counters for the usage of nodes and accounts."""
         self._room = room
         self._has_old_server = any(node.version.startswith(("2.9.", "2.10.", "2.11.")) for node in room.nodes)
+        """a server is older than 2.12, and counts the reserved bytes of an account differently"""
         self._before = self._present_usage({change.stream.account for change in changes})
+        """the usage before any change"""
         self._accepted = self._before.copy()
+        """the usage with the changes that were found to fit so far"""
         self._requested = self._before.copy()
+        """the usage with all changes, so that a refusal can name a limit that is enough for all"""
         for change in changes:
             self._requested.update(self._growth(change, self._candidate_nodes(change)))
 
@@ -203,7 +212,7 @@ class _Judge:
         return usage
 
     def verdict(self, change: Change) -> Verdict:
-        """Judge the next change, and count it if it fits."""
+        """Judge the next change. Without obstacles (``needs``), add its usage, so that later ones have less room."""
         nodes, placement_needs = self._place(change)
         growth = self._growth(change, nodes)
         needs = [*self._account_needs(change, growth), *placement_needs]
@@ -214,16 +223,19 @@ class _Judge:
         return Verdict(change, tuple(dict.fromkeys(needs)))
 
     def _account_use(self, stream: StreamUse, replicas: int) -> dict[_Key, int]:
-        """Return the usage that a stream with this replica count charges to its account; none if no tier applies."""
+        """Return the usage that a stream with this replica count charges to its account; none if no tier applies.
+
+        A tier has the account's limits for one replica count. ``tier.replicas`` is 0 for an account without tiers.
+        """
         account = self._room.accounts.get(stream.account)
         tier = account.tier(replicas) if account else None
         if tier is None:
             return {}
         # a tier counts each stream once, and a limit without tiers counts every replica
-        copies = 1 if tier.replicas else replicas
+        charged = 1 if tier.replicas else replicas
         return {
-            _Key(_Measure.STORED, stream.account, tier.replicas, stream.is_file): (stream.size or 0) * copies,
-            _Key(_Measure.RESERVED, stream.account, tier.replicas, stream.is_file): stream.max_bytes * copies,
+            _Key(_Measure.STORED, stream.account, tier.replicas, stream.is_file): (stream.size or 0) * charged,
+            _Key(_Measure.RESERVED, stream.account, tier.replicas, stream.is_file): stream.max_bytes * charged,
             _Key(_Measure.MAX_BYTES, stream.account, tier.replicas, stream.is_file): stream.max_bytes,
             _Key(_Measure.UNMEASURED, stream.account, tier.replicas, stream.is_file): 1 if stream.size is None else 0,
             _Key(_Measure.STREAMS, stream.account, tier.replicas): 1,
@@ -233,6 +245,7 @@ class _Judge:
         """Return how much a change adds to each usage counter, if all of ``nodes`` get a new replica."""
         stream = change.stream
         growth = Counter(self._account_use(stream, change.replicas))
+        # an existing stream adds only the difference from its present usage
         if (stream.account, stream.name) in self._room.streams:
             growth.subtract(self._account_use(stream, stream.replicas))
         for node in nodes:
@@ -246,9 +259,10 @@ class _Judge:
         return growth
 
     def _leaves_headroom(self, key: _Key, added_bytes: int, limit: int) -> bool:
-        """Tell whether a counter can grow by ``added_bytes`` and leave enough of its limit for clients.
+        """Tell whether a usage counter can grow by ``added_bytes`` and leave enough of its limit for clients.
 
-        Either ``HEADROOM_PERCENT`` of the limit stay free, or all changes use at most that part of the free space.
+        Either ``HEADROOM_PERCENT`` of the limit stay free, or this change and those accepted so far together use at
+        most that percentage of the space that was free before them.
         """
         if added_bytes <= 0:
             return True
@@ -259,7 +273,10 @@ class _Judge:
         return 100 * (after - before) <= HEADROOM_PERCENT * (limit - before)
 
     def _sufficient_limit(self, owner: str, tier: int | None, *, is_file: bool) -> int:
-        """Return a round storage limit with which all requested changes fit. ``tier`` is ``None`` for a node."""
+        """Return a round storage limit in bytes with which all requested changes fit, for files or for memory.
+
+        ``owner`` is an account's key, with the replica count of its ``tier``, or a node's name, with ``tier`` ``None``.
+        """
         stored_key = _Key(_Measure.STORED, owner, tier, is_file)
         reserved_key = _Key(_Measure.RESERVED, owner, tier, is_file)
         stored = max(self._requested[stored_key], self._accepted[stored_key])
@@ -272,7 +289,10 @@ class _Judge:
         return _rounded_up(limit)
 
     def _account_needs(self, change: Change, growth: Counter[_Key]) -> Iterator[Need]:
-        """Yield a need for each limit of the stream's account that a change exceeds, or that cannot be judged."""
+        """Yield a need for each limit of the stream's account that a change exceeds, or that cannot be judged.
+
+        A need is an obstacle, with the limit that would remove it. ``growth`` is the usage that the change adds.
+        """
         stream = change.stream
         account = self._room.accounts.get(stream.account)
         if account is None:
@@ -294,7 +314,10 @@ class _Judge:
             yield Need(Shortage.UNKNOWN, account.key, f"{label} has limits, and its usage is unknown")
 
     def _stream_count_need(self, account: AccountRoom, tier: Tier, growth: Counter[_Key]) -> Need | None:
-        """Return a need if a tier would have more streams than its limit allows."""
+        """Return an obstacle if the ``growth`` from a change gives an account's tier more streams than it allows.
+
+        The obstacle names a limit that is enough for all requested changes. A limit of 0 or less means unlimited.
+        """
         key = _Key(_Measure.STREAMS, account.key, tier.replicas)
         count = self._accepted[key] + growth[key]
         if tier.max_streams <= 0 or count <= tier.max_streams:
@@ -306,7 +329,11 @@ class _Judge:
     def _account_storage_need(
         self, change: Change, account: AccountRoom, tier: Tier, growth: Counter[_Key]
     ) -> Need | None:
-        """Return a need if the stored or the reserved bytes would not fit the storage limit of a tier."""
+        """Return an obstacle if the ``growth`` from a change exceeds the storage limit of an account's tier.
+
+        The reserved bytes, which are the sum of ``max_bytes``, must fit, and the stored bytes must leave headroom. A
+        limit of 0 allows nothing. ``tier.replicas`` is 0 for an account without tiers.
+        """
         is_file = change.stream.is_file
         limit = tier.max_file if is_file else tier.max_memory
         if limit < 0:
@@ -329,7 +356,11 @@ class _Judge:
         return Need(Shortage.ACCOUNT_STORAGE, account.key, sentence, needed)
 
     def _is_usage_unknown(self, stream: StreamUse, account: AccountRoom, tier: Tier, growth: Counter[_Key]) -> bool:
-        """Tell whether a tier's limit cannot be judged, because streams of the account or their sizes are unknown."""
+        """Tell whether a tier's limit cannot be judged, because streams of the account or their sizes are unknown.
+
+        A storage limit, unless negative for unlimited, needs all streams and their sizes. A limit on the number of
+        streams needs all streams, but only if ``growth``, the usage that the change adds, alters that number.
+        """
         storage_limit = tier.max_file if stream.is_file else tier.max_memory
         if storage_limit >= 0:
             key = _Key(_Measure.UNMEASURED, account.key, tier.replicas, stream.is_file)
@@ -339,14 +370,18 @@ class _Judge:
         return tier.max_streams > 0 and changes_stream_count and not account.is_complete
 
     def _candidate_nodes(self, change: Change) -> list[NodeRoom]:
-        """Return the nodes that could get a replica if they had room."""
+        """Return the nodes that could get a new replica if they had room; none if the change adds no replica."""
         stream = change.stream
         if change.replicas <= len(stream.nodes):
             return []
         return [node for node in self._room.nodes if node.name not in stream.nodes and not _mismatch(stream, node)]
 
     def _place(self, change: Change) -> tuple[list[NodeRoom], list[Need]]:
-        """Return every node that the server may choose for a new replica, and the needs if they are too few."""
+        """Return every node that the server may choose for a new replica, and the obstacles to the placement.
+
+        The first shortage is reported: too few nodes, too few eligible ones, or too few that differ in their
+        ``jetstream.unique_tag``.
+        """
         stream = change.stream
         holders = [node for node in self._room.nodes if node.name in stream.nodes]
         needs: list[Need] = []
@@ -382,12 +417,13 @@ class _Judge:
         return self._asset_need(change, node)
 
     def _reservation_need(self, stream: StreamUse, node: NodeRoom) -> Need | None:
-        """Return a need if a node has no room to reserve the ``max_bytes`` of a stream."""
+        """Return an obstacle if a node is known to have no room to reserve the ``max_bytes`` of a stream."""
         limit = _space(stream, node).limit
         if not stream.max_bytes or limit is None or limit == UNLIMITED:
             return None
         stored = self._accepted[_Key(_Measure.STORED, node.name, is_file=stream.is_file)]
         reserved = self._accepted[_Key(_Measure.RESERVED, node.name, is_file=stream.is_file)]
+        # a server adds max_bytes to the larger of its stored and its reserved bytes
         required = max(stored, reserved) + stream.max_bytes
         if required <= limit:
             return None
@@ -401,7 +437,10 @@ class _Judge:
         return Need(Shortage.NODE_STORAGE, node.name, sentence, needed)
 
     def _asset_need(self, change: Change, node: NodeRoom) -> Need | None:
-        """Return a need if a change would give a node more Raft groups than its ``max_ha_assets``."""
+        """Return an obstacle if a change would give a node more Raft groups than its ``max_ha_assets``, if that is set.
+
+        Changes that were accepted earlier count too. The obstacle names a limit that is enough for all requested ones.
+        """
         added = _added_raft_groups(change)
         if not node.max_ha_assets or not added:
             return None
@@ -423,7 +462,11 @@ class _Judge:
         yield from self._space_needs(stream, node)
 
     def _space_needs(self, stream: StreamUse, node: NodeRoom) -> Iterator[Need]:
-        """Yield needs unless the messages of a stream are proven to fit the storage limit and the disk of a node."""
+        """Yield obstacles unless the messages of a stream are proven to fit the storage limit and the disk of a node.
+
+        A negative limit means unlimited, and ``None`` unknown. An unknown limit is tolerated while all changes together
+        add at most ``MAX_UNCHECKED_BYTES``. An unknown stream size is always an obstacle.
+        """
         limit = _space(stream, node).limit
         if stream.size is None:
             if limit is None:
@@ -462,7 +505,10 @@ def _describe_tier(account: AccountRoom, tier: Tier) -> str:
 
 
 def _per_stream_needs(stream: StreamUse, tier: Tier, label: str) -> Iterator[Need]:
-    """Yield a need for each per-stream limit of a tier that the stream exceeds."""
+    """Yield an obstacle for each limit on single streams that a stream exceeds in the tier of its account.
+
+    ``label`` names the tier or the account at the start of a sentence. A limit of 0 or less means unlimited.
+    """
     size_limit = tier.max_stream_file if stream.is_file else tier.max_stream_memory
     if tier.max_bytes_required and not stream.max_bytes:
         yield Need(Shortage.MAX_BYTES, stream.account, f"{label} requires max_bytes, and the stream has none")
@@ -476,7 +522,10 @@ def _per_stream_needs(stream: StreamUse, tier: Tier, label: str) -> Iterator[Nee
 
 
 def _mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
-    """Return why the server never chooses a node for a stream, however much room it has."""
+    """Return why the server never chooses a node for a stream, however much room it has.
+
+    A placement tag that begins with ``!`` excludes the nodes with that tag. Unknown server tags exclude nothing.
+    """
     if not node.is_available:
         return Need(Shortage.NODES, node.name, f"JetStream must run on {node.name}")
     if stream.cluster and node.cluster and stream.cluster != node.cluster:
@@ -498,9 +547,10 @@ def _mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
 def _with_unique_tags(
     change: Change, prefix: str, holders: list[NodeRoom], nodes: list[NodeRoom]
 ) -> tuple[list[NodeRoom], Need | None]:
-    """Return the nodes that ``jetstream.unique_tag`` allows, and a need if they have too few different tags.
+    """Return those candidate ``nodes`` that ``jetstream.unique_tag`` allows, and an obstacle if they are not enough.
 
-    Each replica needs another server tag with this ``prefix``. The ``holders`` have a replica already.
+    Each replica needs a different server tag with this ``prefix``. The ``holders`` have a replica already, so their
+    tags are taken. If the tags of a node are unknown, all candidates are returned, with that obstacle.
     """
     # a placement that names such a tag overrides the rule
     if any(tag.removeprefix("!").startswith(prefix) for tag in change.stream.tags):
@@ -532,7 +582,10 @@ def _tag_with_prefix(node: NodeRoom, prefix: str) -> str:
 
 
 def _added_raft_groups(change: Change) -> int:
-    """Return the Raft groups that a replica adds to its node, if all consumers are replicated too."""
+    """Return how many Raft groups a replica adds to its node: the stream's, and one for each consumer.
+
+    This assumes that all consumers are replicated too. A stream with one replica has no Raft group.
+    """
     return 1 + change.stream.consumers if change.replicas > 1 else 0
 
 
@@ -552,7 +605,7 @@ def _with_headroom(size: int) -> int:
 
 
 def _rounded_up(size: int) -> int:
-    """Return the next size that has few digits, and is at most a tenth larger."""
+    """Round bytes up to a whole number of the largest unit that fits ten times, or else of KiB."""
     unit_bytes = 2**10
     # the largest unit comes first
     for _, factor in UNITS:

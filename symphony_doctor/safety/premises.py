@@ -41,15 +41,16 @@ class Premises(Struct, frozen=True):
 
 
 def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
-    """Return the steps that have something to do, or the first premise of a step that the evidence refutes.
+    """Check whether the steps of a remedy rely on a file or a node that is known to be missing or damaged.
 
-    The evidence on a node counts only until an earlier step can have created files there.
+    Return the first such false premise and no steps. Otherwise return the steps, except those that would move an absent
+    path aside. The evidence on a node counts only until an earlier step can have created files there.
     """
-    needed: list[AnyStep] = []
+    needed_steps: list[AnyStep] = []
     changed_nodes: set[str | None] = set()
     for step in steps:
-        source = step.source if isinstance(step, CopyConfiguration) else step.node
-        node = None if source in changed_nodes else cluster.node(source or "")
+        input_node_name = step.source if isinstance(step, CopyConfiguration) else step.node
+        node = None if input_node_name in changed_nodes else cluster.node(input_node_name or "")
         if isinstance(step, MoveAside) and node is not None and _is_absent(node, step.path):
             continue
         false_premise = _false_leader(cluster, step, changed_nodes)
@@ -57,15 +58,16 @@ def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
             false_premise = _false_premise(node, step)
         if false_premise:
             return Premises(steps=(), false_premise=false_premise)
-        needed.append(step)
+        needed_steps.append(step)
         if isinstance(step, CopyFiles):
             changed_nodes.add(step.to)
         elif _can_create_files(step):
             changed_nodes.add(step.node)
-    return Premises(tuple(needed))
+    return Premises(tuple(needed_steps))
 
 
 def _can_create_files(step: AnyStep) -> bool:
+    """Tell whether a step can create files that later steps read on its node. Moving a path aside does not count."""
     if isinstance(step, Move):
         return not isinstance(step, MoveAside)
     kinds = (Start, Restart, MakeDirectory, CopyConfiguration, DeriveConfiguration, Run, Verbatim)
@@ -73,7 +75,11 @@ def _can_create_files(step: AnyStep) -> bool:
 
 
 def _false_premise(node: Node, step: AnyStep) -> str:
-    """Return why a step cannot read its input files on a node; empty if no evidence shows such a fault."""
+    """Return why a step cannot read its input files on a node; empty if no evidence shows such a fault.
+
+    The inputs are the configuration files to copy or to edit automatically, a JWT file that ``nats`` sends, and the
+    paths to move or copy. A path that is not a string stands for data that an earlier step moves aside, and is skipped.
+    """
     if isinstance(step, CopyConfiguration):
         return _absent_file(node, ("nats.config", "symphony.config"))
     if isinstance(step, Edit) and step.change is not None:
@@ -82,8 +88,8 @@ def _false_premise(node: Node, step: AnyStep) -> str:
         return _unusable_jwt(node, step.input)
     if not isinstance(step, Move | CopyFiles) or isinstance(step, MoveAside) or not isinstance(step.path, str):
         return ""
-    members = step.members if isinstance(step, CopyFiles) else ()
-    paths = [posixpath.join(step.path, member) for member in members] if members else [step.path]
+    subdirectories = step.members if isinstance(step, CopyFiles) else ()
+    paths = [posixpath.join(step.path, name) for name in subdirectories] if subdirectories else [step.path]
     for path in paths:
         if _is_absent(node, path):
             return f"{path} does not exist on {node.name}"
@@ -103,7 +109,10 @@ def _absent_file(node: Node, names: Iterable[str]) -> str:
 
 
 def _unusable_jwt(node: Node, path: str) -> str:
-    """Return why a file in the resolver directory of a node cannot be pushed."""
+    """Return why a JWT file in a node's resolver directory cannot be pushed: it is absent or unreadable.
+
+    Empty for a usable file, for any other path, and if the directory was not read completely.
+    """
     files = node.account_files
     if isinstance(files, Missing) or files.lacking:
         return ""
@@ -118,7 +127,10 @@ def _unusable_jwt(node: Node, path: str) -> str:
 
 
 def _false_leader(cluster: Cluster, step: AnyStep, changed_nodes: set[str | None]) -> str:
-    """Return why a node cannot take over as the leader of a stream, if a step requests that."""
+    """Return why the node that a ``nats`` step prefers as a stream's leader cannot lead; else an empty string.
+
+    ``changed_nodes`` are not judged, because earlier steps may have started or repaired them.
+    """
     if not isinstance(step, Nats) or "--preferred" not in step.options:
         return ""
     server_name = step.options[step.options.index("--preferred") + 1]
@@ -134,10 +146,10 @@ def _false_leader(cluster: Cluster, step: AnyStep, changed_nodes: set[str | None
 def _is_absent(node: Node, path: str) -> bool:
     """Tell whether the evidence shows that a path does not exist on a node."""
     listings = (node.store, node.stream_directories, node.account_files)
-    absent = [listing.where for listing in listings if isinstance(listing, Missing) and listing.is_absence]
+    absent_directories = [listing.where for listing in listings if isinstance(listing, Missing) and listing.is_absence]
     if isinstance(node.store, Seen) and node.store.value.is_absent:
-        absent.append(node.store.value.path)
-    if any(_is_within(path, directory) for directory in absent if directory):
+        absent_directories.append(node.store.value.path)
+    if any(_is_within(path, directory) for directory in absent_directories if directory):
         return True
     return _lacks_stream(node, path)
 
@@ -161,5 +173,5 @@ def _is_within(path: str, directory: str) -> bool:
 
 
 def _is_same_tree(path: str, store: str) -> bool:
-    """Tell whether a path is a store, a part of it, or its store_dir."""
+    """Tell whether a path is the directory ``store``, lies below it, or is its parent, the store_dir."""
     return _is_within(path, store) or posixpath.normpath(path) == posixpath.dirname(posixpath.normpath(store))

@@ -34,13 +34,15 @@ def still_runs(cluster: Cluster, name: str, former: str) -> bool:
 
 
 def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
-    """Tell whether a node is up, and its streams are as visible as those of the cluster were ``before``."""
+    """Tell whether a restarted node is up and reports its streams, as far as the doctor's access can show them.
+
+    No report is expected if the node gave none ``before`` the restart, or, if it was not up then, if no node did.
+    """
     node = now.node(name)
     if node is None or not node.is_up:
         return False
     if isinstance(node.jetstream, Seen):
         return True
-    # the node reports no streams, which is enough if the access did not show them before either
     node_before = before.node(name)
     if node_before is not None and node_before.is_up:
         return not isinstance(node_before.jetstream, Seen)
@@ -48,9 +50,10 @@ def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
 
 
 def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
-    """Return the streams whose replica on a node may be out of sync, each with the number of missing messages.
+    """Return the streams whose replica on a restarted node may be out of sync, each with its missing messages.
 
-    A stream that has lost its leader counts too. Under load, ``now`` needs an earlier sample: see ``ReplicaSync``.
+    A stream that has lost its leader or its followers since ``before`` the restart counts too, with 0 for an unknown
+    number. Under load, ``now`` needs an earlier sample: see ``ReplicaSync``.
     """
     node = now.node(name)
     sync = ReplicaSync(now)
@@ -60,6 +63,7 @@ def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
         key = stream.account, stream.name
         group = sync.group(stream, ())
         if group is None:
+            # no leader reports the replicas
             is_on_node = name in stream.listed_by or name in stream.assigned
             had_leader = led_state(before.stream(*key)) is not None
             if is_on_node and had_leader:
@@ -73,9 +77,10 @@ def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
 
 
 def losses(before: Cluster, now: Cluster) -> Iterator[str]:
-    """Yield a sentence for each stream whose leader has fewer messages than ``before``, by the rules of the ledger.
+    """Yield a sentence for each stream whose leader has lost messages since ``before``: its sequences went back.
 
-    Single copies in memory are skipped: the gate reports their loss.
+    Skipped are streams without a leader in either snapshot, mirrors, recreated streams, and single copies in memory,
+    whose loss is announced before the stop.
     """
     for stream in before.streams:
         old = led_state(stream)
@@ -85,7 +90,7 @@ def losses(before: Cluster, now: Cluster) -> Iterator[str]:
         is_single_copy_in_memory = not stream.config.is_file and not old.replicas
         if is_single_copy_in_memory:
             continue
-        # a mirror takes its sequences from its origin, and only a client creates a stream again
+        # a mirror takes its sequences from its origin, and a recreated stream is the work of a client
         is_recreated = 0 < old.created_at < new.created_at - timing.CLOCK_TOLERANCE
         if stream.config.mirror is not None or is_recreated:
             continue
@@ -94,5 +99,6 @@ def losses(before: Cluster, now: Cluster) -> Iterator[str]:
 
 
 def _has_followers(stream: Stream | None) -> bool:
+    """Tell whether a stream exists, and has a leader that reports other replicas."""
     state = led_state(stream)
     return state is not None and bool(state.replicas)

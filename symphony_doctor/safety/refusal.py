@@ -18,7 +18,10 @@ _MAX_NAMED_STREAMS: Final = 3
 
 
 def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
-    """Return the nodes of each operation in some steps. Steps with ``is_prepared`` are skipped."""
+    """Return the nodes that some steps start, stop, remove and so on, by operation, for a forecast of data loss.
+
+    A step that ``is_prepared`` is skipped: earlier steps save its data, so the present state does not apply to it.
+    """
     nodes_by_operation: dict[Operation, list[str]] = {}
     for step in steps:
         if step.operation is not None and step.subject is not None and not step.is_prepared:
@@ -35,7 +38,10 @@ def refusal(operation: Operation, loss: Loss, code: str | None = None) -> str:
 
 
 def objection(operation: Operation, forecast: Forecast) -> str:
-    """Return the reason why a step must not be taken yet; empty only if it is known to be safe."""
+    """Return the reason why a step must not be taken yet; empty only if it is known to be safe.
+
+    A certain loss, which comes first in the risks, gives a refusal. Possible losses give an instruction to verify.
+    """
     risks = forecast.risks
     if not risks:
         return ""
@@ -80,13 +86,17 @@ def condition(operation: Operation, forecast: Forecast) -> str:
 
 
 def copy_refusal(cost: Cost) -> str:
-    """Return the message that refuses to discard copies whose replacements lack messages."""
+    """Return the message that refuses to discard replicas, because they have messages that the remaining ones lack."""
     nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
     return f"Keep the data of {nodes}. It has messages that would be lost. {_describe_conflicts(cost.conflicts)}"
 
 
 def copy_condition(cost: Cost) -> str:
-    """Return the instruction to decide or verify before copies are discarded, with their message counts."""
+    """Return the instruction to decide or verify before replicas of streams are discarded; empty if none is needed.
+
+    ``cost.conflicts`` are the replicas with messages that the remaining ones lack. ``cost.unknown`` are the streams
+    whose replicas could not be compared.
+    """
     sentences = []
     if cost.conflicts:
         nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
@@ -105,18 +115,19 @@ def copy_condition(cost: Cost) -> str:
 
 def _describe_conflicts(conflicts: Iterable[Conflict]) -> str:
     """Return sentences with the message counts of the discarded and the kept copies, for the first few streams."""
-    copies_by_stream: dict[tuple[str, str], list[str]] = {}
+    # by account and stream name, phrases such as "5 messages up to 7 on node1"
+    phrases_by_stream: dict[tuple[str, str], list[str]] = {}
     # system buckets last: they help least with the decision
     for conflict in sorted(conflicts, key=lambda conflict: conflict.stream.name in SYSTEM_BUCKETS):
-        copies = copies_by_stream.setdefault((conflict.stream.account, conflict.stream.name), [])
+        phrases = phrases_by_stream.setdefault((conflict.stream.account, conflict.stream.name), [])
         discarded = conflict.discarded.numbers if conflict.discarded else "an unknown number of messages"
-        copies.append(f"{discarded} on {conflict.node}")
+        phrases.append(f"{discarded} on {conflict.node}")
         if conflict.kept is not None:
-            copies.append(f"{conflict.kept.numbers} on {conflict.kept.node}")
+            phrases.append(f"{conflict.kept.numbers} on {conflict.kept.node}")
     sentences = []
-    for (_, name), copies in islice(copies_by_stream.items(), _MAX_NAMED_STREAMS):
-        unique_copies = dict.fromkeys(copies)
-        sentences.append(f"{name} has {join_names(unique_copies)}")
-    if len(copies_by_stream) > _MAX_NAMED_STREAMS:
-        sentences.append(f"Other streams with such messages: {len(copies_by_stream) - _MAX_NAMED_STREAMS}")
+    for (_, name), phrases in islice(phrases_by_stream.items(), _MAX_NAMED_STREAMS):
+        unique_phrases = dict.fromkeys(phrases)
+        sentences.append(f"{name} has {join_names(unique_phrases)}")
+    if len(phrases_by_stream) > _MAX_NAMED_STREAMS:
+        sentences.append(f"Other streams with such messages: {len(phrases_by_stream) - _MAX_NAMED_STREAMS}")
     return ". ".join(sentences)

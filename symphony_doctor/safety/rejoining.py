@@ -9,21 +9,25 @@ from symphony_doctor.safety.chains import incomplete_chains, route_certificates,
 
 
 def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
-    """Return why too few other nodes would accept the routes of a node after its next start; empty if they would."""
+    """Return why too few other nodes would accept the routes of a node after its next start; empty if they would.
+
+    The first flaw is returned: an expired certificate file, an incomplete chain, or CA files that do not match.
+    """
     if cluster.size == 1:
         return ""
-    entries = route_certificates(node)
-    files = [entry for entry in entries if entry.file or not entry.live]
-    for entry in files:
+    certificates = route_certificates(node)
+    # a live entry was presented by the port, and has a file only if that contains the same certificate
+    in_files = [entry for entry in certificates if entry.file or not entry.live]
+    for entry in in_files:
         if flaw := _expiry_flaw(node, entry, now=cluster.observed_at):
             return flaw
     # the next start loads the files, so the certificates on the port count only if no file was read
     for incomplete in incomplete_chains(cluster):
         if incomplete.node != node.name or not incomplete.on_routes:
             continue
-        if incomplete.entry in files:
+        if incomplete.entry in in_files:
             return f"the certificate chain in {incomplete.entry.file or incomplete.entry.where} is incomplete"
-        if not files and incomplete.entry in entries:
+        if not in_files and incomplete.entry in certificates:
             return "its certificate chain is incomplete, unless its file was corrected (use --node or --ssh to read it)"
     return _ca_mismatch(cluster, node)
 
@@ -47,17 +51,20 @@ def _expiry_flaw(node: Node, entry: PortCertificate, now: float) -> str:
 
 
 def _ca_mismatch(cluster: Cluster, node: Node) -> str:
-    """Return a clause if the CA files keep a node from connecting to a majority; else an empty string."""
+    """Return a clause if the CA files keep a node from connecting to a majority; else an empty string.
+
+    A route needs both sides to accept the other's certificate. Nodes whose files were not read count as connected.
+    """
     trust = route_trust(node)
     if trust is None:
         return ""
-    other_trusts = {}
+    trust_by_node = {}
     for other in cluster.nodes:
         other_trust = route_trust(other)
         if other is not node and other_trust is not None:
-            other_trusts[other.name] = other_trust
-    rejecting = [name for name, other_trust in other_trusts.items() if not other_trust.accepts(trust)]
-    rejected = [name for name, other_trust in other_trusts.items() if not trust.accepts(other_trust)]
+            trust_by_node[other.name] = other_trust
+    rejecting = [name for name, other_trust in trust_by_node.items() if not other_trust.accepts(trust)]
+    rejected = [name for name, other_trust in trust_by_node.items() if not trust.accepts(other_trust)]
     connected_count = cluster.size - len({*rejecting, *rejected})
     if connected_count >= cluster.majority:
         return ""
@@ -67,7 +74,10 @@ def _ca_mismatch(cluster: Cluster, node: Node) -> str:
 
 
 def route_certificate_doubt(cluster: Cluster, node: Node) -> str:
-    """Return a doubt if a node's CA file rejects its own certificate, and the others' CA files were not read."""
+    """Return an open question if a node's CA file rejects its own route certificate; else an empty string.
+
+    The other nodes may then reject it too. If all CA files were read, ``route_certificate_flaw`` decides instead.
+    """
     trust = route_trust(node)
     if cluster.size == 1 or trust is None or trust.accepts(trust):
         return ""

@@ -66,8 +66,10 @@ class StreamPlan(Struct, frozen=True):
     name: str
     treatment: Treatment
     had: int
+    """the replica count before the removal"""
     replicas: int
     size: int
+    """the bytes of one replica"""
     is_interest: bool
     consumers: tuple[str, ...] = ()
     why_few: str = ""
@@ -77,7 +79,7 @@ class StreamPlan(Struct, frozen=True):
 
     @property
     def changes(self) -> bool:
-        """Tell whether the removal needs access to the stream."""
+        """Tell whether the removal changes the stream's replicas or consumers, or finishes an interrupted scaling."""
         return self.treatment is not Treatment.KEEP or bool(self.consumers) or self.is_marked
 
 
@@ -104,18 +106,21 @@ class Removal(Struct, frozen=True):
     doubts: tuple[str, ...] = ()
 
     def treated(self, treatment: Treatment) -> tuple[StreamPlan, ...]:
-        """Return the streams with one treatment."""
+        """Return the plans of the streams that the removal treats in this way, such as those that it moves."""
         return tuple(plan for plan in self.streams if plan.treatment is treatment)
 
     @property
     def unprepared(self) -> tuple[StreamPlan, ...]:
-        """Return the streams that must change before the node may stop."""
+        """Return the streams that must change before the node may stop.
+
+        They get more replicas, are moved, have consumers that get more replicas, or have an unfinished scaling.
+        """
         before_stop = {Treatment.RAISE, Treatment.MOVE}
         return tuple(plan for plan in self.streams if plan.treatment in before_stop or plan.consumers or plan.is_marked)
 
     @property
     def is_done(self) -> bool:
-        """Tell whether the cluster shows no trace of the node."""
+        """Tell whether the node is stopped, not a peer and in no file's or server's routes, and no stream changes."""
         if self.is_up or self.is_peer:
             return False
         if self.routes or self.restarts:
@@ -124,10 +129,15 @@ class Removal(Struct, frozen=True):
 
 
 def find_node(cluster: Cluster, name: str, addresses: Collection[str] = ()) -> Node | None:
-    """Return the node with this name or server name.
+    """Return the node that a user means by ``name``; ``None`` if no node or several match.
 
-    A node that is down and whose files are not read is named by its route address: one of ``addresses``, one of this
-    host, or the only one while ``name`` is the only peer without a server.
+    A stopped node whose files were not read is nameless: its route address serves as its name. The first rule with any
+    match decides:
+
+    - The node has this name.
+    - Its server has this name.
+    - It is nameless, and its address has this name or is one of ``addresses``, which an earlier plan found for it.
+    - It is nameless, and ``name`` is the server name or id of the only meta group peer that matches no node.
     """
     matches = [node for node in cluster.nodes if node.name == name]
     if not matches:
@@ -174,44 +184,46 @@ def dropped_routes(cluster: Cluster) -> frozenset[str]:
 def plan_removal(
     cluster: Cluster, name: str, has_access: Callable[[str], bool], addresses: Collection[str] = ()
 ) -> Removal | Refusal:
-    """Plan the removal of a node, or of a peer that is no longer a node.
+    """Plan the removal of a node, or of a peer that is no longer a node. Refuse if it would be unsafe.
 
-    ``has_access`` returns whether the streams of an account can be changed. ``addresses`` are route addresses that an
-    earlier call has found for the node.
+    ``name`` is a node name, a server name or a peer id. ``has_access`` returns whether the streams of an account can be
+    changed. ``addresses`` are route addresses that an earlier call has found for the node.
     """
     node = find_node(cluster, name, addresses)
-    server = node.peer_name if node is not None and isinstance(node.server_name, Seen) else name
+    server_name = node.peer_name if node is not None and isinstance(node.server_name, Seen) else name
     others = tuple(other for other in cluster.nodes if other is not node)
-    peers = _meta_peers(cluster)
-    peer = name if name in peers else peer_id(server)
+    meta_peers = _meta_peers(cluster)
+    peer = name if name in meta_peers else peer_id(server_name)
     is_up = node is not None and node.is_up
-    is_peer = peer in peers
-    if refusal := _cluster_obstacle(cluster, node, name, others, peers):
+    is_peer = peer in meta_peers
+    if refusal := _cluster_obstacle(cluster, node, name, others, meta_peers):
         return refusal
-    if refusal := _remainder_obstacle(name, others, peers - {peer}, shrinks=is_up or is_peer):
+    if refusal := _remainder_obstacle(name, others, meta_peers - {peer}, shrinks=is_up or is_peer):
         return refusal
 
-    # a node whose files are not read may be named by its route address
+    # without a directory, node.name may be just a route address, so it is not used
     node_name = node.name if node is not None and node.directory else ""
     lost: tuple[OnlyCopy, ...] = ()
     doubts: tuple[str, ...] = ()
     if is_peer and not is_up:
+        # data cannot be moved off a peer that is down: find its only copies, and the reasons why there may be more
         lost, doubts = _lost_with(cluster, node_name or peer)
-    streams = _StreamPlanner(cluster, node, peer, others, has_access, is_peer=is_peer).plan(lost)
-    if isinstance(streams, Refusal):
-        return streams
+    stream_plans = _StreamPlanner(cluster, node, peer, others, has_access, is_peer=is_peer).plan(lost)
+    if isinstance(stream_plans, Refusal):
+        return stream_plans
 
     all_addresses = frozenset((*addresses, *_addresses(others, node, name)))
+    # these servers run with a route to the node, and need a restart to drop it
     still_routing = [other for other in others if all_addresses.intersection(_running_routes(other))]
     return Removal(
         node=node_name or name,
-        server=server,
+        server=server_name,
         peer=peer,
         is_up=is_up,
         is_peer=is_peer,
         remaining=tuple(other.name for other in others),
         addresses=tuple(sorted(all_addresses)),
-        streams=streams,
+        streams=stream_plans,
         routes=tuple(_routes_to(all_addresses, others)),
         unread=tuple(other.name for other in still_routing if not isinstance(other.nats_config, Seen)),
         restarts=tuple(other.name for other in still_routing),
@@ -221,7 +233,10 @@ def plan_removal(
 
 
 def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
-    """Return what prevents a removal and shows without the system account, so that no node restarts in vain."""
+    """Return a refusal to remove a node if its name is unknown, or if too few nodes would remain.
+
+    Both show without the system account. They are checked first, because getting that account can need a restart.
+    """
     node = find_node(cluster, name)
     stored_peers: set[str] = set()
     for member in cluster.nodes:
@@ -236,7 +251,11 @@ def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
 
 
 def _remainder_obstacle(name: str, others: tuple[Node, ...], peers: frozenset[str], *, shrinks: bool) -> Refusal | None:
-    """Return why the nodes and ``peers`` that remain would not be a sound cluster."""
+    """Return why the cluster would not be sound without the node ``name``: it has stale peers, or too few nodes.
+
+    ``others`` are the remaining nodes, and ``peers`` the ids of the remaining meta group peers. ``shrinks`` is false if
+    the node has left already, so that only the cleanup remains and the number of nodes does not matter.
+    """
     if stale_peers := peers - {peer_id(other.peer_name) for other in others}:
         return Refusal(
             f"The meta group has {plural(len(stale_peers), 'peer')} without a running node "
@@ -269,8 +288,9 @@ def _routes_to(addresses: frozenset[str], nodes: tuple[Node, ...]) -> Iterator[t
 def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Record]) -> tuple[str, ...]:
     """Return the consumers with a lasting position that the removal of the peer can delete, as ``STREAM > NAME``.
 
-    Before 2.15, a server deletes each consumer without a durable name that has a replica on the removed peer. The
-    ``records`` have only the consumers with such a name.
+    Before 2.15 (``is_staged``), a server deletes each consumer without a durable name that has a replica on the removed
+    peer. ``is_durable`` also covers long-lived consumers without such a name, while ``records`` list only those with
+    one. Streams that are kept or moved first have no replica on the peer by then.
     """
     versions = [node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)]
     if not removal.is_peer or all(map(is_staged, versions)):
@@ -304,16 +324,20 @@ def _meta_peers(cluster: Cluster) -> frozenset[str]:
 def _cluster_obstacle(
     cluster: Cluster, node: Node | None, name: str, others: tuple[Node, ...], peers: frozenset[str]
 ) -> Refusal | None:
-    """Return why the state of the cluster allows no removal."""
+    """Return why the state of the cluster allows no removal. ``Unready`` is a refusal that can pass with time.
+
+    ``node`` is the one to remove, or ``None`` if ``name`` matches no node. ``others`` are the remaining nodes.
+    ``peers`` are the ids that the meta leader reports, so there are none without a leader.
+    """
     if cluster.size == 1 and node is not None:
         return Refusal(f"{name} is the only known node")
-    absent = absent_members(cluster)
-    if missing := [other.name for other in others if not other.is_up or other.name in absent]:
+    disconnected = absent_members(cluster)
+    if missing := [other.name for other in others if not other.is_up or other.name in disconnected]:
         text = f"All other nodes must be up and connected. These are not: {join_names(missing)}. {repair_advice()}"
         return Refusal(text) if any(other.is_down for other in others) else Unready(text)
     if node is not None and not node.is_up and not node.is_down:
         return Unready(f"It is unknown whether {name} is running. {repair_advice()}")
-    connected = [member for member in cluster.nodes if member.is_up and member.name not in absent]
+    connected = [member for member in cluster.nodes if member.is_up and member.name not in disconnected]
     for member in connected:
         if lacking := _gap_in_report(member):
             return Unready(f"The streams of {member.name} are unknown: {lacking.why}")
@@ -358,6 +382,8 @@ def _addresses(others: Iterable[Node], node: Node | None, name: str) -> Iterator
     """Yield the addresses in the routes of ``others`` that lead to the node ``name``, and can lead to no other.
 
     Without a known ``node``, this includes routes that a server still runs with but that its file no longer has.
+
+    A route counts if the node is its only target, or if it leads to no known server and its host has this name.
     """
     for other in others:
         for route in items_of(other.configured_routes):
@@ -372,7 +398,7 @@ def _addresses(others: Iterable[Node], node: Node | None, name: str) -> Iterator
 
 
 def _room_on(room: Room, names: set[str]) -> Room:
-    """Return a room that has only these nodes, and only their replicas of each stream."""
+    """Return the limits and the usage of a cluster as if it had only the named nodes, and only their replicas."""
     nodes = [node for node in room.nodes if node.name in names]
     streams = []
     for stream in room.streams.values():
@@ -394,22 +420,36 @@ class _StreamPlanner:
         *,
         is_peer: bool,
     ) -> None:
+        """Prepare to plan the streams for the removal of the peer with the id ``peer``.
+
+        ``node`` is its node, if it has one, and ``others`` are the remaining nodes. ``has_access`` returns whether the
+        streams of an account can be changed. ``is_peer`` is false if the meta group has dropped the peer already.
+        """
         self._cluster = cluster
         self._peer = peer
         self._remaining_count = len(others)
         self._has_access = has_access
         self._is_up = node is not None and node.is_up and is_peer
+        """the node still runs as a peer, so that streams can be moved off it"""
         self._is_peer = is_peer
         # a node that is down would make the usage of every account unknown
         self._room_now = Room.of_cluster(cluster if self._is_up else replace(cluster, nodes=others))
+        """the limits and the usage of the nodes and accounts before the removal"""
         self._room_after = _room_on(self._room_now, {other.name for other in others})
+        """the same without the node and its replicas"""
         durable = [consumer for consumer in reported_consumers(*cluster.nodes) if consumer.is_durable]
         self._consumers = by_key(((consumer.account, consumer.stream), consumer) for consumer in durable)
+        """the durable consumers, by account and stream name"""
 
     def plan(self, lost: Iterable[OnlyCopy]) -> tuple[StreamPlan, ...] | Refusal:
-        """Return a plan for each stream, or a refusal. Streams that are ``lost`` with a stopped node get no plan."""
+        """Return a plan for each stream, or a refusal. Streams that are ``lost`` with a stopped node get no plan.
+
+        Each stream is taken off the node to remove. Those with one or two replicas get more where that is possible. The
+        result is a refusal if a stream has no leader, or no place on the remaining nodes.
+        """
         lost_streams = {(copy.account, copy.stream) for copy in lost if not copy.consumer}
         streams = [stream for stream in self._cluster.streams if (stream.account, stream.name) not in lost_streams]
+        # once the node is down or has left, ignore the streams that no server reports
         if not self._is_up:
             streams = [stream for stream in streams if stream.state is not None]
         if leaderless := [stream.name for stream in streams if not stream.by_leader]:
@@ -434,7 +474,13 @@ class _StreamPlanner:
         return self._peer == peer_id(state.leader) or self._peer in followers
 
     def _initial_plan(self, stream: Stream) -> StreamPlan:
-        """Return the plan that takes a stream off the node, if necessary, without giving it more replicas."""
+        """Return the plan that takes a stream off the node, if necessary, without giving it more replicas.
+
+        - LOWER if it has more replicas than nodes remain.
+        - MOVE before the node stops, if that stop would cost the stream its quorum.
+        - REPLACE if it has any other replica on the node, or a replica that no server stores (``unplaced``).
+        - KEEP otherwise.
+        """
         present_replicas = max(1, stream.config.num_replicas)
         final_replicas = present_replicas
         if present_replicas > self._remaining_count:
@@ -448,7 +494,7 @@ class _StreamPlanner:
         else:
             treatment = Treatment.KEEP
         mark = mark_in(stream.config)
-        # an interrupted scaling can have left an interest stream with another retention
+        # an interrupted scaling leaves a mark, and can leave an interest stream "held" with limits retention
         is_held = mark is not None and mark.is_held
         return StreamPlan(
             account=stream.account,
@@ -463,12 +509,19 @@ class _StreamPlanner:
         )
 
     def _may_raise(self, stream: Stream, plans: dict[Key, StreamPlan]) -> bool:
-        """Tell whether the plan leaves a stream too few replicas to tolerate a failure. System views are exempt."""
+        """Tell whether the plan leaves a stream too few replicas to tolerate a failure, so that it should get more.
+
+        A user's mirror of a system bucket is exempt, because Symphony creates it again.
+        """
         is_view = is_system_view(stream.config.mirror or "", stream.config.storage)
         return plans[stream.account, stream.name].replicas < MIN_FAULT_TOLERANT and not is_view
 
     def _raised(self, streams: list[Stream], plans: dict[Key, StreamPlan], wanted: int) -> dict[Key, StreamPlan]:
-        """Return the plans of streams with few replicas: raised to ``wanted``, or with the reason against it."""
+        """Return new plans for ``streams``: raised to ``wanted`` replicas, or with the obstacle in ``why_few``.
+
+        A stream needs credentials, servers that can scale it safely, and room. ``plans`` are the plans of all streams
+        so far, by account and stream name.
+        """
         # an empty text means that the stream can be raised
         obstacles: dict[Key, str] = {}
         for stream in streams:
@@ -477,7 +530,7 @@ class _StreamPlanner:
 
         rooms = [self._room_after]
         if self._is_up:
-            # while the node runs, it can get new replicas too
+            # while the node to remove runs, it can get new replicas too, so they must also fit the present cluster
             rooms.append(self._room_now)
         already_raised = [key for key, plan in plans.items() if plan.treatment is Treatment.RAISE]
         for room in rooms:
@@ -501,17 +554,20 @@ class _StreamPlanner:
         return stream_obstacle(stream, [node.version for node in self._room_after.nodes])
 
     def _problems(self, plans: dict[Key, StreamPlan]) -> Iterator[str]:
-        """Yield a sentence for each stream whose replica on the node has no other place."""
+        """Yield a sentence for each stream whose planned replicas cannot be placed on the remaining nodes."""
         affected = [plan for plan in plans.values() if plan.treatment is not Treatment.KEEP]
         changes = [Change(self._usage_to_place(plan), plan.replicas) for plan in affected]
         for plan, verdict in zip(affected, preflight(self._room_after, changes), strict=True):
             reasons = self._reasons_against(plan, verdict)
-            # once the peer is gone, a refusal would only leave the routes behind
+            # if the peer was removed already, a refusal saves nothing and would block the cleanup of its routes
             if reasons and self._is_peer:
                 yield f"Stream {plan.name} of account {plan.account_name} cannot leave the node: {'. '.join(reasons)}"
 
     def _reasons_against(self, plan: StreamPlan, verdict: Verdict) -> list[str]:
-        """Return the needs of a preflight verdict that block the plan of a stream, and why a move would be unsafe."""
+        """Return why the plan of a stream cannot be carried out: a lack of room in ``verdict``, or an unsafe move.
+
+        Limits that apply only when a stream or a consumer is created are ignored.
+        """
         needs = [need for need in verdict.needs if need.shortage not in _ONLY_AT_CREATION]
         if plan.treatment is Treatment.REPLACE:
             # a replica in place of another one costs the account nothing
@@ -534,7 +590,10 @@ class _StreamPlanner:
         return usage
 
     def _consumers_to_raise(self, plan: StreamPlan) -> tuple[str, ...]:
-        """Return the durable consumers that would have one or two replicas on a stream with more."""
+        """Return the names of the durable consumers that would have one or two replicas on a stream with more.
+
+        A stream that needs no other change is skipped if the doctor has no access to its account.
+        """
         if plan.replicas < MIN_FAULT_TOLERANT:
             return ()
         if not plan.changes and not self._has_access(plan.account):
@@ -544,6 +603,7 @@ class _StreamPlanner:
             if consumer.num_replicas:
                 replicas = consumer.num_replicas
             elif plan.had >= MIN_FAULT_TOLERANT:
+                # it should have inherited enough replicas from its stream already, so count those that it really has
                 replicas = 1 + len(consumer.followers)
             else:
                 continue  # it inherits the replica count of its stream, and is raised with it

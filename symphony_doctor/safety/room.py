@@ -23,9 +23,12 @@ _GLOBAL_ACCOUNT: Final = "$G"
 
 
 def is_about_room(path: tuple[str, ...]) -> bool:
-    """Tell whether ``NodeRoom.configured`` reads the value of a setting, so that it must not be masked."""
-    named = {("cluster", "name"), ("jetstream", "unique_tag"), ("jetstream", "limits", "max_ha_assets")}
-    return path[:1] == ("server_tags",) or path in named
+    """Tell whether a setting of nats.config affects the placement of replicas.
+
+    ``NodeRoom.configured`` reads these values, so they must not be masked as possible secrets.
+    """
+    placement_paths = {("cluster", "name"), ("jetstream", "unique_tag"), ("jetstream", "limits", "max_ha_assets")}
+    return path[:1] == ("server_tags",) or path in placement_paths
 
 
 class Space(Struct, frozen=True):
@@ -67,9 +70,11 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
         version: str = "",
         holds: Iterable[StreamUse] = (),
     ) -> NodeRoom:
-        """Return the room of a server that will start with a nats.config, and with the streams that it ``holds``.
+        """Return the limits and usage of a server that will start with a nats.config and the streams in ``holds``.
 
-        Without ``max_file`` or ``max_mem`` a server takes three quarters of the free disk or of the machine's memory.
+        Without ``max_file`` or ``max_mem``, a server takes three quarters of ``free_disk`` or of ``system_memory``,
+        both in bytes. A limit or tags that the doctor could not resolve (``config.lacking``) become ``None``, for
+        unknown.
         """
         streams = tuple(holds)
         block = config.jetstream
@@ -114,8 +119,11 @@ class AccountRoom(Struct, frozen=True):
 
     @classmethod
     def of(cls, token: Token, name: str = "", *, is_complete: bool = True) -> AccountRoom:
-        """Return the limits in the JWT of an account."""
-        # bundles of earlier releases have no tiers
+        """Return the JetStream limits in the JWT of an account.
+
+        ``name`` overrides the name in the JWT. ``is_complete`` is false if the account may have unknown streams.
+        """
+        # a support bundle from an earlier release of the doctor does not record the limits, so they are unknown
         tiers = None if token.grants_jetstream and not token.tiers else token.tiers
         return cls(key=token.subject, name=name or token.name or token.subject, tiers=tiers, is_complete=is_complete)
 
@@ -150,7 +158,10 @@ class StreamUse(Struct, frozen=True, kw_only=True):
     def from_api(
         cls, account: str, config: Mapping[str, Any], *, size: int | None, nodes: Iterable[str], consumers: int = 0
     ) -> StreamUse:
-        """Return a stream by its configuration in the JSON of the JetStream API."""
+        """Return the usage and placement of a stream, by its configuration in the JSON of the JetStream API.
+
+        ``size`` is the bytes of one replica, or ``None`` if unknown. ``nodes`` are the names of those with a replica.
+        """
         placement = config.get("placement") or {}
         metadata = config.get("metadata") or {}
         level = str(metadata.get("_nats.req.level", ""))
@@ -178,7 +189,7 @@ class Room(Struct, frozen=True):
 
     @classmethod
     def of(cls, nodes: Iterable[NodeRoom], accounts: Iterable[AccountRoom], streams: Iterable[StreamUse]) -> Room:
-        """Create a room from plain values."""
+        """Combine the limits of nodes and accounts with the usage of streams, and index the accounts and streams."""
         return cls(
             nodes=tuple(nodes),
             accounts={account.key: account for account in accounts},
@@ -187,7 +198,7 @@ class Room(Struct, frozen=True):
 
     @classmethod
     def of_cluster(cls, cluster: Cluster) -> Room:
-        """Return the room that the servers of a cluster report."""
+        """Return the limits of a cluster's nodes and accounts, and the usage of its streams."""
         node_by_server = {node.peer_name: node.name for node in cluster.nodes}
         return cls.of(
             nodes=[_node_room(node) for node in cluster.nodes],
@@ -201,8 +212,8 @@ def _configured_space(
 ) -> Space:
     """Return the file or memory storage of a server that will start with these streams.
 
-    Without a configured ``limit``, it takes three quarters of the machine's ``capacity``. If the size of a stream is
-    unknown, the limit counts as unknown too.
+    If ``limit`` is not set or negative, it takes three quarters of the machine's ``capacity``. The resulting limit is
+    ``None``, for unknown, if the setting could not be resolved (``is_limit_unknown``) or a stream's size is unknown.
     """
     if is_limit_unknown or any(stream.size is None for stream in streams):
         limit = None
@@ -231,6 +242,7 @@ def _account_rooms(cluster: Cluster) -> list[AccountRoom]:
 
     All streams of an account are known if they were listed in full, or if every server has reported on the account.
     """
+    # one set of accounts for each server that did not report on all of them
     partial_reports = list(_partial_reports(cluster))
     fully_listed = {
         listing.account for listing in cluster.listings if isinstance(listing.streams, Seen) and not listing.unanswered
@@ -244,7 +256,7 @@ def _account_rooms(cluster: Cluster) -> list[AccountRoom]:
 
 
 def _partial_reports(cluster: Cluster) -> Iterator[frozenset[str]]:
-    """Yield the accounts that a server did report, for each one whose JetStream report is incomplete or missing."""
+    """For each JetStream server whose report is incomplete or missing, yield the accounts that it did report."""
     for node in cluster.nodes:
         if _lacks_jetstream(node):
             continue
@@ -252,7 +264,7 @@ def _partial_reports(cluster: Cluster) -> Iterator[frozenset[str]]:
             yield frozenset()
             continue
         accounts = reported_accounts(node.jetstream)
-        if accounts is not None:
+        if accounts is not None:  # None stands for a complete report
             yield accounts
 
 
@@ -282,7 +294,11 @@ def _node_room(node: Node) -> NodeRoom:
 
 
 def _stream_use(stream: Stream, node_by_server: Mapping[str, str]) -> StreamUse:
-    """Return the usage and placement of a stream. Its nodes come from its leader, else from the next best evidence."""
+    """Return the usage and placement of a stream. ``node_by_server`` maps server names to node names.
+
+    Its nodes are those that its leader reports, else those that list it, else those that the meta log assigns it to,
+    else those that have its directory.
+    """
     state = stream.state
     settings = dict(stream.config.settings)
     if state is not None and stream.by_leader and state.leader:

@@ -32,17 +32,23 @@ def version_numbers(version: str) -> tuple[int, ...]:
 
 
 def is_staged(version: str) -> bool:
-    """Tell whether a server version scales a stream before its consumers. An empty version is before 2.11."""
+    """Tell whether a server version, 2.15 or later, scales a stream before its consumers. False if it is empty."""
     return version_numbers(version) >= _STAGED_SINCE
 
 
 def needs_pins(version: str) -> bool:
-    """Tell whether a server version needs separate requests to scale the consumers of a stream."""
+    """Tell whether a server version needs separate requests to scale the consumers of a stream.
+
+    They are then pinned to their one replica while the stream is scaled, and get more afterwards.
+    """
     return _ELECTION_GUARD_SINCE <= version_numbers(version) < _STAGED_SINCE
 
 
 def needs_hold(config: Mapping[str, Any], version: str) -> bool:
-    """Tell whether new replicas would drop the messages that arrive before they have the consumers."""
+    """Tell whether an interest stream must be held at limits retention while it is scaled.
+
+    Otherwise its new replicas would drop the messages that arrive before they have the consumers.
+    """
     return config.get("retention") == "interest" and version_numbers(version) >= _ELECTION_GUARD_SINCE
 
 
@@ -60,7 +66,9 @@ def is_single_by_rule(config: StreamConfig | Mapping[str, Any]) -> bool:
 def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, had: int, wanted: int) -> list[int]:
     """Return the intermediate replica counts for scaling from ``had`` to ``wanted``, without these two.
 
-    If empty replicas can vote, they must never be a majority, because they could elect an empty leader.
+    If empty replicas can vote, they must never be a majority, because they could elect an empty leader. Steps through 2
+    and 3 ensure that up to the maximum of 5. Before 2.12, any stream that has had messages or has consumers is at risk.
+    From then until 2.15, only a work queue with consumers is. ``config`` and ``state`` have the keys of STREAM.INFO.
     """
     if version_numbers(version) >= _ELECTION_GUARD_SINCE:
         # the consumers of a work queue cannot be scaled apart from it
@@ -86,10 +94,11 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
             "before nats-server 2.15, a new leader finds its position in a source by the messages that it still has, "
             "so this stream would receive messages twice. Upgrade the servers first"
         )
+    # an interest stream is scaled with limits retention, so it grows and can discard old messages at a limit
     if needs_hold(config, version) and config.get("discard") != "new":
-        for limit, used in (("max_msgs", "messages"), ("max_bytes", "bytes")):
+        for limit, usage_key in (("max_msgs", "messages"), ("max_bytes", "bytes")):
             threshold = config.get(limit, -1) * _NEARLY_FULL_FRACTION
-            if 0 < threshold < state[used]:
+            if 0 < threshold < state[usage_key]:
                 return (
                     f"the stream keeps acknowledged messages while it is scaled, and is so close to {limit} that they "
                     f"would displace others. Raise {limit}, or let the consumers catch up"
@@ -98,7 +107,7 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
 
 
 def api_config(config: StreamConfig) -> dict[str, Any]:
-    """Return the settings of a diagnosed stream that these rules read, with the keys of STREAM.INFO."""
+    """Return the settings of a stream that decide whether it can be scaled safely, with the keys of STREAM.INFO."""
     settings: dict[str, Any] = {"sources": config.sources}
     for key in ("retention", "discard", "persist_mode"):
         if text := setting(config, key):
@@ -109,7 +118,7 @@ def api_config(config: StreamConfig) -> dict[str, Any]:
 
 
 def api_state(state: StreamState) -> dict[str, int]:
-    """Return the counts of a diagnosed stream that these rules read, with the keys of STREAM.INFO."""
+    """Return the counts of a stream that decide whether it can be scaled safely, with the keys of STREAM.INFO."""
     return {
         "last_seq": state.last_sequence,
         "messages": state.messages,
@@ -119,7 +128,10 @@ def api_state(state: StreamState) -> dict[str, int]:
 
 
 def stream_obstacle(stream: Stream, versions: Iterable[str]) -> str:
-    """Return the first ``obstacle`` of a diagnosed stream on some server versions, as far as its state is known."""
+    """Return the first reason why one of these server versions cannot safely add replicas to a stream; else empty.
+
+    If the stream's state is unknown, only a configuration that forbids replication counts.
+    """
     if stream.state is None:
         return ONLY_ONE_REPLICA if is_single_by_rule(stream.config) else ""
     config = api_config(stream.config)

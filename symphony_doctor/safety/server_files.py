@@ -21,7 +21,10 @@ def versions_in(cluster: Cluster) -> dict[str, str]:
 
 
 def untested(versions: Mapping[str, str]) -> str:
-    """Return the refusal for the first node that does not run a tested release, or an empty string."""
+    """Return the refusal for the first node that does not run a tested release, or an empty string.
+
+    ``versions`` are the NATS versions by node name. A prerelease, such as ``2.12.0-beta``, is not tested.
+    """
     for node, version in versions.items():
         series, _, patch = version.rpartition(".")
         if series not in TESTED or not patch.isdigit():

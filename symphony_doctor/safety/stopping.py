@@ -50,6 +50,7 @@ class Stopping(Struct, frozen=True):
     peers_needed: int
     unavailable: tuple[StoppedStream, ...]
     weakened: int
+    """the number of streams that keep their quorum with fewer replicas"""
     mirrors: int
     consumers: tuple[str, ...]
     """consumers, as ``STREAM > NAME``, that lack a replica already: the loss of another one can stop them"""
@@ -84,7 +85,11 @@ class Stopping(Struct, frozen=True):
 
     @property
     def is_safe(self) -> bool:
-        """Tell whether no known risk exists. This is a proof only if ``unknown`` is empty."""
+        """Tell whether the stop keeps the quorum, interrupts or loses nothing, and the nodes can come back.
+
+        Each field below lists the streams, consumers or nodes with one kind of harm. Only known harm counts, so this is
+        a proof only if ``unknown`` is empty.
+        """
         return self.keeps_quorum and not (
             self.unavailable
             or self.consumers
@@ -100,7 +105,7 @@ class Stopping(Struct, frozen=True):
 
 
 def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False) -> Stopping:
-    """Predict the effects of stopping the named nodes now.
+    """Predict how stopping the named nodes now affects the quorum, the streams, the consumers and their next start.
 
     With ``is_preview``, a replica counts as current if its leader reports that and only a second sample could refute
     it.
@@ -108,12 +113,12 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     nodes = tuple(dict.fromkeys(names))
     prediction = Prediction(cluster)
     holdings = Holdings(cluster, prediction)
-    streams = _StreamEffects(cluster, nodes, holdings, is_preview=is_preview)
+    stream_effects = _StreamEffects(cluster, nodes, holdings, is_preview=is_preview)
     next_start_risks = prediction.forecast(Operation.RESTART, nodes).risks
     memory_risks = holdings.lost_with(Operation.RESTART, nodes)
     risks = (*next_start_risks, *memory_risks)
-    running = [node for node in cluster.nodes if node.name in nodes and not node.is_down]
-    stopping_peers = {prediction.peer(node.name) for node in running}
+    running_targets = [node for node in cluster.nodes if node.name in nodes and not node.is_down]
+    stopping_peers = {prediction.peer(node.name) for node in running_targets}
     quorum = quorum_of(cluster)
     certainly_up, possibly_up = _peers_left(cluster, quorum, nodes)
     effects = Stopping(
@@ -121,22 +126,28 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
         peers_left=certainly_up,
         peers_needed=quorum.needed,
         remote_peers=len(quorum.remote),
+        # the quorum depends on peers whose state is unknown
         is_blind=certainly_up < quorum.needed <= possibly_up,
-        unavailable=tuple(streams.unavailable),
-        weakened=streams.weakened,
-        mirrors=streams.mirrors,
-        consumers=tuple(sorted(_weak_consumers(cluster, streams.staying))),
+        unavailable=tuple(stream_effects.unavailable),
+        weakened=stream_effects.weakened,
+        mirrors=stream_effects.mirrors,
+        consumers=tuple(sorted(_weak_consumers(cluster, stream_effects.staying))),
         dangers=tuple(risk for risk in risks if isinstance(risk, Loss)),
-        unknown=tuple(dict.fromkeys(_doubts(cluster, running, streams, risks))),
+        unknown=tuple(dict.fromkeys(_doubts(cluster, running_targets, stream_effects, risks))),
         lost=tuple(risk for risk in risks if isinstance(risk, OnlyCopy)),
+        # holdings.consumers have one or two replicas, so the stop of any one ends their quorum
         stopped_consumers=tuple(consumer for consumer in holdings.consumers if consumer.peers & stopping_peers),
-        needs_second_sample=streams.may_catch_up and isinstance(cluster.earlier, Missing),
+        needs_second_sample=stream_effects.may_catch_up and isinstance(cluster.earlier, Missing),
     )
-    return _with_next_start(effects, cluster, running)
+    return _with_next_start(effects, cluster, running_targets)
 
 
 def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tuple[int, int]:
-    """Return how many peers of the meta group are known to stay up, and how many may."""
+    """Return how many peers of the meta group are known to stay up if ``nodes`` stop, and how many at most may.
+
+    The second number omits only the peers that are known not to vote: absent nodes, stale peers (``removed``), and
+    inactive peers behind gateways (``remote``).
+    """
     # a node that runs under another node's name has no vote
     not_voting = misnamed_nodes(cluster).union(nodes)
     members_up = {node.name for node in cluster.nodes if node.is_up and node.name in quorum.members}
@@ -149,7 +160,11 @@ def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tup
 
 
 def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -> Stopping:
-    """Add the nodes that are down already, and those that would not come back as they are."""
+    """Return the ``effects`` of a stop, completed with the state of its nodes and the obstacles to their next start.
+
+    ``running`` are those of the nodes to stop that are not down yet. Only they are checked for an unusable
+    configuration, data that another user owns, a refused certificate, and a volume that is not persistent.
+    """
     named = [node for node in cluster.nodes if node.name in effects.nodes]
     certificate_flaws = [(node.name, route_certificate_flaw(cluster, node)) for node in running]
     return replace(
@@ -166,7 +181,11 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
 def _doubts(
     cluster: Cluster, running: list[Node], streams: _StreamEffects, risks: Iterable[Loss | OnlyCopy | PossibleLoss]
 ) -> Iterator[tuple[str, str]]:
-    """Yield each reason why the prediction could be wrong, with the node concerned if there is one."""
+    """Yield a node's name and a reason for each doubt about the predicted effects of a stop.
+
+    The name is empty if no single node is concerned. ``running`` are the nodes to stop that are not down yet. A node
+    whose streams are unknown gets that reason in place of its possible losses.
+    """
     reason_by_node = dict(_doubts_about_streams(cluster, streams.nodes))
     yield from reason_by_node.items()
     for risk in (*risks, *streams.possible_losses):
@@ -180,24 +199,31 @@ def _doubts(
 
 
 class _StreamEffects:
-    """The streams of a cluster, sorted by what the stop of some nodes does to them.
-
-    ``weakened`` counts those that keep their quorum with fewer replicas, and ``mirrors`` the mirrors that pause.
-    ``doubtful`` counts those whose quorum only a second sample can confirm. With ``may_catch_up``, a stream has enough
-    replicas that stay up, but too few of them are in sync.
-    """
+    """The streams of a cluster, sorted by what the stop of some nodes does to them."""
 
     def __init__(self, cluster: Cluster, nodes: tuple[str, ...], holdings: Holdings, *, is_preview: bool) -> None:
+        """Work out the effect on every stream if the named ``nodes`` stop together.
+
+        With ``is_preview``, a leader's report that a replica is current is trusted without a second sample.
+        """
         self.nodes = nodes
         self._origins = holdings.origins
+        """finds the streams that mirrors copy from"""
         self._stopping = {node.peer_name for node in cluster.nodes if node.name in nodes and not node.is_down}
+        """the names of the servers that go down with this stop"""
         self.staying = {node.peer_name for node in cluster.nodes if node.is_up and node.name not in nodes}
+        """the names of the servers that stay up"""
         self.unavailable: list[StoppedStream] = []
+        """the streams that have no quorum during the stop"""
         self.possible_losses: list[PossibleLoss] = []
         self.weakened = 0
+        """the number of streams that keep their quorum with fewer replicas"""
         self.mirrors = 0
+        """the number of mirrors that only pause"""
         self.doubtful = 0
+        """the number of streams whose quorum only a second sample can confirm"""
         self.may_catch_up = False
+        """a stream has enough replicas that stay up, but too few of them are in sync"""
         for stream in cluster.streams:
             group = holdings.sync.group(stream, self._stopping)
             if group is not None:
@@ -207,20 +233,27 @@ class _StreamEffects:
                 self._add(stream, remaining=len(stream.assigned.difference(nodes)), size=stream.config.num_replicas)
 
     def _add_group(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
-        """Record the effect on a stream whose leader reports its replicas, and any doubt that they are in sync."""
-        needed = group.size // 2 + 1
+        """Record how the stop affects a stream whose leader reports its replicas, the ``group``.
+
+        A doubtful replica was behind in the only sample, although its leader reports it as current. It counts toward
+        the quorum, but if the quorum depends on it, that is recorded as a doubt, except in a preview.
+
+        An unseen replica is known only from the leader's report. If the quorum of a memory stream depends on it, that
+        is a possible loss, which is attributed to the first stopping node.
+        """
+        quorum = group.size // 2 + 1
         staying = group.members & self.staying
         in_sync = staying & group.in_sync
         possibly_in_sync = staying & (group.in_sync | group.doubtful)
-        if len(in_sync) < needed <= len(staying):
+        if len(in_sync) < quorum <= len(staying):
             self.may_catch_up = True
-        if not is_preview and len(in_sync) < needed <= len(possibly_in_sync):
+        if not is_preview and len(in_sync) < quorum <= len(possibly_in_sync):
             self.doubtful += 1
 
         # a replica in memory refetches all messages after every start, and is reported as current meanwhile
         loses_memory_replica = not stream.config.is_file and not group.members.isdisjoint(self._stopping)
         verified = in_sync - group.unseen
-        if loses_memory_replica and len(verified) < needed <= len(in_sync):
+        if loses_memory_replica and len(verified) < quorum <= len(in_sync):
             question = f"without the system account, whether the replicas of memory stream {stream.name} are in sync"
             self.possible_losses.append(PossibleLoss(self.nodes[0], Missing.of(Reason.UNKNOWN, detail=question)))
 
@@ -228,7 +261,12 @@ class _StreamEffects:
         self._add(stream, remaining=len(possibly_in_sync), size=group.size, behind=behind)
 
     def _add(self, stream: Stream, remaining: int, size: int, behind: tuple[Shortfall, ...] = ()) -> None:
-        """Record a stream that keeps ``remaining`` of ``size`` replicas as weakened, unavailable or a paused mirror."""
+        """Record a stream that keeps ``remaining`` of ``size`` replicas as weakened, unavailable or a paused mirror.
+
+        It is weakened if it loses replicas but keeps its quorum. Without a quorum it is unavailable, except for a
+        mirror that its origin may refill. If that refill is uncertain, the mirror is a possible loss too. ``behind``
+        are the replicas that stay up but lack messages.
+        """
         needed = size // 2 + 1
         if remaining >= needed:
             if remaining < size:
@@ -252,7 +290,10 @@ def _is_listed(cluster: Cluster) -> bool:
 
 
 def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
-    """Yield the consumers that have an unreachable replica on a server other than those that would stop."""
+    """Yield the consumers that have an unreachable replica on a server other than those that would stop.
+
+    Each is named ``STREAM > NAME``. ``staying`` are the names of the servers that stay up.
+    """
     stopping_servers = {node.peer_name for node in cluster.nodes if node.is_up} - staying
     for consumer in reported_consumers(*cluster.nodes):
         if set(consumer.unheard) - stopping_servers:
@@ -260,10 +301,14 @@ def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
 
 
 def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-    """Yield each reason why the streams or their leaders are unknown, with the node concerned if there is one."""
+    """Yield a node's name, or an empty one, and a reason for each gap in the knowledge of streams and their leaders.
+
+    If the streams come from the meta log on a disk and the meta group works, only those on the stopping nodes,
+    ``names``, matter, without mirrors. Otherwise each server that does not report and each leaderless stream does.
+    """
     has_read_meta_log = any(access.means is Means.META_LOG for access in cluster.access)
     if has_read_meta_log and _is_listed(cluster):
-        # all streams are known, but the replicas only of those whose owner has listed them
+        # the log names all streams, but the state of their replicas needs the credentials of their accounts
         on_nodes = [stream for stream in cluster.streams if not stream.assigned.isdisjoint(names)]
         unreported = [stream for stream in on_nodes if not stream.by_leader and stream.config.mirror is None]
         if unreported:
@@ -273,7 +318,7 @@ def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[
     for node in cluster.nodes:
         if not node.is_down and isinstance(node.jetstream, Missing):
             yield node.name, node.jetstream.why
-    # the streams of a deleted account get a leader only through restarts
+    # the streams of a deleted account get a leader only through restarts, so they must not block one
     deleted = frozenset(deleted_accounts(cluster))
     served = [stream for stream in cluster.streams if stream.account not in deleted]
     leaderless = [stream for stream in served if stream.state is None or not stream.by_leader]
@@ -282,7 +327,10 @@ def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[
 
 
 def deleted_accounts(cluster: Cluster) -> Iterator[str]:
-    """Yield the accounts that a node has deleted, and does not serve again yet."""
+    """Yield the keys of the accounts that a node's server or disk shows as deleted, and that it has not got back.
+
+    An account can occur more than once.
+    """
     for node in cluster.nodes:
         if isinstance(node.server, Seen):
             for token in node.server.value.deleted_accounts or ():

@@ -62,12 +62,12 @@ class StoreDamage(Struct, frozen=True):
 
     @property
     def exists(self) -> bool:
-        """Tell whether anything is torn."""
+        """Tell whether the store lacks files of a stream, or the state of the meta group is missing or damaged."""
         return bool(self.streams) or self.is_meta_torn
 
     @property
     def can_refill(self) -> bool:
-        """Tell whether something is torn, and the other nodes are known to have all of it."""
+        """Tell whether the store is damaged, and the other nodes are known to have all the missing data."""
         return self.exists and not self.obstacle
 
 
@@ -79,9 +79,13 @@ class StoreDamages:
         self._prediction = Prediction(cluster)
         self._system_account = system_account(cluster)
         self._damage_by_node: dict[str, StoreDamage] = {}
+        """a cache of the data that is missing from each store, by node name"""
 
     def of(self, node: Node) -> StoreDamage:
-        """Return the damage of a node. If it is stopped, only that which a plain start would not repair safely."""
+        """Return the data that is missing from a node's store, and the first reason why its peers cannot refill it.
+
+        For a stopped node, only damage counts that a plain start would not repair safely.
+        """
         damage = self._torn_parts(node)
         if not damage.exists:
             return damage
@@ -92,11 +96,11 @@ class StoreDamages:
         return damage
 
     def replication_obstacle(self, node: Node) -> str:
-        """Return why the other nodes cannot refill the meta group and the replicated streams of a node."""
+        """Return the first reason why peers cannot refill a node's meta group and replicated streams; else empty."""
         return next(self._obstacles(node, self._torn_parts(node)), "")
 
     def single_streams(self, node: Node) -> list[StreamKey]:
-        """Return the torn streams with one replica. Mirrors are omitted, because their origin refills them."""
+        """Return the streams with one replica whose files a node lacks, except mirrors: their origin refills them."""
         keys = []
         for torn in self._torn_parts(node).streams:
             stream = self._cluster.stream(torn.key.account, torn.key.name)
@@ -105,7 +109,10 @@ class StoreDamages:
         return keys
 
     def _torn_parts(self, node: Node) -> StoreDamage:
-        """Return the missing parts of a node's store, without the obstacle to a refill. The result is cached."""
+        """Return the streams whose files a node's store lacks, and whether its meta group state is damaged.
+
+        A store that cannot be judged has no damage. The result is cached, and its ``obstacle`` is not filled in.
+        """
         if node.name not in self._damage_by_node:
             if store := self._store_path(node):
                 damage = StoreDamage(store, streams=tuple(self._torn_streams(node)), is_meta_torn=_is_meta_torn(node))
@@ -115,7 +122,11 @@ class StoreDamages:
         return self._damage_by_node[node.name]
 
     def _store_path(self, node: Node) -> str:
-        """Return the store that was read, if the server of the node uses it as a member of this cluster."""
+        """Return the path of the store that was read, if the node's server uses it as a member of this cluster.
+
+        Otherwise return an empty string, because missing files there prove no damage. That includes a store that is
+        empty because the data is in another directory.
+        """
         path = _inspected_store(node)
         if not path.endswith("/jetstream"):
             return ""
@@ -126,8 +137,9 @@ class StoreDamages:
         has_data_in_other_store = bool(unused_stores(node)) and not stream_directories(node)
         if has_data_in_other_store and not has_vanished_store(node):
             return ""
-        used = store_in_use(node)
-        may_be_in_use = not used or used == "jetstream" or have_same_ending(used, path)
+        path_in_use = store_in_use(node)
+        # an unknown path, or the bare relative path "jetstream", can be any store
+        may_be_in_use = not path_in_use or path_in_use == "jetstream" or have_same_ending(path_in_use, path)
         return path if may_be_in_use else ""
 
     def _is_outside_meta_group(self, node: Node) -> bool:
@@ -146,21 +158,23 @@ class StoreDamages:
             return
         layout = _layout(node)
         with_messages = stream_directories(node) - self._without_blocks(node)
-        for key, group in self._expected_streams(node):
+        for key, raft_group in self._expected_streams(node):
             has_messages = key in with_messages
-            needs_log = bool(group)
-            may_have_log = layout is None or group in layout.raft_groups
+            # a stream with one replica has no Raft group. The layout is None if the store was not listed completely
+            needs_log = bool(raft_group)
+            may_have_log = layout is None or raft_group in layout.raft_groups
             if _is_running(node):
                 is_torn = not has_messages or (needs_log and not may_have_log)
             else:
                 is_torn = not has_messages and needs_log and may_have_log
             if is_torn:
-                yield TornStream(key, group, has_messages)
+                yield TornStream(key, raft_group, has_messages)
 
     def _expected_streams(self, node: Node) -> Iterator[tuple[StreamKey, str]]:
         """Yield the file streams that a node reports or is assigned, each with the name of its Raft group.
 
-        Streams that the listing of the directories can have missed are skipped: new ones, and unlisted accounts.
+        Streams that the listing of the directories can have missed are skipped: new ones, and those of accounts that
+        were not listed completely.
         """
         unlisted = unlisted_accounts(node.stream_directories)
         listed_at = read_at(self._cluster, node.stream_directories)
@@ -183,14 +197,18 @@ class StoreDamages:
         return frozenset(StreamKey(account, name) for account, name in layout.without_blocks)
 
     def _obstacles(self, node: Node, damage: StoreDamage) -> Iterator[str]:
-        """Yield each reason why the other nodes cannot refill the meta group or a replicated stream of a node."""
+        """Yield each reason why the other nodes cannot refill the meta group or a replicated stream of a node.
+
+        The streams of all running nodes must be known. A damaged meta group state needs a majority of other nodes with
+        an intact one. If the node still runs, their stores must also have been read.
+        """
         others = [other for other in self._cluster.nodes if other is not node]
         if unread := [other.name for other in others if other.is_up and other.name not in self._streams_by_node]:
             yield f"the streams of {join_names(unread)} are unknown"
         voters = [other for other in others if self._is_sound(other) and not self._torn_parts(other).is_meta_torn]
         if damage.is_meta_torn and len(voters) < self._cluster.majority:
             yield f"the meta group has no quorum of intact nodes without {node.name}"
-        # a server without a store still lists its streams
+        # a server whose store has vanished still lists its streams, so only its disk proves that it is intact
         unverified = [voter.name for voter in voters if isinstance(voter.store, Missing)]
         verified_count = len(voters) - len(unverified)
         if damage.is_meta_torn and _is_running(node) and verified_count < self._cluster.majority:
@@ -203,7 +221,11 @@ class StoreDamages:
                 yield obstacle
 
     def _stream_obstacle(self, node: Node, stream: Stream, torn: TornStream) -> str:
-        """Return why the other replicas cannot refill a node's copy of a stream; empty if they can, or none exist."""
+        """Return why the other replicas cannot refill a node's copy of a stream; empty if they can, or none exist.
+
+        ``torn`` describes the damaged copy. Enough other running nodes must have intact files, and one of them must be
+        in sync, as far as that is known.
+        """
         replicas = stream.config.num_replicas
         if replicas == 1:
             return ""
@@ -244,7 +266,7 @@ class StoreDamages:
         return intact_by_node
 
     def _is_sound(self, node: Node) -> bool:
-        """Tell whether a node runs as a member, and can use its store."""
+        """Tell whether a node is up in this meta group, its streams are known, and its server may use all its files."""
         if not node.is_up or node.name not in self._streams_by_node:
             return False
         return not self._is_outside_meta_group(node) and not denied_data(node)
@@ -254,7 +276,7 @@ def _inspected_store(node: Node) -> str:
     """Return the path of a node's store if it was read or is proven to be absent; else an empty string."""
     if isinstance(node.store, Seen):
         return node.store.value.path
-    # an absent store proves nothing in a copy of the node's directory
+    # without a process or a pod that belongs to it, the directory may be a mere copy that omits the store
     is_original_directory = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
     if node.store.is_absence and is_original_directory:
         return node.store.where
@@ -271,21 +293,27 @@ def _raft_group(stream: Stream, assignment: Assignment | None) -> str:
 
 
 def _is_running(node: Node) -> bool:
-    """Tell whether a node has a server that may still have deleted files open."""
+    """Tell whether a node's server is up or hangs. In both cases it may still have deleted files open."""
     if node.is_up:
         return True
     return node.has_process and isinstance(node.running, Seen) and node.running.value.hangs
 
 
 def _layout(node: Node) -> StoreLayout | None:
-    """Return the layout of a node's store: an empty one if the store is absent or empty, ``None`` if it is unknown."""
+    """Return the layout of a node's store: an empty one if the store is absent or empty, ``None`` if it is unknown.
+
+    The layout lists the Raft groups that have directories, and the streams that have no message blocks.
+    """
     if isinstance(node.store, Missing):
         return StoreLayout(frozenset()) if node.store.is_absence else None
     return node.store.value.layout if node.store.value.accounts else StoreLayout(frozenset())
 
 
 def _is_meta_torn(node: Node) -> bool:
-    """Tell whether a running server lacks the meta group's directory, or a stopped one failed on its snapshot."""
+    """Tell whether a running server lacks the meta group's directory, or a stopped one failed on its snapshot.
+
+    The failure comes from the node's logs, and does not count if its cause was corrected since.
+    """
     if _is_running(node):
         layout = _layout(node)
         return layout is not None and META_GROUP not in layout.raft_groups

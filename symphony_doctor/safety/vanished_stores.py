@@ -27,19 +27,25 @@ class VanishedStores:
     """The ``nodes`` of one snapshot whose store has vanished, and the ``others``. Stopped nodes come first."""
 
     def __init__(self, cluster: Cluster) -> None:
+        """Divide the nodes into those whose store has vanished and the others."""
         self._cluster = cluster
         stopped_names = stopped_beside_vanished(cluster)
         stopped = [node for node in cluster.nodes if node.name in stopped_names]
         running = [node for node in cluster.nodes if has_vanished_store(node)]
         self.nodes = (*stopped, *running)
+        """the nodes without a store: first those that an interrupted repair has stopped, then the running ones"""
         self.names = tuple(node.name for node in self.nodes)
         self.others = tuple(node for node in cluster.nodes if node.name not in self.names)
         self._prediction = Prediction(cluster)
         self._damages = StoreDamages(cluster)
+        """finds the streams that are missing from each store"""
 
     @property
     def can_peers_refill(self) -> bool:
-        """Tell whether the other nodes have a quorum for the meta group and for each replicated stream."""
+        """Tell whether the other nodes can refill the meta group and the replicated streams of every vanished store.
+
+        False if no damage was found for one of the stores, because the data to refill is then unknown.
+        """
         damages = self._damages
         return all(damages.of(node).exists and not damages.replication_obstacle(node) for node in self.nodes)
 
@@ -48,22 +54,23 @@ class VanishedStores:
         risks = Holdings(self._cluster, self._prediction).lost_with(Operation.REPLACE, self.names)
         copies = {risk for risk in risks if isinstance(risk, OnlyCopy) and self._is_on_disk(risk)}
         for node in self.nodes:
-            # an empty stream loses its sequence
+            # lost_with omits empty streams, but these lose their last sequence, so add all streams with one replica
             keys = self._damages.single_streams(node)
             copies.update(OnlyCopy(Content.STREAM, key.account, key.name) for key in keys)
         return tuple(sorted(copies, key=lambda copy: (copy.content is Content.CONSUMER, copy)))
 
     def _is_on_disk(self, copy: OnlyCopy) -> bool:
-        """Tell whether lost data belongs to a stream with file storage."""
+        """Tell whether lost data belongs to a file stream. For an unknown stream, the kind of loss decides."""
         stream = self._cluster.stream(copy.account, copy.stream)
         if stream is None:
             return copy.content is not Content.MEMORY_STREAM
         return stream.config.is_file
 
     def source(self) -> Node | None:
-        """Return the running node that has every vanished stream that survives anywhere, and is least behind.
+        """Return the running node from which the vanished stores can be restored.
 
-        ``None`` if no node has them all, or if the store of one of the other nodes is damaged or was not read.
+        It must have each of their replicated streams that survives anywhere. Of several, the first that is behind in
+        the fewest streams wins. ``None`` if no node has them all, or if any remaining store is damaged or was not read.
         """
         intact = [node for node in self.others if isinstance(node.store, Seen) and not self._damages.of(node).exists]
         if len(intact) < len(self.others):
@@ -75,14 +82,17 @@ class VanishedStores:
         return min(complete, key=lambda node: len(self.behind(node)), default=None)
 
     def behind(self, source: Node) -> list[StreamKey]:
-        """Return the streams of which a node is known to lack the newest messages."""
+        """Return the streams of the vanished stores whose surviving copy on ``source`` is behind or has diverged."""
         reported = _reported_states(source)
         return [key for key in self._surviving_on(source) if key in reported and self._lags(source, key, reported[key])]
 
     def unknown(self, source: Node) -> list[StreamKey]:
-        """Return the streams whose copy on a node could not be compared with the vanished ones."""
-        is_compared = all(isinstance(node.jetstream, Seen) for node in (source, *self.nodes))
-        reported = _reported_states(source) if is_compared else {}
+        """Return the streams whose surviving copy on ``source`` could not be compared with the vanished copies.
+
+        That is all of them unless ``source`` and every node with a vanished store report their streams.
+        """
+        do_all_report = all(isinstance(node.jetstream, Seen) for node in (source, *self.nodes))
+        reported = _reported_states(source) if do_all_report else {}
         return [key for key in self._surviving_on(source) if key not in reported]
 
     def _surviving_on(self, source: Node) -> list[StreamKey]:
@@ -97,7 +107,11 @@ class VanishedStores:
                     yield torn.key
 
     def _lags(self, source: Node, key: StreamKey, state: StreamState) -> bool:
-        """Tell whether the copy of a stream on ``source``, which has this ``state``, has diverged or is behind."""
+        """Tell whether the copy of a stream on ``source``, which has this ``state``, has diverged or is behind.
+
+        With a leader, it is behind only if its last message is older than the leader's by more than half the time that
+        a repair allows for catching up. Without one, it is behind if any server reports a higher sequence.
+        """
         if key in self._prediction.diverged.get(source.peer_name, ()):
             return True
         stream = self._cluster.stream(key.account, key.name)

@@ -40,7 +40,10 @@ class WholeCopies(Assignments):
 
     @cached_property
     def outvoted(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """Streams of which one node has the only copy, or messages that the leader lacks: a start may delete these."""
+        """By node name, the replicated streams whose messages on that node the other replicas may overrule at a start.
+
+        Either the stream has no leader and the node has its only copy, or the node has messages that the leader lacks.
+        """
         at_risk: list[tuple[str, StreamKey]] = []
         for stream in self._cluster.streams:
             if led_state(stream) is not None:
@@ -69,14 +72,15 @@ class WholeCopies(Assignments):
         While clients write, any replica that responds after its leader has more, and it need not count as current.
         So a replica is certainly ahead only if it has stopped growing. It is omitted if two samples show that it grows.
         """
-        late_servers = {replica.name for replica in _late_replicas(stream)}
-        if not late_servers:
+        servers_not_current = {replica.name for replica in _late_replicas(stream)}
+        if not servers_not_current:
             return
         for comparison, leader, copy in self._follower_comparisons(stream):
             server = self._samples.server_names[copy.node]
             has_more = copy.last > leader.last and (copy.messages or 0) > (leader.messages or 0)
-            if server not in late_servers or not has_more:
+            if server not in servers_not_current or not has_more:
                 continue
+            # SAME: the leader lacks only messages that have just arrived. DIVERGED is reported by ``diverged``
             if comparison.relation(leader, copy) in {Relation.SAME, Relation.DIVERGED}:
                 continue
             earlier_copy = comparison.earlier(copy)
@@ -87,7 +91,10 @@ class WholeCopies(Assignments):
 
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """By server, the streams whose copy there has diverged permanently from the copies to keep."""
+        """By server, the streams whose copy there has diverged permanently from the copies to keep.
+
+        Each vote divides the copies of one stream into those to keep and the ``odd`` ones.
+        """
         streams_by_server: dict[str, list[StreamKey]] = {}
         for vote in self._votes:
             for copy in vote.odd:
@@ -106,9 +113,9 @@ class WholeCopies(Assignments):
         return {name: (state.messages, state.last_sequence) for name, state in states.items()}
 
     def _only_holder(self, stream: Stream) -> str | None:
-        """Return the node with the only copy of a replicated file stream that has no leader.
+        """Return the node with the only copy of a leaderless, replicated file stream, which empty replicas can outvote.
 
-        ``None`` if the stream is new, if it has other copies or may have, or if the copy cannot be outvoted.
+        ``None`` if the stream is new, if it has other copies or may have, or if the meta group has no leader.
         """
         is_new = stream.state is None or self._cluster.observed_at - stream.state.created_at < NEW_STREAM_SECONDS
         if is_new or stream.leaders:
@@ -118,7 +125,7 @@ class WholeCopies(Assignments):
         key = StreamKey(stream.account, stream.name)
         if not self._has_meta_leader or not all(map(are_stored_streams_known, self._cluster.nodes)):
             return None
-        # one of two replicas has no leader until the other starts, and cannot be outvoted by it
+        # with two replicas, a node that is down explains the missing leader, and one replica cannot outvote the other
         if stream.config.num_replicas == _PAIR and any(node.is_down for node in self._cluster.nodes):
             return None
         holders = [name for name, held in self._streams_by_node.items() if key in held]
@@ -126,12 +133,13 @@ class WholeCopies(Assignments):
 
     @cached_property
     def _streams_by_node(self) -> Mapping[str, frozenset[StreamKey]]:
+        """The streams on each node's disk, by node name."""
         return {node.name: held_streams(node) for node in self._cluster.nodes}
 
     def last_copies(self, names: Iterable[str]) -> tuple[StreamKey, ...]:
         """Return the file streams whose complete copies are all on these nodes. ``names`` may be peer ids."""
         peers = {self.peer(name) for name in names}
-        return tuple(sorted(key for key, copies in self.copies.items() if copies and copies <= peers))
+        return tuple(sorted(key for key, holders in self.copies.items() if holders and holders <= peers))
 
     def unavailable_without(self, names: Iterable[str]) -> tuple[StreamKey, ...]:
         """Return the streams, mirrors included, that have no majority of their replicas while these nodes are down."""
@@ -145,43 +153,47 @@ class WholeCopies(Assignments):
 
     @cached_property
     def copies(self) -> Mapping[StreamKey, frozenset[str]]:
-        """Peers that hold a whole copy of each stream on disk.
+        """By file stream, the ids of the peers that hold a complete copy of it.
 
-        Peers are omitted if they are known to lack the stream, to be behind, or to miss messages. Mirrors are omitted,
-        because their origin refills them.
+        These are its assigned peers, without those that are known to lack the stream, to be behind, or to miss
+        messages. Without an assignment, they are the nodes that report the stream or have it on disk. Mirrors are
+        omitted, because their origin refills them, unless they are on a disk without an assignment.
         """
-        holders = self._assigned_copies()
+        peers_by_stream = self._assigned_copies()
         # servers report no peers for a stream with one replica
         for stream in self._cluster.streams:
             key = StreamKey(stream.account, stream.name)
-            if key in holders or not stream.listed_by:
+            if key in peers_by_stream or not stream.listed_by:
                 continue
             if stream.config.is_file and stream.config.mirror is None:
-                holders[key] = _interned(frozenset(map(self.peer, stream.listed_by)))
-        for name, streams in self.unassigned.items():
-            peer = self.peer(name)
+                peers_by_stream[key] = _interned(frozenset(map(self.peer, stream.listed_by)))
+        for node_name, streams in self.unassigned.items():
+            peer = self.peer(node_name)
             for key in streams:
-                holders[key] = _interned(holders.get(key, frozenset()) | {peer})
-        return holders
+                peers_by_stream[key] = _interned(peers_by_stream.get(key, frozenset()) | {peer})
+        return peers_by_stream
 
     def _assigned_copies(self) -> dict[StreamKey, frozenset[str]]:
-        """Return the assigned peers of each file stream but mirrors, without those whose copy is absent or partial."""
-        stored_by_peer = {
+        """Return by file stream the ids of its assigned peers, without those whose copy is absent or lacks messages.
+
+        Mirrors are omitted. A peer whose disk was not read is assumed to have its copy.
+        """
+        streams_by_peer = {
             peer: held_streams(node) for peer, node in self._nodes_by_peer.items() if are_stored_streams_known(node)
         }
-        partial_copies = self._partial_copies
+        incomplete_peers_by_stream = self._partial_copies
         assignments = self.assignments or self._live_assignments()
-        holders = {}
+        peers_by_stream = {}
         for key, assignment in assignments.items():
             if assignment.storage != "file" or assignment.is_mirror:
                 continue
             peers = []
             for peer in assignment.peers:
-                lacks_stream = peer in stored_by_peer and key not in stored_by_peer[peer]
-                if not lacks_stream and peer not in partial_copies.get(key, ()):
+                lacks_stream = peer in streams_by_peer and key not in streams_by_peer[peer]
+                if not lacks_stream and peer not in incomplete_peers_by_stream.get(key, ()):
                     peers.append(peer)
-            holders[key] = _interned(frozenset(peers))
-        return holders
+            peers_by_stream[key] = _interned(frozenset(peers))
+        return peers_by_stream
 
     @cached_property
     def _partial_copies(self) -> Mapping[StreamKey, frozenset[str]]:
@@ -192,7 +204,7 @@ class WholeCopies(Assignments):
                 peers_by_stream[StreamKey(stream.account, stream.name)] = _interned(peers)
         if self._has_meta_leader:
             return peers_by_stream
-        # without a meta leader, the last sequences on the disks decide
+        # without a meta leader, compare the last sequences on the disks, for the streams that have no entry yet
         for key, stored_copies in self._samples.stored.items():
             last_sequence = max(copy.last for copy in stored_copies.values())
             behind = frozenset(self.peer(name) for name, copy in stored_copies.items() if copy.last < last_sequence)
@@ -200,7 +212,12 @@ class WholeCopies(Assignments):
         return peers_by_stream
 
     def _partial_peers(self, stream: Stream) -> Iterator[str]:
-        """Yield the peers that are not current, or lack messages. A gap in a follower counts even in doubt."""
+        """Yield the ids of the peers whose copy of a stream is incomplete, possibly more than once.
+
+        A follower counts if it is not current, lacks messages permanently, or has diverged. It also counts if it has
+        removed more than its leader, unless acknowledgements remove messages (``is_consumed``), which each replica does
+        at another time. The leader counts if it lacks messages of a current follower that has none of these faults.
+        """
         for replica in _late_replicas(stream):
             yield replica.peer or peer_id(replica.name)
         for comparison, leader, copy in self._follower_comparisons(stream):
@@ -211,18 +228,23 @@ class WholeCopies(Assignments):
                 yield self.peer(leader.node)
 
     def _follower_comparisons(self, stream: Stream) -> Iterator[tuple[Comparison, Copy, Copy]]:
-        """Yield the comparison, the leader's copy and each other reported copy, unless all have the same numbers."""
+        """Yield for each follower that reports a stream: the comparison of all copies, the leader's copy, and its own.
+
+        Nothing is yielded if no server reports the stream, or if all copies have the same counts and sequences.
+        """
         if stream.state is None or not self._samples.may_differ(stream):
             return
         comparison = self._samples.comparison(stream)
         leader = copy_of(self._samples.leader(stream), stream.state, is_current=True)
         for name, copy in comparison.copies.items():
+            # a copy that was read from a disk has no message count
             is_reported = copy.messages is not None
             if is_reported and self._samples.server_names[name] != stream.state.leader:
                 yield comparison, leader, copy
 
     @cached_property
     def _samples(self) -> CopySamples:
+        """The message counts and sequences of each stream on each node, in this sample and in the earlier one."""
         return CopySamples(self._cluster)
 
 
