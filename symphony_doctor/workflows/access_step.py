@@ -39,6 +39,7 @@ def offer(session: ChangeSession, options: Iterable[str], without: str = "", pur
     """
     arguments = [argument for argument in session.options.typed if argument != without]
     if session.dialogue.can_ask:
+        # in a terminal, the plan proposes all other options, and a question confirms them
         needed = [option for option in options if option in _NEVER_PROPOSED]
     else:
         needed = list(options)
@@ -124,9 +125,10 @@ async def get_system_account(
 ) -> None:
     """Add a signing key to the system account if there is no access to it, for a command that needs it to plan.
 
-    The confirmation also covers the work in ``accounts`` that the sentence ``next_work`` describes. An offered command
-    gets the ``wanted`` options. ``is_alone`` is for the primary of a join. The ``lost`` nodes never return.
-    Raises ``RepairRefused`` or ``DoctorError``.
+    That usually restarts one node. The confirmation also covers the command's own work in ``accounts``, which the
+    sentence ``next_work`` describes. The ``lost`` nodes never return. ``is_alone`` means that the session has only the
+    primary of a join. If options are missing, and in a dry run, raise ``RepairRefused`` with a command that has them
+    and the ``wanted`` options. Also raises ``DoctorError``.
     """
     cluster = session.cluster
     options = session.options
@@ -149,7 +151,8 @@ async def get_system_account(
             missing_options.append("--allow-pause")
         if may_lose_data:
             missing_options.append(f"--yes-destructive={plan.node}")
-    # only a working meta group shows that the other nodes have the same identity
+    # Push the key to other nodes only if they have the same system account. A listing of streams shows that, because it
+    # needs a working meta group.
     if is_alone and not any(isinstance(listing.streams, Seen) for listing in cluster.listings):
         plan = replace(plan, spreads=False)
 

@@ -29,13 +29,15 @@ class FixWork:
     def __init__(self, session: ChangeSession) -> None:
         self._session = session
         self._file = WorkFile(session.journal, session.dialogue.warn)
+        """lets a later diagnosis report this call if it is interrupted"""
         self._work: Work | None = None
+        """the work of all confirmed plans so far; ``None`` before the first"""
 
     @contextmanager
     def recorded(self, codes: Collection[str]) -> Iterator[None]:
-        """Hold the work file while the block repairs the findings of the checks with these ``codes``.
+        """Hold the file that records this call's work, while the block repairs the findings with these ``codes``.
 
-        If the block completes, abandoned repairs are reduced to the part that this one has not dealt with.
+        If the block completes, remove from the records of earlier, interrupted calls the work that is done by then.
         """
         with self._file:
             yield
@@ -51,9 +53,11 @@ class FixWork:
 def restart_work(
     session: ChangeSession, job: str, names: Collection[str], begun: Collection[str], command: str
 ) -> Work:
-    """Return the record of a restart of some nodes. Those that have ``begun`` only need a start.
+    """Return the record from which a later diagnosis reports an interrupted restart of the nodes in ``names``.
 
-    The ``command`` of ``--run`` is free text in which a secret cannot be recognised, so it is never stored.
+    ``job`` is the same for calls that continue each other. ``begun`` are the nodes that an earlier call has stopped;
+    they only need a start. The ``command`` of ``--run`` is free text in which a secret cannot be recognised, so no
+    arguments are stored with it.
     """
     arguments = () if command else _repeatable_arguments(session)
     return Work(
@@ -69,7 +73,10 @@ def restart_work(
 
 
 def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | None) -> Work:
-    """Return the record of a plan's work, merged with that of the ``earlier`` rounds of the same call."""
+    """Return the record of a plan's work, merged with that of the ``earlier`` rounds of the same call.
+
+    If `fix` is interrupted, a later diagnosis uses it to name the remaining work and the command that continues it.
+    """
     cluster = session.cluster
     steps = whole_plan.plan.steps
     if earlier is None:
@@ -88,6 +95,7 @@ def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | Non
         at=time.time(),
         arguments=arguments,
         options=access_options if _can_be_stored(session, access_options) else None,
+        # these options are for the command `restart`, which has no --restart
         permits=Permit.options(whole_plan.permits - {Permit.RESTART}),
         directory=_needed_working_directory(arguments),
         servers={**earlier.servers, **servers_to_restart},

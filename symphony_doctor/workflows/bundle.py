@@ -98,7 +98,10 @@ class _Reports(Struct, frozen=True):
 
 
 def render_reports(cluster: Cluster, origin: Origin, judging: Judging, secrets: Secrets) -> _Reports:
-    """Return the report on a cluster by all checks, and that report as `run` writes it: as JSON and as text."""
+    """Return the report on a cluster by all checks, and that report as `run` writes it: as JSON and as text.
+
+    Its commands are for the ``origin``, the machine that collects the bundle. ``judging`` has the checks' settings.
+    """
     loaded = load_checks(None, judging)
     # mutes serve the operator's daily reports; support needs all findings
     without_mutes = replace(judging, mutes=())
@@ -161,9 +164,12 @@ def _encoded_file(name: str, text: str, origin: str) -> BundleFile:
 
 
 def _log_tails(
-    cluster: Cluster, folders: dict[str, str], logs: Mapping[Log, LogFiles], since: float | None
+    cluster: Cluster, folder_by_node: dict[str, str], logs: Mapping[Log, LogFiles], since: float | None
 ) -> Iterator[BundleText]:
-    """Yield the end of each log that was read. A log that several nodes share appears once."""
+    """Yield the end of each log that was read. A log that several nodes share appears once.
+
+    ``logs`` has the file system from which each log was read. The tails begin at ``since``, in Unix seconds.
+    """
     seen_logs: set[tuple[int, str]] = set()
     for node in cluster.nodes:
         if not isinstance(node.log, Seen):
@@ -180,7 +186,7 @@ def _log_tails(
                 continue
             number += 1
             name = "log-tail.txt" if number == 1 else f"log-tail-{number}.txt"
-            yield BundleText(f"nodes/{folders[node.name]}/{name}", text, log.path)
+            yield BundleText(f"nodes/{folder_by_node[node.name]}/{name}", text, log.path)
 
 
 async def _read_symphony_configs(request: Request, hosts: NodeHosts) -> list[str]:
@@ -202,6 +208,7 @@ async def _read_symphony_config(node: NodeDirectory, files: FileSystem, deadline
 
 def _register_credentials(request: Request, secrets: Secrets) -> None:
     """Register the secrets in the given credentials, so that they are masked wherever the bundle contains them."""
+    # taking the fingerprint of a secret registers it
     for credentials in filter(None, (request.credentials, *request.further_credentials)):
         for secret in (credentials.password, credentials.token):
             secrets.fingerprint(secret or "")
@@ -255,7 +262,7 @@ def default_file_name(host: str, made_at: float) -> str:
 def write_bundle(path: Path, manifest: Manifest, files: Iterable[BundleFile], secrets: Secrets) -> Manifest:
     """Write an archive that only its owner can read, and return the completed manifest. Raises ``InputError``.
 
-    The ``files`` must have passed ``clean``.
+    The ``files`` must have their secrets masked already, by ``clean``.
     """
     manifest, all_files = complete(manifest, files, secrets)
     try:
@@ -269,7 +276,10 @@ def write_bundle(path: Path, manifest: Manifest, files: Iterable[BundleFile], se
 
 
 def write_names(bundle: Path, mapping: Mapping[str, str], environment: Mapping[str, str]) -> Path:
-    """Write the real name of each pseudonym to the user's state directory; return the path. Raises ``InputError``."""
+    """Write the real name of each pseudonym to the user's state directory; return the path. Raises ``InputError``.
+
+    ``mapping`` has the pseudonym of each real name. The file has the reverse.
+    """
     path = default_directory(environment) / "names" / f"{bundle.name}.json"
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -323,6 +333,7 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     cluster = cluster_of(snapshot)
     collection = collection_of(request, cluster)
 
+    # the `shown_` values go into the bundle: the real ones, or with --anonymize their pseudonyms
     pseudonyms: Pseudonyms | None = None
     shown_name: Callable[[str], str] = str
     shown_snapshot = snapshot
@@ -338,7 +349,7 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
 
     origin = Origin(Path(), shown_name(host), collection)
     reports = render_reports(shown_cluster, origin, request.judging, secrets)
-    # before the reports are searched: logs can contain secrets that were unknown so far
+    # read the logs before `_mask_and_fit`: they can reveal secrets that must be masked in the reports too
     texts = list(readable_texts(collected, cluster, shown_cluster, options.since, pseudonyms))
     texts.extend(_profile_files(collected.profiles, cluster))
     # the collection comes first, so that it can be read without unpacking the evidence
@@ -399,7 +410,8 @@ def _mask_and_fit(
 ) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
     """Mask the secrets in all files. Return the files that fit, and those omitted for their size or for a secret.
 
-    Raises ``InputError`` if the evidence, the JSON report and the list of masked places exceed the limit.
+    The ``texts``, such as logs, and the text and HTML reports are optional. Raises ``InputError`` if the evidence, the
+    JSON report and the list of masked places exceed the limit.
     """
 
     def kind_of_secret(fingerprint: str) -> str:

@@ -60,23 +60,26 @@ def surroundings_at(origins: Sequence[Origin]) -> Surroundings:
 
 
 def with_commands_at_origin(report: Report, cluster: Cluster, origins: Sequence[Origin], judging: Judging) -> Report:
-    """Return the report with the commands of `fix`, and with each command as it must be typed at the origin."""
+    """Add the commands of `fix` to a report on bundles, and adapt all commands to the machine where they must run.
+
+    ``origins`` has the machine that collected each bundle. The command for the whole report is for the first one.
+    """
     if not any(reported.finding.remedies for reported in report.findings):
         return report
     is_only_bundle = len(origins) == 1
     machines = [_machine_of(origin, cluster, is_only_bundle=is_only_bundle) for origin in origins]
     first = machines[0]
-    offers: dict[str, ReportedFinding] = {}
+    repairable_by_id: dict[str, ReportedFinding] = {}
     if is_only_bundle:
         report = _with_offers(report, cluster, first)
     else:
-        offers = _offers_of_several(report, cluster, origins, machines, judging)
+        repairable_by_id = _offers_of_several(report, cluster, origins, machines, judging)
 
     repair_arguments = _arguments_for_machine(first, cluster, report.repair_arguments)
     findings = []
     for reported in report.findings:
-        if reported.id in offers:
-            findings.append(offers[reported.id])
+        if reported.id in repairable_by_id:
+            findings.append(repairable_by_id[reported.id])
         else:
             machine = _machine_for(reported, machines)
             findings.append(_finding_for_machine(machine, reported, cluster))
@@ -88,10 +91,12 @@ def _offers_of_several(
 ) -> dict[str, ReportedFinding]:
     """Return the root findings that `fix` can repair, by id, each with its commands for one of several machines.
 
-    That is a machine whose bundle alone shows the fault, or else the first one with SSH to the others.
+    ``origins`` and ``machines`` have one entry for each bundle. Prefer a machine whose bundle alone shows the fault,
+    or else the first one with SSH to the others.
     """
     codes = {reported.code for reported in report.findings}
     checks = [check for check in load_checks(None, judging).checks if check.code in codes]
+    # in order of preference: each machine, with the ids of the root findings that `fix` would see there
     candidates = []
     for origin, machine in zip(origins, machines, strict=True):
         local_cluster = cluster_of(read_bundle(origin.path).snapshot)
@@ -116,7 +121,10 @@ def _machine_for(reported: ReportedFinding, machines: Sequence[_Machine]) -> _Ma
 
 
 def _machine_of(origin: Origin, cluster: Cluster, *, is_only_bundle: bool) -> _Machine:
-    """Describe the machine that collected a bundle. If just one node is installed there, it gets that node's name."""
+    """Describe the machine that collected a bundle. If just one node is installed there, it gets that node's name.
+
+    ``is_only_bundle`` means that the ``cluster`` was read from no other bundle.
+    """
     directories = _directories_read_by(origin, cluster, is_only_bundle=is_only_bundle)
     local_names = {name for name, directory in directories.items() if directory.host is None}
     installed = [node.name for node in cluster.nodes if node.name in local_names and isinstance(node.instance, Seen)]
@@ -126,10 +134,13 @@ def _machine_of(origin: Origin, cluster: Cluster, *, is_only_bundle: bool) -> _M
 
 
 def _directories_read_by(origin: Origin, cluster: Cluster, *, is_only_bundle: bool) -> dict[str, NodeDirectory]:
-    """Return the directories whose files are in the bundle of an origin, by the name of their node."""
+    """Return the directories whose files are in the bundle of an origin, by the name of their node.
+
+    ``is_only_bundle`` means that the ``cluster`` was read from no other bundle.
+    """
     directories = {}
     for node in cluster.nodes:
-        # a directory can have the path of its bundle as a prefix
+        # if several bundles have the same directory, it is written as BUNDLE#bundle:DIRECTORY
         bundle_path, _, place = (node.directory or "").rpartition(BUNDLE_MARK)
         if bundle_path:
             is_in_bundle = bundle_path == str(origin.path)
@@ -144,8 +155,8 @@ def _directories_read_by(origin: Origin, cluster: Cluster, *, is_only_bundle: bo
 
 
 def _directory_at(place: str, node: Node, collection: Collection) -> NodeDirectory | None:
-    """Parse a node's path or URL for the planner, which reads no file. Return ``None`` for an invalid URL."""
-    # the planner only needs to know that there is a command
+    """Parse a node's path or URL from a bundle, for the planner of `fix`. Return ``None`` for an invalid URL."""
+    # if the collecting machine could control the service, guess its command: the planner only needs to have one
     service = likely_service(node, ()) if place in collection.controlled else ""
     try:
         if is_container(place):
@@ -231,7 +242,8 @@ def _remedy_for_machine(machine: _Machine, remedy: Remedy, code: str, cluster: C
         fix = Command(arguments, node=machine.host.name)
         return replace(remedy, title=f"{remedy.title}. The command shows the plan or the obstacle", commands=(fix,))
 
-    # beside commands for named nodes, one for any machine would be shown as for "this machine"
+    # If other commands name their node, one without a node would be labelled "this machine". That is wrong for the
+    # reader of a bundle, so name the collecting machine.
     names_nodes = any(command.node for command in remedy.commands if isinstance(command, Command))
     default_node = machine.host.name if names_nodes else None
     commands = list(remedy.commands)
@@ -240,6 +252,7 @@ def _remedy_for_machine(machine: _Machine, remedy: Remedy, code: str, cluster: C
             node = command.node or default_node
             commands[index] = replace(command, arguments=adapt(command.arguments), then=adapt(command.then), node=node)
 
+    # the host of the `fix` command; it is marked if that command may contain pseudonyms
     fix_host = None
     if remedy.fix_arguments:
         has_pseudonyms = machine.host.has_pseudonyms and any(map(may_have_pseudonym, remedy.fix_arguments))
@@ -260,7 +273,10 @@ def _arguments_for_machine(machine: _Machine, cluster: Cluster, command: tuple[s
 
 
 def _with_real_directory(argument: str, machine: _Machine, nodes: Iterable[Node]) -> str:
-    """Replace a node's directory that is prefixed with its bundle by the path or URL that reaches it from a machine."""
+    """Replace ``BUNDLE#bundle:DIRECTORY`` at the end of an argument with the path or URL that works on a machine.
+
+    That is the directory itself if the machine has read it or if it is a URL already, and otherwise an SSH URL.
+    """
     if BUNDLE_MARK not in argument:
         return argument
     for node in nodes:

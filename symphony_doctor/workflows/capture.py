@@ -41,7 +41,7 @@ class Capturer:
     """Writes captures to a directory, and keeps the newest ``keep`` of them."""
 
     def __init__(self, directory: Path, keep: int, request: Request, secrets: Secrets) -> None:
-        """Create the directory. Raises ``InputError``."""
+        """Create the directory, in which the newest ``keep`` captures stay. Raises ``InputError``."""
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
@@ -51,12 +51,15 @@ class Capturer:
         self._request = request
         self._secrets = secrets
         self._last_healthy: Report | None = None
+        """saved with each capture, for comparison"""
         self._seen_at: dict[str, float] = {}
+        """when each recent root cause was last reported, in Unix seconds, by the id of its finding"""
 
     async def consider(self, report: Report) -> str:
-        """Take a capture if the report has a new root cause.
+        """Save a bundle and the report if the report has a new root cause above the severity info.
 
-        Return a sentence on its success or failure, or an empty string if no cause is new.
+        A cause is new again after it was absent for ``_QUIET_SECONDS``. Return a sentence on its success or failure, or
+        an empty string if no cause is new.
         """
         now = report.generated_at
         causes = [root for root in report.roots if root.severity > Severity.INFO]
@@ -94,7 +97,7 @@ class Capturer:
         self._remove_old(folder)
 
     def _require_room(self) -> int:
-        """Return the bytes that may be written. Raises ``InputError`` if there are none."""
+        """Return the free bytes beyond a reserve that captures must not use. Raises ``InputError`` without any."""
         disk = shutil.disk_usage(self._directory)
         room = disk.free - int(min(_RESERVE_SHARE * disk.total, _MAX_RESERVE_BYTES))
         if room <= 0:

@@ -15,7 +15,11 @@ from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 
 
 def load_checks(directories: tuple[Path, ...] | None, judging: Judging = DEFAULT_JUDGING) -> Loaded:
-    """Load the checks, and validate ``judging``. A command without --checks-dir passes None to allow unknown codes."""
+    """Load the installed checks and those in ``directories``, and validate the user's settings in ``judging``.
+
+    A command that has no ``--checks-dir`` option passes ``None``. The settings may then name unknown codes, which can
+    belong to checks in such a directory. Otherwise, these raise ``UnknownCode``.
+    """
     loaded = load(providers(directories or ()))
     try:
         check_judging(judging, loaded.catalogue, allows_unknown=directories is None)
@@ -35,7 +39,11 @@ def not_loaded(loaded: Loaded) -> tuple[str, ...]:
 
 
 def choose(loaded: Loaded, wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
-    """Select from the loaded checks. Raises ``UnknownCode``, which also lists the checks that failed to load."""
+    """Return the ``wanted`` checks without the ``ignored`` ones, each given by code, family (``CF``) or name.
+
+    Raises ``UnknownCode`` for a wanted check that only `probe` runs, and for an unknown one. The latter error also
+    lists the checks that failed to load.
+    """
     wanted = tuple(wanted)
     for check in loaded.of_probe:
         family = check.code[:2]

@@ -37,9 +37,10 @@ async def find_signer(session: ChangeSession) -> Signer | None:
 
 
 async def _working_seed(session: ChangeSession, account: str) -> str | None:
-    """Return a seed for the account that works without a change; ``None`` if the doctor's key must be added or spread.
+    """Return a seed that signs users of the account; ``None`` if the doctor's signing key must be added or spread.
 
-    If no server is up, the seed is returned untested. Raises ``RepairRefused`` if all servers reject Symphony's seed.
+    If the account has the doctor's key, all running servers must accept a test login. With Symphony's own seed, one is
+    enough, and ``RepairRefused`` is raised if all reject it. If no server is up, the seed is returned untested.
     """
     access = session.access
     cluster = session.cluster
@@ -63,7 +64,7 @@ async def _working_seed(session: ChangeSession, account: str) -> str | None:
 async def _add_key(session: ChangeSession, account: str) -> str | None:
     """Plan, confirm and add a signing key to the system account. Return its seed; ``None`` after a dry run.
 
-    An interrupted run is continued.
+    If an interrupted run has left the key on some servers, it is only pushed to the others, without a restart.
     """
     key = await system_key.find(session.access, session.cluster, session.request.seconds)
     servers_with_key = await key.accepting()

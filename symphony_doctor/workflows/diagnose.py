@@ -77,7 +77,7 @@ def with_offered_commands(
     given: RepairOptions | None = None,
     attempted: Collection[str] = (),
 ) -> Report:
-    """Return the report with the command that sees more, and with the commands of `fix` that repair its findings.
+    """Return the report with a command that collects missing evidence, and the `fix` commands for its findings.
 
     After a call of `fix`, ``given`` are its options and ``attempted`` the findings that it has tried to repair.
     """
@@ -95,6 +95,7 @@ def with_offered_commands(
     services = services_in(cluster, request)
     options = options_of(request, cluster)
     if given is not None:
+        # the choice of a node's value was for that call only, so the offers do not repeat it
         given = replace(given, value_of="")
     report = with_fix_commands(report, cluster, request, options, services, given=given, attempted=attempted)
     return with_direction_commands(report, cluster, request, options, services, given)
@@ -121,9 +122,10 @@ async def diagnose_with_snapshot(
 ) -> tuple[Report, Cluster]:
     """Return a report and the newest sample. With ``wait``, repeat until healthy, for at most so many seconds.
 
-    With ``confirms``, findings about live state need a second sample, unless their check had findings ``before``. A
-    caller that waits for findings to end leaves it off: its next round is the second sample. If it is ``stoppable``,
-    Ctrl-C returns the report so far, marked as interrupted. ``hosts`` are connections to use again.
+    With ``confirms``, findings about live state need a second sample, unless their check had findings in the previous
+    report, ``before``. With ``wait``, the next round serves as that sample. If it is ``stoppable``, Ctrl-C returns the
+    report so far, marked as interrupted. ``hosts`` are connections to use again. ``problems`` are messages on checks
+    that failed to load.
     """
     sampler = Sampler(request=request, checks=tuple(checks), secrets=secrets, hosts=hosts, stoppable=stoppable)
     load_problems = tuple(problems)
@@ -155,7 +157,9 @@ async def diagnose_with_snapshot(
             return replace(report, is_interrupted=True), cluster
 
 
-async def _diagnose_once(sampler: Sampler, codes: Collection[str], problems: Iterable[str]) -> tuple[Report, Cluster]:
+async def _diagnose_once(
+    sampler: Sampler, codes: Collection[str], load_problems: Iterable[str]
+) -> tuple[Report, Cluster]:
     """Return one report and the newest sample. Findings with the ``codes`` are confirmed by a second sample."""
     judged = await sampler.judge(codes)
     cluster = judged.cluster
@@ -165,13 +169,21 @@ async def _diagnose_once(sampler: Sampler, codes: Collection[str], problems: Ite
     surroundings = surroundings_of(sampler.request, cluster) if has_findings else None
     with checking_notice(cluster):
         report = report_of(
-            judged.outcomes, cluster, later=judged.later, problems=problems, judging=judging, surroundings=surroundings
+            judged.outcomes,
+            cluster,
+            later=judged.later,
+            problems=load_problems,
+            judging=judging,
+            surroundings=surroundings,
         )
     return replace(report, is_interrupted=judged.is_interrupted), judged.later or cluster
 
 
 def judge(request: Request, checks: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:
-    """Run checks on a snapshot, and return the report with commands for the doctor's machine."""
+    """Run checks on a snapshot, and return the report with commands for the doctor's machine.
+
+    ``problems`` are messages on checks that failed to load.
+    """
     surroundings = surroundings_of(request, cluster)
     with checking_notice(cluster):
         return diagnose(checks, cluster, problems=problems, judging=request.judging, surroundings=surroundings)
@@ -193,7 +205,11 @@ def surroundings_of(request: Request, cluster: Cluster) -> Surroundings:
 
 
 def options_of(request: Request, cluster: Cluster) -> tuple[str, ...]:
-    """Return the options with which another command reaches the same cluster, from any directory."""
+    """Return the options with which another command reaches the same cluster, from any directory.
+
+    Prefer the user's own options with full paths, ``request.repeated``. They are absent if they name servers, whose
+    addresses can contain passwords. Then build the options from the request.
+    """
     if request.repeated is not None:
         return request.repeated
     options = []
@@ -238,7 +254,11 @@ def _tls_options(request: Request) -> tuple[str, ...]:
 
 
 def _system_login_options(request: Request, cluster: Cluster) -> tuple[str, ...]:
-    """Return the option for the first given credentials that may be the system account's; empty unless in a file."""
+    """Return ``--creds FILE`` or ``--nkey FILE`` for the first given credentials that may be the system account's.
+
+    Skip those whose login failed or led to an ordinary account. Return nothing if the first suitable ones are not in a
+    file: a password or a token must not be printed.
+    """
     unsuitable = {
         access.source for access in cluster.access if access.failure or access.means is Means.ACCOUNT_CREDENTIALS
     }

@@ -70,6 +70,7 @@ async def gather(
             return snapshot
         # a late answer on the former connection would be taken for that of the next query
         await hosts.reconnect(slow_places)
+        # forget the cached failure of these nodes, so that they are tried again at once
         directories = (
             replace(node, failed_until=0.0) if node.place in slow_places else node for node in request.directories
         )
@@ -93,7 +94,11 @@ def _require_ports(snapshot: Snapshot) -> None:
 
 
 def _extend_timeouts(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> set[str]:
-    """Give more time to the nodes whose files timed out. Return the places of those that get another try."""
+    """Give more time to the nodes whose files timed out. Return the path or URL of each that gets another try.
+
+    Only a command that changes the cluster has ``slow_reads``, which keeps these timeouts. Nothing is retried after an
+    interrupt.
+    """
     slow_reads = request.slow_reads
     places = set[str]()
     if slow_reads is None or request.control.is_over:
@@ -116,7 +121,10 @@ def _extend_timeouts(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> 
 async def _take_snapshot(
     request: Request, secrets: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
 ) -> Snapshot:
-    """Read the bundles and the live sources of a request, and merge them into one snapshot."""
+    """Read the bundles and the live sources of a request, and merge them into one snapshot.
+
+    ``before_retry`` is called if contradictory live evidence is discarded and read again.
+    """
     if not request.bundles:
         return await _live_snapshot(request, secrets, hosts, before_retry)
     from symphony_doctor.sources.bundle import merged, read_bundle
@@ -137,7 +145,11 @@ async def _take_snapshot(
 async def _live_snapshot(
     request: Request, secrets: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
 ) -> Snapshot:
-    """Take the requested samples of the live cluster, and return them as a snapshot with secrets masked."""
+    """Take the requested samples of the live cluster, and return them as a snapshot with secrets masked.
+
+    ``before_retry`` is called if contradictory evidence is discarded and read again. After Ctrl-C during the earlier
+    samples, the newest of them serves as the final one.
+    """
     earlier, interrupted_sample = await _take_earlier_samples(request, secrets, hosts)
     began = time.time()
     if interrupted_sample is None:
@@ -147,7 +159,7 @@ async def _live_snapshot(
         observations = interrupted_sample
     _note_public_names(secrets, observations)
     snapshot = Snapshot(
-        # the pauses of a gentle run must not make a new stream look old, or a consumer look idle
+        # a gentle run pauses between requests, so its end time would make streams look older and consumers idle
         observed_at=began if request.is_gentle else time.time(),
         network=request.network,
         credentials=_has_system_user(request, observations),
@@ -196,7 +208,11 @@ async def _collect_once(request: Request, secrets: Secrets, hosts: NodeHosts) ->
 async def _collect_consistent(
     request: Request, secrets: Secrets, hosts: NodeHosts, before_retry: Callable[[], None] | None
 ) -> list[Observation]:
-    """Collect observations, and retry once if they contradict each other: see ``contradictions``."""
+    """Collect observations. If they contradict each other, as in an election, call ``before_retry`` and retry once.
+
+    Return the second attempt, without the evidence that is still changing. Return the first one if the run is offline
+    or interrupted, or if an earlier sample had the same contradictions, which are then not transient.
+    """
     first = await _collect_once(request, secrets, hosts)
     conflicts = contradictions(first)
     if not conflicts or not request.network:
@@ -220,9 +236,11 @@ async def _collect_consistent(
 async def _take_earlier_samples(
     request: Request, secrets: Secrets, hosts: NodeHosts
 ) -> tuple[Sample | None, list[Observation] | None]:
-    """Take all requested samples except the final one. Return the first of them, to compare the final one with.
+    """Take all requested samples except the final one.
 
-    The second value is ``None``, except after an interrupt: the newest sample, which then serves as the final one.
+    Return ``(first sample, None)``; the final sample is compared with the first. After Ctrl-C, the second value has the
+    newest observations, which serve as the final sample. The first value is ``None`` if the run is offline, takes only
+    one sample, or is interrupted in the first sample or in a pause.
     """
     if not request.network:
         return None, None
@@ -252,7 +270,10 @@ async def observe(request: Request, secrets: Secrets, hosts: NodeHosts | None = 
 async def until_stopped(
     work: Callable[[Request], Awaitable[T]], request: Request, *, stoppable: bool
 ) -> tuple[T, bool]:
-    """Run ``work``, and return its result and whether Ctrl-C ended it early. A second Ctrl-C ends the doctor."""
+    """Run ``work``, and return its result and whether Ctrl-C ended it early. A second Ctrl-C ends the doctor.
+
+    Only if it is ``stoppable`` does the first Ctrl-C ask the work to stop, through the ``control`` of its request.
+    """
     if not stoppable:
         return await work(request), False
     with _stop_on_ctrl_c() as stop:
@@ -278,9 +299,9 @@ def cluster_of(snapshot: Snapshot) -> Cluster:
 
 
 def _unchanging(observations: Iterable[Observation]) -> Iterator[Observation]:
-    """Yield the observations that are read only once and hold for both samples.
+    """Yield the observations of the final sample that also hold for the earlier one, which does not store them.
 
-    They give nodes and accounts the same names in both.
+    They give nodes and accounts the same names in both samples.
     """
     for observation in observations:
         if isinstance(observation, NodeFiles):

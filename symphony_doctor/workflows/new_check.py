@@ -104,32 +104,32 @@ def write_in_directory(directory: Path, code: str, name: str, checks: Iterable[C
     """
     _require_free_identity(code, name, checks)
     check = directory / f"{_module_name(name)}.py"
-    proofs = directory / "tests" / f"test_{_module_name(name)}.py"
+    tests = directory / "tests" / f"test_{_module_name(name)}.py"
     source = _check_source(code, name, version_line=f"\nAPI_VERSION = {VERSION}\n")
-    _write_new_files({check: source, proofs: _proofs_source(code, is_built_in=False)})
-    return check, proofs
+    _write_new_files({check: source, tests: _proofs_source(code, is_built_in=False)})
+    return check, tests
 
 
 def write_built_in(clone: Path, code: str, name: str, checks: Iterable[Check]) -> tuple[Path, Path]:
     """Write a built-in check and its tests in a clone of the project, update its documents; return both files.
 
-    Raises ``UsageError`` and ``InputError``.
+    ``checks`` are the existing ones, whose codes and names are taken. Raises ``UsageError`` and ``InputError``.
     """
     if not all((clone / path).exists() for path in _CLONE_FILES):
         raise UsageError(f"--built-in: {clone} is not a clone of symphony-doctor; change to its top directory")
     _require_free_identity(code, name, checks)
     check = clone / "checks" / _area_folder(code) / f"{_module_name(name)}.py"
-    proofs = clone / "tests" / "integration" / "checks" / f"test_{_module_name(name)}.py"
+    tests = clone / "tests" / "integration" / "checks" / f"test_{_module_name(name)}.py"
     source = _check_source(code, name, version_line="")
-    _write_new_files({check: source, proofs: _proofs_source(code, is_built_in=True)})
+    _write_new_files({check: source, tests: _proofs_source(code, is_built_in=True)})
     process = subprocess.run(
         [sys.executable, clone / "tools" / "make_docs.py"], capture_output=True, text=True, check=False, cwd=clone
     )
     if process.returncode:
         error_lines = process.stderr.strip().splitlines()
         reason = error_lines[-1] if error_lines else "it failed"
-        raise InputError(f"Created {check} and {proofs}. Cannot update the documents with tools/make_docs.py: {reason}")
-    return check, proofs
+        raise InputError(f"Created {check} and {tests}. Cannot update the documents with tools/make_docs.py: {reason}")
+    return check, tests
 
 
 def _area_folder(code: str) -> str:
@@ -165,7 +165,7 @@ def _write_new_files(texts: Mapping[Path, str]) -> None:
 
 
 def _check_source(code: str, name: str, version_line: str) -> str:
-    """Return the Python source of an example check."""
+    """Return the Python source of an example check. ``version_line`` sets ``API_VERSION``; a built-in has none."""
     heading = f"{name.replace('-', ' ').capitalize()}."
     function = f"find_{_module_name(name)}"
     return _CHECK.substitute(code=code, name=name, heading=heading, function=function, version=version_line)

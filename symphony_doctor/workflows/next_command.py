@@ -30,7 +30,8 @@ _LOAD_BALANCER_OPTIONS = ("--url", "--load-balancer")
 def with_next_command(report: Report, cluster: Cluster, request: Request) -> Report:
     """Return the report with a command that collects missing evidence, and with whether the diagnosis lacked access.
 
-    Commands that change nothing are preferred.
+    In order of preference, the command reads more files of nodes, logs in differently, or adds a signing key to the
+    system account. A report on bundles stays the same. `verify` and offline runs get only the command.
     """
     if request.bundles:
         return report
@@ -38,16 +39,16 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     for result in report.applicable:
         gaps.extend(result.gaps)
     down = {node.name for node in cluster.nodes if node.is_down}
-    reasons: set[Reason | None] = set()
+    gap_reasons: set[Reason | None] = set()
     if request.network:
-        reasons = {gap.missing.reason for gap in gaps if gap.node not in down}
-    lacks_credentials = Reason.NO_CREDENTIALS in reasons
+        gap_reasons = {gap.missing.reason for gap in gaps if gap.node not in down}
+    lacks_credentials = Reason.NO_CREDENTIALS in gap_reasons
 
     read_command = _command_to_read_nodes(gaps, cluster, request)
     key_command = _command_to_add_key(report, cluster, request) if lacks_credentials else ()
     command = read_command
     if not command:
-        command = _command_to_log_in(report, reasons, cluster, request)
+        command = _command_to_log_in(report, gap_reasons, cluster, request)
     if not command:
         command = key_command
     report = replace(report, next_command=command, next_reads_nodes=bool(read_command))
@@ -62,7 +63,11 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
 
 
 def _command_to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
-    """Return this call's command with the first option that would read more files of nodes; empty if none would."""
+    """Return this call's command with the first option that would read more files of nodes; empty if none would.
+
+    ``gaps`` are the evidence that checks lacked. The order is: sudo on this host, ``--debug-pods``, a longer timeout,
+    sudo on other hosts, ``--ssh``.
+    """
     if request.verification is None:
         command = (*_RUN, *request.options)
     else:
@@ -101,6 +106,7 @@ def _needs_ssh(gaps: Collection[Gap], cluster: Cluster, request: Request) -> boo
     unread = {node.name for node in cluster.nodes if node.directory is None}
     if any(gap.node in unread for gap in gaps) and has_other_hosts(cluster, request):
         return True
+    # a node that has lost its routes has peers that the diagnosis does not know yet
     return request.network and _has_lost_routes(cluster)
 
 
@@ -138,7 +144,8 @@ def _command_to_log_in(
 ) -> tuple[str, ...]:
     """Return a `run` command that could log in after this one could not; empty if no change of options helps.
 
-    If the nodes have a suitable seed, drop the options that prevent its use. Only without seeds, ask for a file.
+    ``reasons`` are those for which checks lacked evidence. If the nodes have a suitable seed, drop the options that
+    prevent its use. Only without seeds, ask for a file.
     """
     if reasons.isdisjoint({Reason.NO_CREDENTIALS, Reason.CREDENTIALS_REFUSED}):
         return ()
@@ -150,7 +157,7 @@ def _command_to_log_in(
         options = tuple(option for option in options if option != "--no-seeds")
         return (*_RUN, *options) if options != request.options else ()
 
-    # a symphony.config that could not be read, or one of several identities, can have the seeds
+    # the seeds can be in a symphony.config that was not read, or on one of several nodes with different operators
     may_have_seeds = report.has_unread_config or has_seed(operator_keys(cluster), cluster)
     if may_have_seeds or Reason.NO_CREDENTIALS not in reasons:
         return ()
@@ -188,6 +195,7 @@ def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
         return ()
     command = (PROGRAM, "credentials")
     if request.is_named:
+        # the user's options name the nodes, so the command needs them too
         return (*command, *_without_options(request.options, _LOAD_BALANCER_OPTIONS))
     # the node was found on this machine and has the seed, so no other option is needed
     if "--sudo" in request.options:
@@ -201,7 +209,7 @@ def _without_options(options: tuple[str, ...], names: tuple[str, ...]) -> tuple[
 
 
 def has_other_hosts(cluster: Cluster, request: Request) -> bool:
-    """Tell whether the cluster has nodes on hosts that ``--ssh`` could reach."""
+    """Tell whether the cluster has nodes on hosts that ``--ssh`` could reach; never if one is in a container."""
     for directory in request.directories:
         uses_other_transport = directory.host is not None and directory.host.program != "ssh"
         if directory.container is not None or uses_other_transport:

@@ -52,7 +52,10 @@ _PAUSE_SECONDS: Final = 1.0
 async def probe_cluster(
     request: Request, checks: Sequence[Check], secrets: Secrets, *, problems: Iterable[str] = (), wait: float = 0.0
 ) -> Report:
-    """Probe the cluster with the steps that ``checks`` need. Repeat until it passes, for up to ``wait`` seconds."""
+    """Probe the cluster with the steps that ``checks`` need. Repeat until it passes, for up to ``wait`` seconds.
+
+    ``problems`` are messages on checks that failed to load.
+    """
     request = replace(request, read_logs=False)
     load_problems = tuple(problems)
     deadline = time.monotonic() + wait
@@ -75,7 +78,10 @@ async def probe_cluster(
 
 
 async def _observe_and_probe(request: Request, secrets: Secrets, codes: frozenset[str]) -> Cluster:
-    """Find the servers, probe them and the OIDC providers, and return the cluster with the results."""
+    """Find the servers, probe them and the OIDC providers, and return the cluster with the results.
+
+    ``codes`` are those of the selected checks. Only the probes that they need are run.
+    """
     cluster = await observe(request, secrets)
     search = partial(further_servers, cluster, request.urls, request.tls, request.seconds)
     more_servers = await request.control.do("servers", "connecting", request.seconds, search, lambda _: [])
@@ -103,7 +109,11 @@ async def _oidc_providers(
 
 
 async def _probe_as_client(request: Request, cluster: Cluster, codes: frozenset[str]) -> ProbeResults:
-    """Probe each node and public address as an ordinary user, with a temporary bucket if the ``codes`` need one."""
+    """Probe each node and public address as an ordinary user, with a temporary bucket if the ``codes`` need one.
+
+    ``codes`` are those of the selected checks. Prefer a user from the given credentials, else make one from a seed.
+    Without either, report each login as failed.
+    """
     if codes.isdisjoint(_CLIENT_CHECKS):
         return ProbeResults()
     access = repair_access_of(request, RepairOptions(), cluster)
@@ -180,6 +190,7 @@ def _stop_before_termination(stop: asyncio.Event | None) -> Iterator[None]:
     received_signals: list[int] = []
 
     def terminate(number: int, _frame: object) -> None:
+        """Note the signal, and ask the probe to stop. After SIGHUP, the terminal is gone."""
         received_signals.append(number)
         if number == signal.SIGHUP:
             discard_terminal_output()

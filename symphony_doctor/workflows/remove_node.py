@@ -74,16 +74,21 @@ class NodeRemoval:
     _change: Change
 
     def __init__(self, name: str, session: ChangeSession, consent: Consent) -> None:
+        """Prepare the removal of the node ``name``. ``consent`` has the accepted costs of stops and restarts."""
         self._name = name
         self._session = session
         self._consent = consent
         self._options = session.options
         self._tell = session.dialogue.tell
         self._addresses: set[str] = set()
+        """the node's route addresses, which still identify it after it has stopped"""
         self._advice: list[str] = []
+        """the operator's tasks after the removal"""
         self._records: tuple[Record, ...] = ()
+        """the state of each account's streams before the removal, for later comparisons"""
         self._is_peer_removed = False
         self._accepted_losses: frozenset[OnlyCopy] = frozenset()
+        """the data that only this node has, as named in the confirmed plan"""
         self._accepts_doubts = False
         """the confirmed plan has warned that further data may be lost"""
 
@@ -157,6 +162,7 @@ class NodeRemoval:
         removed_nodes = former_nodes(cluster)
         self._addresses = set(self._journal.progress.addresses)
         if leaving_node in removed_nodes:
+            # the node has left already, but servers can still run with a route that their nats.config no longer has
             self._addresses.update(dropped_routes(cluster))
         self._advice = _cleanup_advice(cluster, leaving_node, name)
         await self._exclude_directories({node.directory for node in removed_nodes})
@@ -166,20 +172,24 @@ class NodeRemoval:
         session = self._session
         name = self._name
         node = find_node(self._cluster, self._name)
+        # with control of a node, the doctor could restart it for the key; avoid that if the removal must fail
         if session.shells:
             refusal = early_obstacle(self._cluster, name)
             if refusal:
                 raise NoEvidenceError(refusal.reason)
+        # unless the node is up, the plan for the system account's key must assume that it never returns
         if node is None:
             lost = [name]
         elif node.is_up:
             lost = []
         else:
             lost = [node.name]
-        then = f"Then give the data of {name} to the other nodes, remove {name}, and restart the others one at a time."
+        next_work = (
+            f"Then give the data of {name} to the other nodes, remove {name}, and restart the others one at a time."
+        )
         accounts = [stream.account for stream in self._cluster.streams]
         try:
-            await get_system_account(session, then, accounts, lost=lost, wanted=ssh_option(session))
+            await get_system_account(session, next_work, accounts, lost=lost, wanted=ssh_option(session))
         except RepairRefused as error:
             raise NoEvidenceError(f"Cannot see all streams: {error}") from None
 
@@ -205,6 +215,7 @@ class NodeRemoval:
             plan = plan_removal(cluster, self._name, can_log_in, self._addresses)
             if isinstance(plan, Unready):
                 if not unready_reason:
+                    # cut off the sentence that suggests a command
                     without_command, _, _ = plan.reason.partition(". `")
                     self._tell(f"Waiting up to {_SETTLE_SECONDS:g} s: {without_command}")
                 unready_reason = plan.reason
@@ -215,13 +226,13 @@ class NodeRemoval:
                 continue
             self._addresses.update(plan.addresses)
             if self._journal.progress.is_emptied:
-                # the doctor stopped the node itself, after it saw that the others have all its data
+                # no data can be lost: the doctor stopped the node after it saw that the others have all of it
                 return replace(plan, doubts=())
             return plan
         raise RepairRefused(unready_reason)
 
     async def _replan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
-        """Observe the cluster again, then plan as ``_plan`` does."""
+        """Observe the cluster and plan the remaining steps. Retry for a while ``until`` the plan meets a condition."""
         await self._session.observe()
         return await self._plan(until=until)
 
@@ -230,7 +241,10 @@ class NodeRemoval:
         return self._session.cluster
 
     def _stoppable_shells(self, removal: Removal) -> dict[str, NodeShell]:
-        """Return the nodes that the doctor can stop. A StatefulSet would start the pod of the removed one again."""
+        """Return the shell of each node that the doctor can stop, by the node's name.
+
+        The node to remove is omitted if it is a pod, because its StatefulSet would start it again.
+        """
         shells = self._session.shells
         return {name: shell for name, shell in shells.items() if name != removal.node or shell.pod is None}
 
@@ -255,6 +269,7 @@ class NodeRemoval:
         shells = self._session.shells
         if not any(name in shells for name in removal.restarts):
             return []
+        # only a stream that keeps 1 or 2 replicas has a reason in `why_few`
         return [stream.name for stream in removal.streams if stream.why_few]
 
     def _propose_pauses(self, removal: Removal) -> None:
@@ -266,7 +281,10 @@ class NodeRemoval:
             self._session.is_confirmed = False
 
     def _lacking_consent(self, removal: Removal) -> Iterator[str]:
-        """Yield the parts of the plan that the options do not allow, and then a command that would work, if any."""
+        """Yield a sentence on accounts without credentials, and one on streams that would pause without consent.
+
+        After these, yield the command with the missing options, if nothing else would prevent the removal.
+        """
         cluster = self._cluster
         access = self._session.access
         inaccessible = [account for account in _changed_accounts(removal) if not access.can_log_in(account, cluster)]
@@ -295,7 +313,7 @@ class NodeRemoval:
         return offer(self._session, options)
 
     def _preflight(self, removal: Removal) -> Iterator[str]:
-        """Yield the gate's objections to the planned stops and restarts, except those that the plan can remove."""
+        """Yield the safety objections to the planned stops and restarts, except those that the plan can remove."""
         gate = Gate(self._cluster, is_preview=True)
         node = find_node(self._cluster, self._name)
         names_to_stop = list(removal.restarts)
@@ -327,9 +345,12 @@ class NodeRemoval:
         )
 
     async def _carry_out(self) -> tuple[str, ...]:
-        """Run the phases that are left. Return what the operator must do before the removal is complete."""
+        """Run the remaining phases of the removal. Return the steps that are left to the operator; none if complete.
+
+        The phases: move the node's data, stop it, remove its peer, wait for replicas, edit routes, restart the others.
+        """
         removal = await self._replan()
-        # a node that has run again can have new data
+        # an earlier call's proof that the others have all data is void if the node runs again
         is_emptied = self._journal.progress.is_emptied and not removal.is_up
         self._journal.update("begun", addresses=removal.addresses, is_emptied=is_emptied)
         await self._record_streams(removal)
@@ -344,12 +365,12 @@ class NodeRemoval:
         removal = await self._remove_peer(removal)
         self._tell("Wait until all streams have their replicas ...")
         await self._stream_work(removal).complete(self._records)
-        # a restart can give the lead to a replica that lacks messages
+        # compare before the restarts, which can give the lead to a replica that lacks messages
         removal = await self._compare()
         manual_steps = await self._edit_routes(removal)
         manual_steps += await self._restart_others()
         if manual_steps:
-            # the operator may take days, and the streams were compared
+            # drop the recorded state of the streams: it was compared, and the next call may come days later
             self._journal.update("steps are left to the operator", records="")
         else:
             self._journal.finish("removed")
@@ -363,7 +384,7 @@ class NodeRemoval:
         self._records = self._journal.records() if self._journal.progress.records else ()
         if self._records and not deleted_consumers(self._cluster, removal, self._records):
             return
-        # only present records show whether a consumer from after the earlier call has a durable name
+        # old records lack newer consumers, so only fresh ones show whether these have a durable name
         present_records = await self._stream_work(removal).record()
         at_risk = deleted_consumers(self._cluster, removal, present_records)
         if at_risk and self._name not in self._options.confirmed:
@@ -377,7 +398,10 @@ class NodeRemoval:
             self._journal.update("streams recorded", records=records_path)
 
     async def _compare(self) -> Removal:
-        """Compare all replicas with the records, and return the new plan. Raises ``RepairFailed`` on a difference."""
+        """Compare all replicas with the state that was recorded before the removal, and return a fresh plan.
+
+        On a difference, drop that record from the journal, and raise ``RepairFailed``.
+        """
         self._tell("Compare all replicas ...")
         removal = await self._replan()
         differences = await self._stream_work(removal).compare(self._records)
@@ -405,6 +429,7 @@ class NodeRemoval:
         name = removal.node
 
         def before_stop(*_: object) -> None:
+            """Refuse the stop if only this node has some data. Otherwise, journal that the others have all of it."""
             if removal.is_peer:
                 _require_no_loss(self._cluster, name)
             self._journal.update(f"stop {name}", is_emptied=True)
@@ -421,7 +446,11 @@ class NodeRemoval:
         return removal
 
     async def _remove_peer(self, removal: Removal) -> Removal:
-        """Remove the stopped node from the meta group, and stop reading its directory. Return the new plan."""
+        """Remove the stopped node from the meta group, and stop reading its directory. Return the new plan.
+
+        First prepare the streams for new replicas, and disable the node's service. Raises ``RepairRefused`` if the
+        removal may lose more data than the operator has confirmed.
+        """
         name = removal.node
         node = find_node(self._cluster, self._name, self._addresses)
         if self._has_unaccepted_loss(removal):
@@ -446,6 +475,7 @@ class NodeRemoval:
 
     def _has_unaccepted_loss(self, removal: Removal) -> bool:
         """Tell whether a plan may lose data beyond the losses that the operator has confirmed."""
+        # `lost` is known to exist only on the node; `doubts` are reasons why more data may
         if removal.doubts and not self._accepts_doubts:
             return True
         return not self._accepted_losses.issuperset(removal.lost)
@@ -506,18 +536,22 @@ class NodeRemoval:
         return manual_steps
 
     async def _restart_others(self) -> list[str]:
-        """Restart the nodes that still run with the route. Return instructions for those that the doctor must skip."""
+        """Restart the nodes that still run with a route to the removed one. Return instructions for the skipped ones.
+
+        A node is skipped if its restart would lose data in memory, if it cannot be controlled from here, or if its
+        nats.config may still have the route.
+        """
         removal = await self._replan()
         unedited = set(removal.unread) | {name for name, _address in removal.routes}
-        losing_data = _restarts_with_loss(self._cluster, removal)
-        lossless = [name for name in removal.restarts if name not in losing_data]
+        loss_message_by_node = _restarts_with_loss(self._cluster, removal)
+        lossless = [name for name in removal.restarts if name not in loss_message_by_node]
         restartable = [name for name in lossless if name in self._session.shells and name not in unedited]
         if restartable:
             await self._session.diagnose()
             await Restarter(self._change, self._consent, note=self._note_restart).in_turn(restartable)
             await self._compare()
 
-        manual_steps = list(losing_data.values())
+        manual_steps = list(loss_message_by_node.values())
         skipped = [name for name in lossless if name not in restartable]
         if skipped:
             manual_steps.append(f"Restart {join_names(skipped)}, one at a time, after the route is out of nats.config.")

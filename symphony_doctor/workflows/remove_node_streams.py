@@ -71,10 +71,12 @@ class StreamWork(Struct, frozen=True):
         """Add replicas to the streams and consumers that have too few, or move them, while the node still runs."""
 
         async def prepare_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
+            """Move a stream off the node or add replicas, and replicate the consumers that its plan lists."""
             if plan.treatment is Treatment.MOVE and account_ledger.servers is not None:
                 system = account_ledger.servers.system
                 await evacuation.move(account_ledger.account, system, plan.account, plan.name, self.removal.server)
             elif plan.treatment is Treatment.RAISE or plan.is_marked:
+                # Also finish an interrupted scaling (`is_marked`). Never go below the present count (`had`) yet.
                 await scaling.scale(account_ledger.account, plan.name, max(plan.had, plan.replicas))
             if plan.consumers:
                 await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers)
@@ -86,6 +88,7 @@ class StreamWork(Struct, frozen=True):
         peer = self.removal.peer
 
         async def protect_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
+            """Replicate the listed consumers, and protect the messages of a stream whose replica is replaced."""
             if plan.consumers:
                 await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers, dead=peer)
             if plan.treatment is Treatment.REPLACE:
@@ -97,11 +100,15 @@ class StreamWork(Struct, frozen=True):
         await self._for_each_stream(at_risk, protect_stream)
 
     async def complete(self, records: Iterable[Record]) -> None:
-        """After the removal of the peer, wait for the new replicas, and give each stream its planned count."""
-        # a stream that has its new replica already may not have filled it yet
+        """After the removal of the peer, wait for the new replicas, and give each stream its planned count.
+
+        This covers the streams that the plan changes, and all others in the accounts of the ``records``: a stream that
+        has its new replica already may not have filled it yet.
+        """
         recorded_accounts = {record.account for record in records}
 
         async def complete_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
+            """Wait until the removed peer's replica is replaced, then scale the stream and its consumers as planned."""
             await evacuation.await_replacement(account_ledger.account, plan.name, self.removal.peer)
             if plan.treatment is Treatment.LOWER:
                 # refuses if the copy that is sure to stay lacks messages
@@ -110,8 +117,8 @@ class StreamWork(Struct, frozen=True):
             if plan.consumers:
                 await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers)
 
-        # held interest streams keep acknowledged messages, so they go first
         plans = (plan for plan in self.removal.streams if plan.changes or plan.account in recorded_accounts)
+        # interest streams go first: after `protect`, they keep acknowledged messages until they are scaled
         interest_first = sorted(plans, key=lambda plan: not plan.is_interest)
         await self._for_each_stream(interest_first, complete_stream)
 
@@ -147,7 +154,10 @@ class StreamWork(Struct, frozen=True):
     async def _for_each_account(
         self, streams: Iterable[StreamPlan], work: Callable[[Ledger, Sequence[StreamPlan]], Awaitable[T]]
     ) -> list[T]:
-        """Log in to the accounts of the streams, a few at a time, and return the result of ``work`` for each."""
+        """Log in to the accounts of the streams, a few at a time, and return the result of ``work`` for each.
+
+        ``work`` gets the plans of one account's streams, and a ``Ledger``, which reads and compares their replicas.
+        """
         plans_by_account = by_key((plan.account, plan) for plan in streams)
         if not plans_by_account:
             return []
@@ -189,25 +199,28 @@ async def _run_all(tasks: Iterable[tuple[str, Awaitable[T]]]) -> list[T]:
 
 
 async def _differences(account_ledger: Ledger, record: Record, plans: Sequence[StreamPlan]) -> list[str]:
-    """Compare the planned streams of one account with their ``record``, and return a sentence for each difference."""
-    replica_counts = {plan.name: plan.had for plan in plans}
-    with_limits = []
+    """Compare the planned streams of one account with their ``record``, and return a sentence for each difference.
+
+    The record is their state before the removal. Mirrors in memory that a restart empties are skipped.
+    """
+    current_replicas_by_stream = {plan.name: plan.had for plan in plans}
+    with_limits_retention = []
     with_other_retention = []
     for stream in record.streams:
-        replicas = replica_counts.get(stream.name)
+        replicas = current_replicas_by_stream.get(stream.name)
         if replicas is None or _is_emptied_mirror(stream, replicas):
             continue
         expected = _expected_record(stream, replicas)
         if without_mark(expected.config).get("retention") == "limits":
-            with_limits.append(expected)
+            with_limits_retention.append(expected)
         else:
             with_other_retention.append(expected)
 
     # replicas of interest and work-queue streams remove acknowledged messages late, so they get longer to agree
     slow_ledger = replace(account_ledger, seconds=_SWEEP_SECONDS)
     limits_differences, other_differences = await asyncio.gather(
-        account_ledger.verify(replace(record, streams=tuple(with_limits)), replica_counts),
-        slow_ledger.verify(replace(record, streams=tuple(with_other_retention)), replica_counts),
+        account_ledger.verify(replace(record, streams=tuple(with_limits_retention)), current_replicas_by_stream),
+        slow_ledger.verify(replace(record, streams=tuple(with_other_retention)), current_replicas_by_stream),
     )
     unique_differences = dict.fromkeys((*limits_differences, *other_differences))
     return [f"account {plans[0].account_name}: {difference.text}" for difference in unique_differences]

@@ -64,9 +64,11 @@ class RestartOptions(Struct, frozen=True):
 
     names: tuple[str, ...]
     command: str
+    """the shell command of ``--run``, which runs while each node is stopped"""
     consent: Consent
     within: float
     resumes: bool
+    """continue an earlier call; false with ``--no-resume``"""
 
 
 class State(StrEnum):
@@ -124,10 +126,14 @@ class RollingRestart:
         self._session = session
         self._options = options
         self._tell = session.dialogue.tell
+        # the seconds for which the safety checks wait for leaders to be elected
         session.elections = min(options.within, _ELECTION_SECONDS)
         self._nodes: dict[str, NodeResult] = {}
+        """the state of each node for the result, by name"""
         self._consent = options.consent
+        """the accepted costs of a stop; in a terminal, the plan can propose more than the options allow"""
         self._key_plan: KeyPlan | None = None
+        """the plan to add a signing key to the system account during a restart, if one is wanted"""
 
     async def run(self) -> Result:
         """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
@@ -135,9 +141,9 @@ class RollingRestart:
         options = self._options
         _, cluster = await session.diagnose()
         shells = session.shells
-        unread = [name for name in options.names if name not in shells and cluster.node(name)]
-        if unread and ssh_option(session):
-            raise UsageError(f"{listing(unread)} cannot be restarted from here.\n{self._next_step(options.names)}")
+        needing_ssh = [name for name in options.names if name not in shells and cluster.node(name)]
+        if needing_ssh and ssh_option(session):
+            raise UsageError(f"{listing(needing_ssh)} cannot be restarted from here.\n{self._next_step(options.names)}")
         names = choose_nodes(cluster, shells, options.names, options.command)
         schedule = self._make_schedule(cluster, shells, names)
         self._list_nodes(cluster, shells, schedule)
@@ -165,6 +171,7 @@ class RollingRestart:
     def _make_schedule(self, cluster: Cluster, shells: Mapping[str, NodeShell], names: Sequence[str]) -> _Schedule:
         """Order the restarts that earlier calls have not finished, and plan the access that they need."""
         record = self._open_record(cluster, names)
+        # stopped by an earlier call, so that they need at most a start
         begun = {name for name in names if _has_begun(record, cluster, name, self._options.command)}
         restarted = [name for name, entry in record.last.items() if entry.phase == Phase.DONE]
         done = {name for name in restarted if node_of(cluster, name).is_up}
@@ -208,21 +215,26 @@ class RollingRestart:
         )
 
     def _missing_options(self, names: Sequence[str]) -> list[str]:
-        """Return the options that these restarts need for their pauses and their access, beyond the given ones."""
+        """Return the options that these restarts need for their pauses and their access, beyond the given ones.
+
+        ``--allow-pause`` is needed if a stream or consumer would pause. If streams cannot be seen, ``--system-key`` is
+        needed to see them, or ``--allow-unknown`` if all running nodes among ``names`` are cut off from their peers and
+        lack no stream files.
+        """
         cluster = self._session.cluster
         given = self._options.consent
         gate = Gate(cluster, is_preview=True)
         running = [node for node in cluster.nodes if node.name in names and node.is_up]
-        serving = [node.name for node in running if gate.serves((node.name,))]
+        relied_on = [node.name for node in running if gate.serves((node.name,))]
 
         missing = []
-        if not given.pauses and any(_causes_pause(gate, name) for name in serving):
+        if not given.pauses and any(_causes_pause(gate, name) for name in relied_on):
             missing.append("--allow-pause")
-        has_unseen_streams = is_blind(cluster) and any(gate.stopping((name,)).unknown for name in serving)
+        has_unseen_streams = is_blind(cluster) and any(gate.stopping((name,)).unknown for name in relied_on)
         if given.unknown or not has_unseen_streams:
             return missing
 
-        # the others work without a node that is cut off, and it may be unable to pass a key on
+        # the cluster works without a node that is cut off, and such a node may be unable to spread a new key
         if all(is_cut_off(cluster, node) and not lacking_files(cluster, node) for node in running):
             if self._key_plan is None:
                 missing.append("--allow-unknown")
@@ -260,7 +272,11 @@ class RollingRestart:
         return self._key_plan.node if self._key_plan else ""
 
     def _next_step(self, names: Sequence[str]) -> str:
-        """Return the command with all options that these restarts need; if none would work, the one that shows why."""
+        """Return advice after the restart of some nodes was refused.
+
+        Offer the same command with the missing options if these would permit it. Otherwise, name the nodes that are
+        down or cut off, and offer a diagnosis.
+        """
         session = self._session
         cluster = session.cluster
         ssh = ssh_option(session)
@@ -284,11 +300,11 @@ class RollingRestart:
         return f"{causes}To find the cause, run:\n  {diagnosis(session)}"
 
     def _would_pass_gate(self, names: Sequence[str], added_options: Sequence[str]) -> bool:
-        """Tell whether the gate would permit these restarts with more options, if pauses and losses were accepted."""
+        """Tell whether these restarts would count as safe with more options, if pauses and losses were accepted."""
         cluster = self._session.cluster
         adds_access_option = "--allow-unknown" in added_options or "--system-key" in added_options
-        covers_unknown = self._consent.unknown or self._session.options.system_key or adds_access_option
-        consent = Consent(pauses=True, unknown=covers_unknown, losses=frozenset(names))
+        covers_unseen_streams = self._consent.unknown or self._session.options.system_key or adds_access_option
+        consent = Consent(pauses=True, unknown=covers_unseen_streams, losses=frozenset(names))
         # while a node is down or cut off, only its own restart can be judged
         absent = _down_or_cut_off(cluster)
         judged = [name for name in names if name in absent]
@@ -298,9 +314,11 @@ class RollingRestart:
         return not any(gate.without_consent((name,), Operation.RESTART, consent) for name in judged)
 
     async def _objections(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
-        """Return the gate's objections to each node in advance, so that a refusal comes before the first restart.
+        """Return the safety objections to each node's restart, so that a refusal comes before the first one.
 
-        While an earlier node is down or catches up, only the losses of the later ones can be known.
+        ``names`` are in the order of the restarts. ``begun`` are the nodes that an earlier call has stopped; they need
+        at most a start. While an earlier node is down or catches up, only the loss of data in memory can be predicted
+        for the later ones.
         """
         session = self._session
         by_node: dict[str, tuple[Objection, ...]] = {}
@@ -312,7 +330,7 @@ class RollingRestart:
             if has_begun and node.is_up:
                 by_node[name] = ()
             elif are_earlier_nodes_healthy:
-                # called to wait for elections and replicas; its result lacks the objections that are accepted
+                # this call only waits for elections and replicas; the next one lists accepted objections too
                 await session.objections((name,), operation, self._consent_for_plan(self._consent))
                 by_node[name] = Gate(session.cluster).objections((name,), operation)
             else:
@@ -329,7 +347,10 @@ class RollingRestart:
         return [objection for objection in objections if not consent.covers(objection, consequences)]
 
     def _consent_for_plan(self, consent: Consent) -> Consent:
-        """Extend a consent to unseen streams if a key is planned: the gate sees them from the second restart on."""
+        """Return the consent, extended to streams that cannot be seen if the system account will get a signing key.
+
+        That key makes all streams visible from the second restart on.
+        """
         return replace(consent, unknown=True) if self._key_plan else consent
 
     def _show_plan(
@@ -383,26 +404,28 @@ class RollingRestart:
     def _refuse_unsafe_nodes(self, objections: Mapping[str, Sequence[Objection]], to_restart: Sequence[str]) -> str:
         """Mark the nodes that must not restart as refused, and return lines that name them and give advice.
 
-        Return an empty string if none is refused. A loss of data alone refuses no node: it can still be confirmed.
+        ``objections`` are by node name, and ``to_restart`` is in the order of the restarts. Return an empty string if
+        none is refused. A loss of data alone refuses no node: it can still be confirmed.
         """
         absent = _down_or_cut_off(self._session.cluster)
         missing_options = [] if self._session.dialogue.can_ask else self._missing_options(to_restart)
         if missing_options and to_restart[0] in absent:
-            # the gate would refuse halfway, after the absent node has returned
+            # without these options, the later nodes would be refused only after the first one has returned
             for name in to_restart[1:]:
                 self._nodes[name].state = State.REFUSED
 
-        with_losses = replace(self._consent, losses=frozenset(objections))
+        consent_with_losses = replace(self._consent, losses=frozenset(objections))
         advice = []
         for name, node_objections in objections.items():
-            blocking = self._unaccepted(with_losses, name, node_objections)
+            blocking = self._unaccepted(consent_with_losses, name, node_objections)
             has_unconfirmed_loss = len(self._unaccepted(self._consent, name, node_objections)) > len(blocking)
             if has_unconfirmed_loss:
                 advice.append(f"The restart of {name} loses data. To confirm it, add {confirmation(name)}")
             if blocking:
                 self._nodes[name].state = State.REFUSED
+            # while a node is down or cut off, the caller names that as the cause instead
             if not absent:
-                advice.extend(self._advice(name, blocking, with_losses, missing_options))
+                advice.extend(self._advice(name, blocking, consent_with_losses, missing_options))
 
         refused = self._in_state(State.REFUSED)
         if not refused:
@@ -413,7 +436,11 @@ class RollingRestart:
     def _advice(
         self, name: str, blocking: Sequence[Objection], consent: Consent, missing_options: Sequence[str]
     ) -> Iterator[str]:
-        """Yield advice on the objections that block a node's restart, except those that ``--allow-pause`` removes."""
+        """Yield advice on the objections that block a node's restart, except those that ``--allow-pause`` removes.
+
+        ``missing_options`` are those that the caller offers anyway. ``--allow-unknown`` is the last resort, and is
+        mentioned only without them and without ``--system-key``.
+        """
         quorum_objections = [objection for objection in blocking if objection.ground is Ground.QUORUM]
         if quorum_objections:
             # all else follows from a lost quorum
@@ -433,6 +460,7 @@ class RollingRestart:
         """
         consent = self._consent
         for name, node_objections in objections.items():
+            # only losses remain unaccepted here: any other objection has ended the command already
             if self._unaccepted(consent, name, node_objections):
                 if not self._session.dialogue.agrees_to_loss(f"Lose this data on {name}", name):
                     self._nodes[name].state = State.REFUSED
@@ -460,6 +488,7 @@ class RollingRestart:
         record = schedule.record
 
         def note_phase(name: str, phase: Phase) -> None:
+            """Write a node's phase to the journal. The server id before a stop lets a later call detect the restart."""
             stopping_server = server_id(self._session.cluster, name) if phase is Phase.STOPPING else ""
             record.note(name, phase, stopping_server)
             if phase is Phase.DONE:
@@ -513,7 +542,7 @@ class RollingRestart:
 
 
 def _has_begun(record: RestartRecord, cluster: Cluster, name: str, command: str) -> bool:
-    """Tell whether an earlier call has stopped a node and run the command, so that only its start is left."""
+    """Tell whether an earlier call has stopped a node and run the ``--run`` command, so at most its start is left."""
     last = record.last.get(name)
     if last is None:
         return False
@@ -528,7 +557,10 @@ def _has_begun(record: RestartRecord, cluster: Cluster, name: str, command: str)
 
 
 def _service_commands(shell: NodeShell, cluster: Cluster, command: str, *, has_begun: bool) -> tuple[str, ...]:
-    """Return the shell commands that remain for a node. The ``command`` of ``--run`` comes between stop and start."""
+    """Return the shell commands that remain for a node. The ``command`` of ``--run`` comes between stop and start.
+
+    ``has_begun`` means that an earlier call has stopped the node and run that command.
+    """
     node = node_of(cluster, shell.name)
     if has_begun and node.is_up:
         return ()

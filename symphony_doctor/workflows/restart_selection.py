@@ -43,7 +43,7 @@ def _require_control(name: str, shells: Mapping[str, NodeShell], command: str) -
     for other in shells.values():
         is_same_host = other.control_host == shell.control_host
         has_same_commands = other.control_commands("restart") == restart_commands
-        # the gate would be asked for one node, and another one would stop
+        # the safety checks would cover one node, but the command would stop another one too
         if is_same_host and has_same_commands and other.name != name:
             raise UsageError(
                 f"`{'; '.join(restart_commands)}` would restart both {name} and {other.name}. "

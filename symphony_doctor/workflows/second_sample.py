@@ -64,7 +64,9 @@ class Sampler(Struct, frozen=True):
     async def judge(self, codes: Collection[str]) -> Judged:
         """Run all checks, and confirm the findings of those with the ``codes`` on a second sample.
 
-        Checks that compare two samples get a second one too. If it refutes a finding, a third sample is reported.
+        Checks that compare two samples get a second one too. If it confirms the findings, the first sample is reported.
+        If it refutes one, all checks run on a third sample, which is reported with a note on each finding that is gone.
+        After Ctrl-C, the first sample is reported as interrupted.
         """
         request = self.request
         began = now()
@@ -105,20 +107,24 @@ class Sampler(Struct, frozen=True):
     def _findings_to_confirm(
         self, first: Judged, codes: Collection[str], sample_seconds: float
     ) -> list[ReportedFinding]:
-        """Return the unmuted findings with these ``codes`` that may be transient; none if a node seems to hang."""
+        """Return the unmuted findings with these ``codes`` that may be transient; none if a node seems to hang.
+
+        A node seems to hang if it is not up, and the ``first`` sample, which took ``sample_seconds``, reached the
+        timeout.
+        """
         request = self.request
         if not codes or not request.network:
             return []
         is_slow = sample_seconds >= request.seconds and not request.is_gentle
-        # a node that hangs would take as long again; a cluster that is only slow has the most transient states
+        # a hanging node would delay the second sample too, but a cluster that is merely slow needs that sample most
         if is_slow and not all(node.is_up for node in first.cluster.nodes):
             return []
         selected = [finding for finding in suspects(first.outcomes) if finding.code in codes]
         return [finding for finding in selected if not has_mute(finding, request.judging.mutes)]
 
-    async def _judge_after_pause(self, taken_at: float) -> Judged | None:
+    async def _judge_after_pause(self, last_sample_at: float) -> Judged | None:
         """Run all checks on the next sample, without confirming their findings. Return ``None`` after Ctrl-C."""
-        is_interrupted = await self._pause(taken_at)
+        is_interrupted = await self._pause(last_sample_at)
         if is_interrupted:
             return None
         judged = await self.judge(codes=())
@@ -131,9 +137,9 @@ class Sampler(Struct, frozen=True):
     async def _gather(self, request: Request) -> Snapshot:
         return await gather(request, self.secrets, self.hosts)
 
-    async def _pause(self, taken_at: float) -> bool:
+    async def _pause(self, last_sample_at: float) -> bool:
         """Wait until the next sample is due. Return true if Ctrl-C ended the wait."""
-        seconds = max(0.0, taken_at + timing.SAMPLE_PAUSE - now())
+        seconds = max(0.0, last_sample_at + timing.SAMPLE_PAUSE - now())
 
         async def wait(request: Request) -> None:
             async with with_progress_display(request, self.secrets.redact) as with_progress:
@@ -144,7 +150,10 @@ class Sampler(Struct, frozen=True):
         return is_interrupted
 
     async def _gather_again(self, first: Snapshot, needs: Collection[Kind], request: Request) -> Snapshot:
-        """Query the servers again. The files are those of the ``first`` sample, unless they are among the ``needs``."""
+        """Take a second sample: query the servers again, and reuse the files of the ``first`` sample.
+
+        The files are read again too if the run is offline, or if ``needs`` has evidence from files that can change.
+        """
         request = replace(request, samples=1, earlier=Sample.of(first.observed_at, first.observations))
         needs_files = not _CHANGING_FILE_KINDS.isdisjoint(needs)
         if needs_files or not request.network:

@@ -32,7 +32,11 @@ def open_session(
     is_json: bool = False,
     needs_terminal: bool = False,
 ) -> ChangeSession:
-    """Return the session of a command. ``problems`` name the plugins that were not loaded; see also ``Dialogue``."""
+    """Return the session in which a command observes, diagnoses with ``checks``, and changes a live cluster.
+
+    ``problems`` name the plugins that were not loaded. With ``is_json``, text goes to standard error. With
+    ``needs_terminal``, a question without a terminal is a usage error instead of a no.
+    """
     if secrets is None:
         secrets = new_secrets()
     dialogue = Dialogue(secrets, yes=options.yes, is_json=is_json, needs_terminal=needs_terminal)
@@ -59,7 +63,11 @@ class _LiveObserver(Struct, frozen=True):
         return await observe(request, self.secrets)
 
     async def diagnose(self, request: Request, checks: Sequence[Check], wait: float | None) -> Diagnosis:
-        """Read the cluster and run checks. With any ``wait``, even 0 seconds, findings count only if they last."""
+        """Read the cluster and run checks.
+
+        With ``wait`` above 0, repeat until healthy, for at most so many seconds. With 0, confirm the findings on a
+        second sample. With ``None``, do neither.
+        """
         request = await _with_current_addresses(request)
         return await diagnose_with_snapshot(
             request, checks, self.secrets, problems=self.problems, wait=wait or 0.0, confirms=wait is not None

@@ -38,12 +38,16 @@ async def read_timeline(
 
 
 def _period(since: str, until: str, now: float) -> tuple[float, float]:
-    """Return the start and the end in Unix seconds. A duration or a time of day counts from the other end."""
+    """Return the values of ``--since`` and ``--until`` in Unix seconds. The end is at most ``now``.
+
+    A time of day in ``until`` is the first one after the start, unless ``since`` is a duration. Otherwise, a duration
+    or a time of day in ``since`` counts back from the end. Raises ``UsageError`` for an empty period.
+    """
     since_time = read_time(since, now)
     until_time = read_time(until, now)
     is_duration = since_time.form in {TimeForm.DURATION, TimeForm.NUMBER}
     if until_time.form is TimeForm.TIME_OF_DAY and not is_duration:
-        # the first such time of day from the start on
+        # `read_time` looks back from its second argument, so pass the end of the 24 hours after the start
         until_time = read_time(until, max(0.0, since_time.start) + DAY - 1)
     elif is_duration or since_time.form is TimeForm.TIME_OF_DAY:
         # counted back from the end
@@ -71,6 +75,7 @@ def _repair_events(entries: Iterable[journals.JournalEntry], cluster: Cluster) -
 
 def _is_about_cluster(entry: journals.JournalEntry, cluster: Cluster) -> bool:
     """Tell whether an entry names this cluster. One common node is enough: the nodes can have changed since."""
+    # the field is "CLUSTER: NODE, NODE", or only the cluster's name
     cluster_name, _, node_names = entry.cluster.partition(": ")
     if cluster_name != cluster.name:
         return False

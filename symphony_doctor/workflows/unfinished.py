@@ -30,7 +30,11 @@ _FINISH_COPY = "First rename jetstream.new there to jetstream, or copy the store
 
 
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
-    """Return the report with the newest unfinished call of each job in the directory of a journal."""
+    """Add to a report the interrupted calls of `restart` and `fix` that the ``journal`` directory records.
+
+    Calls that continue each other have the same job, and only the newest one with work left is listed. Remedies that
+    would start a node before its store is copied become a warning.
+    """
     newest_by_job: dict[tuple[str, str], UnfinishedCommand] = {}
     for work in _current_work(cluster, journal):
         if work.command == "restart":
@@ -53,7 +57,7 @@ def nodes_awaiting_store(cluster: Cluster, journal: Path) -> list[str]:
 
 
 def missing_store_warning(empty_nodes: Sequence[str]) -> str:
-    """Return the text that takes the place of a start of the ``nodes_awaiting_store``."""
+    """Return the warning not to start nodes to which an interrupted `fix` has not finished copying a store."""
     return f"Do not start {join_names(empty_nodes)} without a store. First finish the interrupted copy"
 
 
@@ -78,7 +82,11 @@ def _describe_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
 
 
 def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> UnfinishedCommand | None:
-    """Describe the most urgent part that an interrupted `fix` has left undone; ``None`` if nothing remains."""
+    """Describe the most urgent work that an interrupted `fix` has left undone; ``None`` if nothing remains.
+
+    In order of urgency: nodes that are still down, findings that remain, nodes that still need their restart, and
+    findings whose check was skipped in the ``report``.
+    """
     down = _left_down(work, cluster)
     if down:
         return _describe_stopped_nodes(work, down, cluster, journal)
@@ -116,10 +124,11 @@ def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, j
 
 
 def _left_without_store(work: Work, down: Sequence[str], cluster: Cluster) -> list[str]:
-    """Return the stopped nodes that are still empty, although the repair of DL002 or DL008 copies a store to them.
+    """Return the nodes among ``down`` that are still empty, although the interrupted repair copies a store to them.
 
-    A node that starts empty can drop the messages of an interest stream. If no majority has a store, return none:
-    a check then holds back their start.
+    Only the repairs of an empty majority (DL002) and of vanished stores (DL008) count. A node that starts empty can
+    drop the messages of an interest stream. If no majority has a store, return none: a check then holds back their
+    start.
     """
     if {"DL002", "DL008"}.isdisjoint(_codes(work.findings)):
         return []
@@ -156,7 +165,10 @@ def _not_restarted(work: Work, cluster: Cluster) -> list[str]:
 
 
 def _left_down(work: Work, cluster: Cluster) -> list[str]:
-    """Return the nodes of the work that are down. One that has started since is down for another reason."""
+    """Return the nodes that an interrupted command was to stop or start, and that are down.
+
+    Omit a node whose log shows a start since that command: it is down for another reason.
+    """
     names = []
     for node in cluster.nodes:
         if node.name not in work.nodes or not node.is_down:
@@ -176,32 +188,40 @@ def _half_done_step(work: Work, down: Sequence[str], directory: Path) -> str:
         entries = Journal(directory, lambda _: ()).entries()
     except InputError:
         return ""
-    for step, entry in last_entry_by_step(entries).items():
+    for step_id, entry in last_entry_by_step(entries).items():
         is_interrupted_procedure = entry.action == PROCEDURE and entry.phase == journals.BEGAN
-        if step not in work.steps or not is_interrupted_procedure:
+        if step_id not in work.steps or not is_interrupted_procedure:
             continue
         procedure = entry.parameters.get("steps", "")
+        # neither needs an undo: a new plan continues the first kind, and an undo of the second would empty stores
         if is_repeatable(procedure) or is_irreversible(procedure):
             continue
+        # `before` has the notes for an undo: the step's nodes, and the files that it replaces
         stopped_nodes = entry.before.get("nodes", ())
         if entry.before.get("replaced") and set(down).issuperset(stopped_nodes):
-            return step
+            return step_id
     return ""
 
 
-def _describe_half_done_step(work: Work, step: str, down: Sequence[str], cluster: Cluster) -> UnfinishedCommand:
-    """Describe a half-done step. Offer its undo only if the logs show that no node has run with the new files."""
+def _describe_half_done_step(work: Work, step_id: str, down: Sequence[str], cluster: Cluster) -> UnfinishedCommand:
+    """Describe a repair step that was interrupted while it replaced files on the nodes that are ``down``.
+
+    Offer its undo only if the logs show that no node has run with the new files.
+    """
     # `down` has no node whose log shows a later start, so it is enough that the logs were read
     has_all_logs = all(items_of(node.log) for node in cluster.nodes if node.name in down)
     if has_all_logs:
-        state = f"{_still_down_text(down)}, and step {step} is half done. Undo it before any start"
-        return _unfinished_command(work, state, _with_access_options(work, "fix", "undo", step))
-    state = f"{_still_down_text(down)}, and step {step} may be half done. Read the logs before any start"
+        state = f"{_still_down_text(down)}, and step {step_id} is half done. Undo it before any start"
+        return _unfinished_command(work, state, _with_access_options(work, "fix", "undo", step_id))
+    state = f"{_still_down_text(down)}, and step {step_id} may be half done. Read the logs before any start"
     return _unfinished_command(work, state, _with_access_options(work, "run"))
 
 
 def _with_access_options(work: Work, *arguments: str) -> tuple[str, ...]:
-    """Append the options that reach the nodes. Return no arguments if these options could not be stored."""
+    """Return the ``arguments`` with the options by which an interrupted command reached the nodes.
+
+    Return nothing if these options were not stored, because they may contain a secret.
+    """
     return () if work.options is None else (*arguments, *work.options)
 
 

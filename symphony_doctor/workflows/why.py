@@ -72,10 +72,12 @@ async def find_cause(
     listen: float | None,
     problems: Iterable[str],
 ) -> Result:
-    """Diagnose the cluster, ask the servers about the request of a complaint, and return the answer.
+    """Diagnose the cluster, ask the servers about a client's failed request, and return the answer.
 
+    ``given`` is the complaint as it was typed: an error text and names. ``user`` is the client's login from ``--as``.
     With ``listen``, first watch a new attempt for so many seconds. ``problems`` are the checks that failed to load.
     """
+    # `_inquire` fills `live`, and the diagnosis fills `log_files`
     live = LiveEvidence(lacking=_reason_for_no_live_evidence(request))
     log_files: dict[Log, LogFiles] = {}
     complaint = given
@@ -97,6 +99,7 @@ async def find_cause(
         report, cluster = await diagnose_with_snapshot(
             diagnosis_request, checks, secrets, problems=problems, stoppable=True, hosts=hosts, confirms=True
         )
+        # search the logs for an unknown error, and for one whose text always has the same cause (`is_exact`)
         is_unknown_error = not error.text
         if complaint.error and (error.is_exact or is_unknown_error):
             live.log_lines = await asyncio.to_thread(
@@ -124,7 +127,7 @@ def _diagnosis_request(
     request: Request, complaint: Complaint, error: KnownError, user: Credentials | None, log_files: dict[Log, LogFiles]
 ) -> Request:
     """Adapt the options of a diagnosis to one complaint. The diagnosis fills ``log_files``, for a later search."""
-    # a muted finding can be the cause too
+    # one refused attempt is enough for a finding, and a muted finding can be the cause too
     judging = replace(request.judging, thresholds=(*request.judging.thresholds, *_ONE_ATTEMPT), mutes=())
     concerns_load_balancer = any(code.startswith("LB") for code in error.checks)
     return replace(
@@ -141,7 +144,10 @@ def _diagnosis_request(
 async def _inquire(
     request: Request, cluster: Cluster, live: LiveEvidence, work: Callable[[Inquiry], Awaitable[None]]
 ) -> bool:
-    """Run ``work`` with a new inquiry, and close its connections. Return whether Ctrl-C ended it early."""
+    """Run ``work`` with an ``Inquiry``, which queries the servers and stores their responses in ``live``.
+
+    Close its connections afterwards. Return whether Ctrl-C ended the work early.
+    """
     async with AsyncExitStack() as stack:
         inquiry = Inquiry(request, cluster, live, stack)
 
@@ -156,29 +162,33 @@ async def _inquire(
 
 
 def _resolved(complaint: Complaint, user: Credentials | None, cluster: Cluster) -> Complaint:
-    """Replace the account's name with its key, and complete the other names. The account of ``--as`` has priority.
+    """Return the complaint with its account's public key in place of the name, and with its other names completed.
 
-    Raise ``UsageError`` if the name is ambiguous, or is not that of the user's account.
+    The account of the ``user`` from ``--as`` has priority. An unknown name stays. Raises ``UsageError`` if the name is
+    ambiguous, or is not that of the user's account.
     """
     name = complaint.account
-    keys = [account.key for account in cluster.accounts if name and name in {account.name, account.key}]
+    matching_keys = [account.key for account in cluster.accounts if name and name in {account.name, account.key}]
     if user is not None and user.account:
         user_account = cluster.account(user.account)
-        names_other_account = keys and user.account not in keys
+        names_other_account = matching_keys and user.account not in matching_keys
         if names_other_account and user_account:
             raise UsageError(
                 f"--as: {user.label} is a user of account {user_account.name}, not of {name}. Omit one option"
             )
         return replace(complaint, account=user.account).resolved(cluster)
-    if len(keys) > 1:
-        raise UsageError(f"--account: several accounts have the name {name}. Use a key: {' '.join(keys[:5])}")
-    return replace(complaint, account=keys[0] if keys else name).resolved(cluster)
+    if len(matching_keys) > 1:
+        raise UsageError(f"--account: several accounts have the name {name}. Use a key: {' '.join(matching_keys[:5])}")
+    return replace(complaint, account=matching_keys[0] if matching_keys else name).resolved(cluster)
 
 
 def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> Result:
-    """Judge the links, and reduce the report to the causes of the complaint and their root causes."""
+    """Find the causes of a complaint, and return the result with a report of only these and their root causes.
+
+    ``given`` is the complaint as it was typed, and ``user`` the login from ``--as``. Offered commands repeat both.
+    """
     answer = answer_to(context)
-    # a cause without a check code was found by a link, and has no ID yet
+    # a cause without a code was found by `why` itself, not by a check, and has no ID yet
     causes = [
         cause if cause.code else replace(cause, id=f"request-{number}") for number, cause in enumerate(answer.causes, 1)
     ]
@@ -209,6 +219,7 @@ def _roots_and_related(
 ) -> tuple[list[ReportedFinding], list[ReportedFinding]]:
     """Return the distinct root causes of some findings, and the other findings, each linked directly to its root."""
     by_id = {reported.id: reported for reported in report.findings}
+    # the report lacks the causes that `why` has found itself; they have no check code
     by_id.update({cause.id: cause for cause in causes if not cause.code})
     root_ids = dict.fromkeys(root_id(cause, by_id) for cause in causes)
     roots = [by_id[finding_id] for finding_id in root_ids]
@@ -219,6 +230,7 @@ def _roots_and_related(
 def _count_other_problems(report: Report, shown: list[ReportedFinding], request: Request) -> int:
     """Count the root problems that `run` would report besides those that the answer shows."""
     shown_ids = {reported.id for reported in shown}
+    # `why` lowers these thresholds and ignores mutes, so `run` may not report such findings
     codes_with_lowered_threshold = {threshold.code for threshold in _ONE_ATTEMPT}
     count = 0
     for root in report.roots:
@@ -230,7 +242,11 @@ def _count_other_problems(report: Report, shown: list[ReportedFinding], request:
 
 
 def _relevant_settings(context: RequestContext, *, has_cause: bool) -> str:
-    """Describe the settings that concern the error; without such or a cause, those of the consumer or the stream."""
+    """Describe the values of the settings that may explain a complaint.
+
+    Prefer the settings that the catalogue of known errors lists for its error. Otherwise, describe nothing if a cause
+    was found, else the settings of the named consumer, else those of the stream.
+    """
     if context.error.shows:
         return in_effect(context, *context.error.shows)
     if has_cause:
@@ -256,6 +272,7 @@ def _with_own_restarts(report: Report, cluster: Cluster, request: Request) -> Re
     for reported in report.findings:
         remedies: list[Remedy] = []
         for remedy in reported.finding.remedies:
+            # `alone` is the same remedy with a separate restart; only one that shares its restart has it
             if remedy.alone:
                 remedies += renderer.remedies(replace(reported.finding, remedies=(remedy.alone,)))
             else:
@@ -272,7 +289,11 @@ def _shares_restart(reported: ReportedFinding) -> bool:
 def _next_step(
     context: RequestContext, request: Request, given: Complaint, user: Credentials | None
 ) -> tuple[str, tuple[str, ...]]:
-    """Return a heading and the command that collects more evidence. The system account adds the most."""
+    """Return a heading and the command that collects more evidence on the ``given`` complaint.
+
+    In order of preference: get access to the system account, repeat `why` with ``--listen``, or repeat it with more
+    access to the nodes. The command is empty if none of them applies.
+    """
     if context.report.credentials_command:
         return "To see more, get access to the system account, and ask again", context.report.credentials_command
     why = _why_arguments(given, user)

@@ -51,9 +51,12 @@ class KeyCommand(Struct, frozen=True):
     backup: Backup
     patterns: tuple[str, ...]
     only_missing: bool = False
+    """``--missing``: restore only the keys that are deleted or damaged in the cluster"""
     is_diff: bool = False
     logins: dict[str, Login] = {}
+    """the open logins, by the public key of their account"""
     stack: AsyncExitStack = field(default_factory=AsyncExitStack)
+    """holds the logins and the locks until the keys are written"""
 
     @property
     def _is_read_only(self) -> bool:
@@ -70,6 +73,7 @@ class KeyCommand(Struct, frozen=True):
             files += bucket.saved.files
         await asyncio.gather(asyncio.to_thread(require_intact, self.backup, files), session.observe())
         require_same_installation(self.backup.manifest, session.cluster)
+        # by bucket, the data that the cluster had and the backup lacks
         gaps = find_gaps(self.backup, (bucket.saved for bucket in buckets))
         plan_id = ""
         async with self.stack as stack:
@@ -87,7 +91,10 @@ class KeyCommand(Struct, frozen=True):
         return self._report(buckets, plan_id)
 
     def _report(self, buckets: list[Comparison], plan_id: str) -> int:
-        """Show the result, and return the exit status. ``plan_id`` is empty unless a restore was applied."""
+        """Show the result, and return the exit status. ``plan_id`` is empty unless a restore was applied.
+
+        The status is 1 after an error, if ``--keys`` matches nothing, or if a restore leaves work undone.
+        """
         dialogue = self.session.dialogue
         is_complete = not any(bucket.has_errors for bucket in buckets)
         matches_nothing = not any(bucket.matched or bucket.keys or bucket.error for bucket in buckets)
@@ -115,6 +122,7 @@ class KeyCommand(Struct, frozen=True):
         for stream in streams:
             if stream.is_bucket and stream.archive:
                 buckets.append(stream)
+            # other kinds of streams are skipped, unless the user has named them
             elif selection.streams:
                 if stream.config.get("mirror"):
                     raise InputError(self._refer_to_origin(stream))
@@ -126,13 +134,14 @@ class KeyCommand(Struct, frozen=True):
     def _refer_to_origin(self, mirror: SavedStream) -> str:
         """Return the error text for a selected mirror, with the command for its origin if the backup has that."""
         manifest = self.backup.manifest
-        imports = {}
+        # the origin can be in another account, to which an import of the mirror's account leads
+        imports_by_account = {}
         for account in manifest.accounts:
             if account.id == mirror.account and account.jwt:
                 claims = claims_of(read_jwt(self.backup, account.jwt))
-                imports[account.id] = claims["nats"].get("imports") or ()
+                imports_by_account[account.id] = claims["nats"].get("imports") or ()
         origin = mirror.config["mirror"]
-        origin_key = OriginIndex(imports).find(mirror.account, origin)
+        origin_key = OriginIndex(imports_by_account).find(mirror.account, origin)
         text = f"{mirror.name} is a mirror, which follows {origin.get('name')}. Use that origin"
         if any(stream.key == origin_key for stream in manifest.streams):
             text += f":\n  {self._same_command_for(self.backup, origin_key)}"
@@ -154,23 +163,25 @@ class KeyCommand(Struct, frozen=True):
 
     def _suggest_other_backups(self, buckets: list[Comparison]) -> None:
         """Give each bucket without ``advice`` the command for the newest other backup that may suit it better."""
-        without_advice = {bucket.saved.key: bucket for bucket in buckets if not bucket.advice}
+        unadvised_by_key = {bucket.saved.key: bucket for bucket in buckets if not bucket.advice}
         for other in other_backups(self.backup):
             is_newer = other.manifest.started_at > self.backup.manifest.started_at
-            for copy in other.manifest.streams:
-                bucket = without_advice.get(copy.key)
+            for other_copy in other.manifest.streams:
+                bucket = unadvised_by_key.get(other_copy.key)
                 if bucket is None:
                     continue
-                if alternative := _describe_alternative(bucket, copy, is_newer=is_newer):
-                    bucket.advice = [f"To use a {alternative}, run:", self._same_command_for(other, copy.key)]
-                    del without_advice[copy.key]
+                if alternative := _describe_alternative(bucket, other_copy, is_newer=is_newer):
+                    bucket.advice = [f"To use a {alternative}, run:", self._same_command_for(other, other_copy.key)]
+                    del unadvised_by_key[other_copy.key]
 
     async def _get_access(self, accounts: list[str]) -> bool:
-        """Get the consent to temporary keys, if the comparison needs them to log in to the accounts.
+        """Get consent to temporary signing keys, if the comparison needs them to log in to the accounts.
 
-        That begins the session's change, which ``stack`` ends. Tell whether it has begun. Raises ``InputError``.
+        If so, take the locks of ``session.change``, keep them in ``self.stack``, and return true. Return false if no
+        key is needed, and in a dry run. Raises ``InputError``.
         """
         session = self.session
+        # read before `propose_keys` turns the option on; an unattended restore must have --yes too
         has_consent = session.options.temporary_keys and (self.is_diff or session.dialogue.can_ask)
         if not accounts_needing_keys(session, accounts) or session.options.dry_run:
             return False
@@ -230,7 +241,10 @@ class KeyCommand(Struct, frozen=True):
                 comparison.advice = []
 
     async def _prepare_restore(self, writer: Writer, comparison: Comparison) -> None:
-        """Mark the keys to restore, remove the orphaned chunks of unfinished restores, and check that the keys fit."""
+        """Mark the keys to restore, remove the orphaned chunks of unfinished restores, and check that the keys fit.
+
+        Chunks are the pieces of an object. An interrupted upload leaves some that belong to no object.
+        """
         session = self.session
         for key in comparison.keys:
             key.is_wanted = not self.only_missing or key.state in MISSING
@@ -244,7 +258,10 @@ class KeyCommand(Struct, frozen=True):
             await writer.check(comparison, comparison.pending)
 
     async def _restore(self, clients: AccountClients, buckets: list[Comparison], has_change_begun: bool) -> str:
-        """Write the pending keys, with a journal step for each bucket. Return the plan ID that ``fix undo`` takes."""
+        """Write the pending keys, with a journal step for each bucket. Return the plan ID that ``fix undo`` takes.
+
+        ``has_change_begun`` means that the command is inside ``session.change`` already, and so holds the locks.
+        """
         # beginning a second change would remove the temporary keys
         if not has_change_begun:
             await self.stack.enter_async_context(self.session.change("", nodes=()))
@@ -264,13 +281,18 @@ class KeyCommand(Struct, frozen=True):
         return plan_id
 
 
-def _describe_alternative(bucket: Comparison, copy: SavedStream, *, is_newer: bool) -> str:
-    """Describe another backup if its ``copy`` of a bucket may have keys that the chosen one lacks; otherwise empty."""
+def _describe_alternative(bucket: Comparison, other_copy: SavedStream, *, is_newer: bool) -> str:
+    """Name the advantage of another backup, if its copy of a bucket may have keys that the chosen backup lacks.
+
+    A backup that ``is_newer`` than the chosen one must have later writes. An older one must precede the last deletion
+    of a selected key, or else have messages that were lost since. Otherwise, return an empty string.
+    """
     if is_newer:
-        return "newer backup" if copy.last_seq > bucket.saved.last_seq else ""
-    if copy.last_seq < bucket.deleted_at:
+        return "newer backup" if other_copy.last_seq > bucket.saved.last_seq else ""
+    # `deleted_at` is a sequence number, not a time
+    if other_copy.last_seq < bucket.deleted_at:
         return "backup from before an earlier deletion"
-    if is_fuller(copy, bucket.saved):
+    if is_fuller(other_copy, bucket.saved):
         return "fuller backup"
     return ""
 
@@ -309,6 +331,7 @@ async def undo(session: ChangeSession, entry: JournalEntry) -> str:
     record = StepRecord(session.journal, entry)
     account = entry.parameters["account"]
     stream = entry.parameters["stream"]
+    # read before `propose_keys` turns the option on in a terminal
     has_consent = session.options.temporary_keys
     propose_keys(session)
     signing_key_lines = keys_lines(session, [account])

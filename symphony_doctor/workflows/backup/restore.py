@@ -161,15 +161,15 @@ async def _system_client(session: ChangeSession) -> AsyncIterator[JetStream]:
 
 async def _wait_for_meta_group(session: ChangeSession) -> bool:
     """Wait until the meta leader knows every running node. Return whether that took time. Raises ``RequestFailed``."""
-    names = [node.peer_name for node in session.cluster.nodes if node.is_up]
+    running_peers = [node.peer_name for node in session.cluster.nodes if node.is_up]
     async with _system_client(session) as system:
         async for attempt in poll(timing.ELECTION, 0.5):
-            states = await asyncio.gather(*(read_state(system, name) for name in names))
+            states = await asyncio.gather(*(read_state(system, name) for name in running_peers))
             for state in states:
                 if state is None:
                     continue
                 is_leader = state.leader == state.name or not state.is_clustered
-                if is_leader and {state.name, *state.peers}.issuperset(names):
+                if is_leader and {state.name, *state.peers}.issuperset(running_peers):
                     return attempt.count > 1
             if attempt.count == 1:
                 session.dialogue.warn("Waiting for the meta group to form")
@@ -180,7 +180,10 @@ async def _wait_for_meta_group(session: ChangeSession) -> bool:
 
 
 async def _read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: ChangeSession) -> Situation:
-    """Read the evidence for a plan: the existing streams, earlier restores in the journal, and account imports."""
+    """Read the evidence for a plan: the existing streams, earlier restores in the journal, and account imports.
+
+    ``jwts`` are the saved JWTs of the selected accounts, by public key.
+    """
     access = session.access
     cluster = session.cluster
 
@@ -196,6 +199,7 @@ async def _read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chan
         streams = await read_all_streams(system, [node.peer_name for node in cluster.nodes if node.is_up])
     history = History.read(session.journal.entries(), backup_id(backup.manifest))
     live_streams = {stream.key: stream for stream in streams}
+    # whether each existing stream lacks saved messages; `None` if that is unknown
     lacks_data = {}
     for saved in backup.manifest.streams:
         if saved.key in live_streams:
@@ -211,14 +215,15 @@ async def _read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chan
         lacks_data=lacks_data,
     )
     async with _system_client(session) as system:
-        index = await read_imports(system, situation)
-        return replace(situation, index=index)
+        origin_index = await read_imports(system, situation)
+        return replace(situation, index=origin_index)
 
 
 async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSession) -> dict[Key, bool | None]:
-    """Return whether each small bucket that stays, and may have lost data, lacks saved keys.
+    """Return, by account and stream name, whether an existing bucket lacks keys that the backup has.
 
-    Counts cannot show that, because a deletion looks like a new value. A bucket that cannot be read gets no entry.
+    Only small buckets are compared that may have lost data, and that the plan leaves unchanged. Message counts cannot
+    show such a loss, because a deletion looks like a new value. A bucket that cannot be read gets no entry.
     """
     doubtful = [step.saved for step in plan.streams if step.may_lack_data and not step.action.changes]
     buckets = [saved for saved in doubtful if _is_small_bucket(saved)]
@@ -231,6 +236,7 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSessio
     session.dialogue.show(signing_key_lines)
 
     lacks_keys: dict[Key, bool | None] = {}
+    # there are lines only if the logins add signing keys, and such a change needs the locks
     lock = session.locks.held() if signing_key_lines else nullcontext()
     async with lock, session.keys.clients(session.cluster, LOGIN_LASTS) as clients:
         for account in accounts:
@@ -252,14 +258,17 @@ class _RestoreWorkflow:
     """One restore from the plan to the exit status. The operator's answers change its selection and its plan."""
 
     def __init__(self, backup: Backup, situation: Situation, selection: Selection, session: ChangeSession) -> None:
+        """Make a first plan for the ``selection`` of accounts and streams, from the evidence in ``situation``."""
         self._backup = backup
         self._situation = situation
         self._selection = selection
         self._session = session
         self._dialogue = session.dialogue
         self._recorder = Recorder(session.journal, backup_id(backup.manifest))
+        """writes the progress of this restore to the journal"""
         self._plan = whole_plan(situation, selection)
         self._result: Result | None = None
+        """``None`` until the plan was carried out"""
 
     async def run(self) -> int:
         """Show the plan, get it confirmed, apply it, and return the exit status."""
@@ -269,12 +278,13 @@ class _RestoreWorkflow:
         client_lines = await self._show_clients()
         self._show_signing_keys()
 
+        # on new nodes, Symphony creates its buckets again; typing the word `RECREATED` confirms their replacement
         if needs_bucket_confirmation:
             if not self._dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
                 raise Declined("nothing was changed. To restore only the other streams, add --yes")
             self._session.is_confirmed = True
         elif _has_surprises(self._plan) or self._situation.gaps:
-            # an earlier confirmation of the access does not cover such a plan
+            # ask again, even if the operator has agreed to a restore when the system account got its key
             self._session.is_confirmed = False
 
         if not self._plan.changes:
@@ -297,31 +307,34 @@ class _RestoreWorkflow:
         self._situation = replace(self._situation, lacks_data={**self._situation.lacks_data, **lacks_keys}, gaps=gaps)
 
     def _show_plan_and_ask(self) -> bool:
-        """Show the plan, and ask which existing streams to replace. Return whether a confirmation is still due.
+        """Show the plan, and ask the operator to type the name of each existing stream that may be replaced.
 
-        It is due if only Symphony's new buckets are in the way, as after the loss of all nodes. The plan is then shown
-        as if they were confirmed, and the caller must ask for the one word that confirms the whole plan.
+        Return false, with one exception: the only streams in the way are the buckets that Symphony has created on new
+        nodes, and a person can answer. Then show the plan as if they were confirmed, and return true. The caller must
+        ask for the word ``RECREATED``, which confirms the whole plan.
         """
-        typed = self._session.options.typed
+        offered_arguments = self._session.options.typed
         self._update_plan()
-        unconfirmed = {step.confirm_with for step in self._plan.streams if step.action is RestoreAction.UNCONFIRMED}
-        if unconfirmed and not self._session.options.temporary_keys:
+        words_to_confirm = {
+            step.confirm_with for step in self._plan.streams if step.action is RestoreAction.UNCONFIRMED
+        }
+        if words_to_confirm and not self._session.options.temporary_keys:
             # the command that the plan offers for the replacement must reach the mirrors in other accounts
-            offered_plan = whole_plan(self._situation, _with_confirmed(self._selection, unconfirmed))
+            offered_plan = whole_plan(self._situation, _with_confirmed(self._selection, words_to_confirm))
             if accounts_needing_keys(self._session, (account for account, _ in offered_plan.mirrors)):
-                typed += ("--temporary-keys",)
+                offered_arguments += ("--temporary-keys",)
 
         can_ask = not self._session.options.dry_run and self._dialogue.can_ask
-        needs_bucket_confirmation = can_ask and unconfirmed == {RECREATED}
+        needs_bucket_confirmation = can_ask and words_to_confirm == {RECREATED}
         if needs_bucket_confirmation:
-            confirmed = frozenset({RECREATED})
+            confirmed_words = frozenset({RECREATED})
         else:
-            self._dialogue.show(plan_lines(self._backup, self._plan, typed))
-            confirmed = _ask_names(self._plan, self._dialogue) if can_ask else frozenset()
-        if confirmed:
-            self._selection = _with_confirmed(self._selection, confirmed)
+            self._dialogue.show(plan_lines(self._backup, self._plan, offered_arguments))
+            confirmed_words = _ask_names(self._plan, self._dialogue) if can_ask else frozenset()
+        if confirmed_words:
+            self._selection = _with_confirmed(self._selection, confirmed_words)
             self._update_plan()
-            self._dialogue.show(plan_lines(self._backup, self._plan, typed))
+            self._dialogue.show(plan_lines(self._backup, self._plan, offered_arguments))
         return needs_bucket_confirmation
 
     def _update_plan(self) -> None:
@@ -347,7 +360,7 @@ class _RestoreWorkflow:
         """Show the signing keys that the restore adds to accounts, and the side effects of pushing JWTs."""
         pushed_jwts = {step.key: step.jwt for step in self._plan.accounts if step.action.changes and step.jwt}
         needing_login = {step.saved.account for step in self._plan.streams if step.action.changes}
-        # a JWT with a salt already has a signing key that the doctor can derive
+        # `key_salt` marks a JWT that already lists a signing key of the doctor
         having_key = {account for account, jwt in pushed_jwts.items() if jwt.key_salt}
         self._dialogue.show(keys_lines(self._session, needing_login - having_key, pushed_jwts))
 
@@ -356,7 +369,7 @@ class _RestoreWorkflow:
         session = self._session
         plan = self._plan
         is_dry_run = session.options.dry_run
-        # the lock is needed because the streams can be those of a restore that still runs
+        # without the lock, the streams of a restore that still runs could be mistaken for finished ones
         lock = nullcontext() if is_dry_run else session.locks.held((), session.shells.values())
         async with lock:
             has_doubts = _has_surprises(plan) or any(step.may_lack_data for step in plan.streams)
@@ -366,7 +379,10 @@ class _RestoreWorkflow:
                 self._recorder.write(restore_history.RESTORE, f"Restore the backup {self._backup.folder.name}")
 
     async def _apply(self, client_lines: Sequence[str]) -> None:
-        """Ask for confirmation, lock the cluster, and carry out the plan if it is still valid. Show the outcome."""
+        """Ask for confirmation, lock the cluster, and carry out the plan if it is still valid. Show the outcome.
+
+        ``client_lines`` name the clients that must restart. They are repeated if anything was restored.
+        """
         session = self._session
         try:
             async with session.change(nodes=()):
@@ -416,6 +432,7 @@ class _RestoreWorkflow:
         refused_accounts = [step.saved.account for step in plan.streams if step.action is RestoreAction.REFUSE]
         if not self._session.options.temporary_keys and accounts_needing_keys(self._session, refused_accounts):
             options.append("--temporary-keys")
+        # after an applied plan, the mirrors of restored streams are stale unless they were replaced too
         if self._result is not None:
             unconfirmed = [step for step in plan.streams if step.action is RestoreAction.UNCONFIRMED]
             stale_mirrors = [step for step in unconfirmed if step.saved.key in plan.mirrors]
@@ -449,7 +466,8 @@ def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialog
         label = fresh.label(step.saved.key)
         is_new_replacement = step.action is RestoreAction.REPLACE and confirmed_action is not RestoreAction.REPLACE
         is_new_change = step.action.changes and not confirmed_action.changes
-        # which of the users' views are saved before their rebuild depends on their sequences at this moment
+        # A mirror of a restored stream is rebuilt either way. Whether it is saved first (REPLACE) depends on its
+        # sequences at this moment, so that difference needs no new confirmation.
         is_confirmed_rebuild = step.saved.key in confirmed.mirrors and step.saved.key in fresh.mirrors
         if is_new_change or (is_new_replacement and not is_confirmed_rebuild):
             raise Outdated(f"stream {label} was changed")
@@ -472,7 +490,8 @@ def _ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
 async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShell, session: ChangeSession) -> int:
     """Write a node's saved configuration to the directory of ``shell``, and return the exit status.
 
-    ``secret`` returns the passphrase or the private key that decrypts the saved files.
+    Existing files with other content are replaced only if the operator confirms the node's name. ``secret`` returns the
+    passphrase or the private key that decrypts the saved files.
     """
     manifest = backup.manifest
     options = session.options
@@ -485,8 +504,8 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     ]
     require_intact(backup, [identity_file, *system_jwts])
     steps = await plan_files(backup, node, decrypt_identity(backup, secret()), shell)
-    suffix = f".before-restore-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
-    dialogue.show(_file_lines(steps, shell, suffix))
+    old_file_suffix = f".before-restore-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
+    dialogue.show(_file_lines(steps, shell, old_file_suffix))
 
     replaces_files = any(step.state is State.DIFFERENT for step in steps)
     is_allowed = node.name in options.confirmed or not replaces_files
@@ -497,7 +516,7 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     if not is_allowed:
         dialogue.show([f"Nothing was changed. To replace the existing files, add {confirmation(node.name)}"])
     elif is_needed and not options.dry_run:
-        is_applied = await _ask_and_write_files(backup, steps, suffix, shell, session)
+        is_applied = await _ask_and_write_files(backup, steps, old_file_suffix, shell, session)
 
     is_restored = is_applied or not is_needed
     if options.dry_run:
@@ -515,7 +534,8 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
 def _require_identity(backup: Backup, node_name: str, typed: Sequence[str]) -> SavedFile:
     """Return the encrypted file with the configuration of the nodes.
 
-    Raises ``InputError`` if the backup lacks it, or if only another backup has the files of this node.
+    ``typed`` are the arguments of this call, from which an error builds the command for another backup. Raises
+    ``InputError`` if the backup lacks it, or if only another backup has the files of this node.
     """
     suitable = _find_backup_with_node(backup, node_name)
     problem = f"{backup.folder} lacks the identity of {node_name} (symphony.config, nats.config)"
@@ -538,7 +558,10 @@ def _find_backup_with_node(backup: Backup, node_name: str) -> Backup | None:
 async def _ask_and_write_files(
     backup: Backup, steps: Sequence[FileStep], suffix: str, shell: NodeShell, session: ChangeSession
 ) -> bool:
-    """If the operator agrees, write the files of a node and record that in the journal. Return whether it was done."""
+    """If the operator agrees, write the files of a node and record that in the journal. Return whether it was done.
+
+    A replaced file is kept, with ``suffix`` added to its name.
+    """
     if not session.dialogue.agrees():
         return False
     has_directory = await shell.exists(shell.directory)
@@ -552,13 +575,13 @@ async def _ask_and_write_files(
     return True
 
 
-def _file_lines(steps: Iterable[FileStep], shell: NodeShell, suffix: str) -> Iterator[str]:
+def _file_lines(steps: Iterable[FileStep], shell: NodeShell, old_file_suffix: str) -> Iterator[str]:
     """Yield the plan of ``restore-node``: a heading, and the action for each file."""
     templates = {
         State.ABSENT: "Write {}",
         State.SAME: "Keep {}: it is identical",
         State.NEWER: "Keep {}: it is newer",
-        State.DIFFERENT: f"Replace {{}}, and keep a copy as *{suffix}",
+        State.DIFFERENT: f"Replace {{}}, and keep a copy as *{old_file_suffix}",
     }
     on_host = f" on {shell.host}" if shell.host else ""
     yield f"Configuration of {shell.name} in {shell.directory}{on_host}"
@@ -576,6 +599,7 @@ def _next_step_lines(steps: Iterable[FileStep], shell: NodeShell, folder: Path) 
             yield f"  {shell_line('cp', '-pi', '--', shell.path(step.path), step.origin)}"
     yield f"If any node still has its data, do not start this one: use {doctor_command('join')}."
     yield "If all nodes are new, start Symphony on each, then run on one of them:"
-    # name the directory of all backups, because the newest may not be the one with the identity
+    # Offer the parent of a folder with a standard backup name, so that the streams come from the newest backup. The
+    # configuration may have come from an older one.
     directory = folder.parent if WHOLE_NAME.fullmatch(folder.name) else folder
     yield f"  {shell_line('symphony-doctor', 'backup', 'restore', str(directory), '--temporary-keys')}"

@@ -83,14 +83,20 @@ class _Prepared(Struct, frozen=True):
     plan: SavePlan
     nodes: Sequence[NodeFiles]
     interrupted: Path | None
+    """the folder of an unfinished backup, which this one continues"""
     earlier: folders.EarlierCopies
+    """the copies of streams in earlier backups, which can be reused"""
     removal: Removal
 
 
 async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
-    """Back up a cluster, and return the JSON document of the result. Raises ``DoctorError``."""
+    """Back up a cluster, and return the JSON document of the result. Raises ``DoctorError``.
+
+    If ``request.keep`` has a retention rule, remove the old backups that it does not keep.
+    """
     session.request = replace(session.request, read_logs=False)
     directory = request.directory
+    # as the user gave them: in a terminal, `_get_access` turns on --temporary-keys
     original_options = session.options
     is_dry_run = original_options.dry_run
     try:
@@ -144,12 +150,15 @@ def _require_backup_directory(directory: Path) -> None:
 def _confirmed_change(
     request: SaveRequest, prepared: _Prepared, session: ChangeSession
 ) -> AbstractAsyncContextManager[object]:
-    """Return the change in which the backup is written. It asks first if it adds keys or has a keep option."""
+    """Return the context in which the backup is written. It locks only the journal.
+
+    On entry, it asks for confirmation if the backup adds signing keys, or has a rule for the removal of old backups.
+    """
     if prepared.removal.folders:
         # an earlier confirmation of the access did not name these backups
         session.is_confirmed = False
     needs_confirmation = bool(prepared.plan.temporary_keys or request.keep)
-    # a backup must not keep the doctors of other hosts from a repair
+    # not exclusive, so that a doctor on another host can repair the cluster meanwhile
     return session.change(APPLY if needs_confirmation else "", is_exclusive=False)
 
 
@@ -166,9 +175,11 @@ async def _get_access(request: SaveRequest, session: ChangeSession) -> None:
     _require_outside_server_data(request.directory, cluster, access)
     if lacks_system_account(cluster, access):
         plan = plan_save(cluster, access, earlier={}, exclude=request.exclude)
-        locked_accounts = [omission.account for omission in plan.missing]
+        inaccessible_accounts = [omission.account for omission in plan.missing]
         removal = f", and remove {request.keep}" if request.keep else ""
-        await get_system_account(session, f"Then back up all streams to {request.directory}{removal}.", locked_accounts)
+        await get_system_account(
+            session, f"Then back up all streams to {request.directory}{removal}.", inaccessible_accounts
+        )
 
 
 def _require_cluster(cluster: Cluster) -> None:
@@ -182,7 +193,10 @@ def _require_cluster(cluster: Cluster) -> None:
 
 
 def _require_outside_server_data(directory: Path, cluster: Cluster, access: RepairAccess) -> None:
-    """Raise ``UsageError`` for a directory among a server's data, which the server reads and repairs replace."""
+    """Raise ``UsageError`` if a directory is inside the JetStream store or the JWT directory of a local node.
+
+    The server would read a backup there as its own data, and a repair could replace it.
+    """
     for node in cluster.nodes:
         if node.name not in access.directories:
             continue
@@ -207,24 +221,25 @@ async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
     access = session.access
     shells = session.shells
     backups = folders.latest_backups(request.directory)
-    interrupted = folders.interrupted_in(request.directory)
+    interrupted_folder = folders.interrupted_in(request.directory)
     latest = backups[0] if backups else None
     if latest:
         _require_same_operator(latest, cluster)
-    earlier = folders.earlier_copies(interrupted, backups)
-    nodes = await asyncio.gather(*(read_node_files(node, shells.get(node.name)) for node in cluster.nodes))
-    plan = plan_save(cluster, access, earlier, request.exclude)
-    plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(nodes, request.encryption)))
-    if earlier and plan.sees_all:
-        plan = await _with_unchanged_accounts(plan, session, cluster, earlier, latest)
+    earlier_copies = folders.earlier_copies(interrupted_folder, backups)
+    node_files = await asyncio.gather(*(read_node_files(node, shells.get(node.name)) for node in cluster.nodes))
+    plan = plan_save(cluster, access, earlier_copies, request.exclude)
+    plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(node_files, request.encryption)))
+    # an account can count as unchanged only if every server has listed its streams
+    if earlier_copies and plan.sees_all:
+        plan = await _with_unchanged_accounts(plan, session, cluster, earlier_copies, latest)
     return _Prepared(
         cluster=cluster,
         access=access,
         plan=plan,
-        nodes=nodes,
-        interrupted=interrupted,
-        earlier=earlier,
-        removal=_plan_retention(request, cluster, plan, nodes),
+        nodes=node_files,
+        interrupted=interrupted_folder,
+        earlier=earlier_copies,
+        removal=_plan_retention(request, cluster, plan, node_files),
     )
 
 
@@ -238,9 +253,10 @@ def _require_same_operator(backup: Backup, cluster: Cluster) -> None:
 async def _with_unchanged_accounts(
     plan: SavePlan, session: ChangeSession, cluster: Cluster, earlier: folders.EarlierCopies, latest: Backup | None
 ) -> SavePlan:
-    """Add to a plan the accounts that equal their earlier copies, and so need no login; none if the query fails.
+    """Mark in a plan the accounts whose streams all equal their copies in ``earlier`` backups, and so need no login.
 
-    An account always needs a login if one of its streams failed in the ``latest`` backup, or if it gets a lasting key.
+    An account always needs a login if one of its streams failed in the ``latest`` backup, or if it gets a signing key
+    of ``--lasting-keys``. If the query fails, the plan stays the same.
     """
     needing_login: set[str] = set()
     if latest:
@@ -260,6 +276,7 @@ def _plan_retention(request: SaveRequest, cluster: Cluster, plan: SavePlan, node
     if not request.keep:
         return Removal()
     now = datetime.now(UTC)
+    # the identity is the encrypted archive of the nodes' configuration; only its presence matters here
     has_identity = request.encryption is not None and any(files.by_path for files in nodes)
     placeholder_identity = SavedIdentity(SavedFile(path="", size=0, sha256=""))
     manifest = Manifest(
@@ -274,7 +291,10 @@ def _plan_retention(request: SaveRequest, cluster: Cluster, plan: SavePlan, node
 
 
 def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None) -> Iterator[str]:
-    """Yield a warning for each reason why the backup will lack original configuration files of the nodes."""
+    """Yield a warning for each reason why the backup will lack original configuration files of the nodes.
+
+    These files are the "identity". They contain seeds, so they are saved only with ``encryption``.
+    """
     if not any(files.by_path for files in nodes):
         yield "The identity is not included, because no node's files were read. Use --node DIR"
         return
@@ -384,18 +404,21 @@ async def _write_backup(
 
 def _write_identity(folder: Path, nodes: Sequence[NodeFiles], encryption: Encryption | None) -> SavedIdentity | None:
     """Write the nodes' original files, encrypted, and return the entry; ``None`` without files or ``encryption``."""
-    originals = {}
+    content_by_archive_name = {}
     for files in nodes:
-        for path, member in files.members.items():
-            originals[member] = files.by_path[path].content
-    if encryption is None or not originals:
+        for path, archive_name in files.members.items():
+            content_by_archive_name[archive_name] = files.by_path[path].content
+    if encryption is None or not content_by_archive_name:
         return None
-    file = write_file(folder, "identity.age", encrypt_identity(originals, encryption))
+    file = write_file(folder, "identity.age", encrypt_identity(content_by_archive_name, encryption))
     return SavedIdentity(file, encryption.recipients, is_normalized=True)
 
 
 def _skipped_stream_warnings(saver: StreamSaver) -> Iterator[str]:
-    """Yield the warnings about trial streams and offline mirrors, which do not make a backup incomplete."""
+    """Yield the warnings about trial streams and offline mirrors, which do not make a backup incomplete.
+
+    A trial stream is a temporary one that a restore has created.
+    """
     for name in saver.trials:
         yield f"Not saved: {name}, the trial stream of a restore"
     if saver.offline_mirrors:

@@ -69,16 +69,17 @@ class Trial(Struct, frozen=True):
     notes: list[str]
     not_tested: list[str]
     gaps: Gaps
+    """for each incomplete stream, the data that the cluster had and the backup lacks"""
 
     def lines(self, backup: Backup) -> Iterator[str]:
         """Yield the result as text. The verdict comes last."""
-        names = account_names(backup.manifest)
+        names_by_account = account_names(backup.manifest)
         for note in self.notes:
             yield one_line(note)
         for aspect in self.not_tested:
             yield one_line(f"Not tested: {aspect}.")
         for (account, name), reason in sorted(self.failed.items()):
-            yield one_line(f"{names[account]}/{name}: {reason}")
+            yield one_line(f"{names_by_account[account]}/{name}: {reason}")
         if self.failed:
             yield f"The restore test on NATS {self.server_version} failed for {plural(len(self.failed), 'stream')}."
         elif self.gaps:
@@ -98,27 +99,32 @@ class Trial(Struct, frozen=True):
 async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int], None] = lambda _: None) -> Trial:
     """Restore each archive into temporary servers, compare it with the manifest, and delete it.
 
-    ``advance`` gets the bytes that are sent. Raises ``InputError`` if the test cannot run here.
+    ``known_gaps`` describe the streams that the backup is known to have only in part; the result adds those that the
+    test finds. ``advance`` gets the number of bytes that are sent. Raises ``InputError`` if the test cannot run here.
     """
     manifest = backup.manifest
     failed = dict[Key, str]()
     passed = list[Loaded]()
     # each stream gets a separate account, so that equal names do not collide, and none copies from another
-    streams = {f"A{index}": saved for index, saved in enumerate(manifest.streams) if saved.archive is not None}
-    accounts = {name: _account_config(account_limits(backup, saved.account), saved) for name, saved in streams.items()}
-    max_replicas = max((_required_replicas(saved) for saved in streams.values()), default=1)
+    stream_by_account = {
+        f"A{index}": saved for index, saved in enumerate(manifest.streams) if saved.archive is not None
+    }
+    account_configs = {
+        name: _account_config(account_limits(backup, saved.account), saved) for name, saved in stream_by_account.items()
+    }
+    max_replicas = max((_required_replicas(saved) for saved in stream_by_account.values()), default=1)
     server_count = min(_MAX_SERVERS, max_replicas)
 
     with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as directory:
-        _require_space(Path(directory), list(streams.values()))
+        _require_space(Path(directory), list(stream_by_account.values()))
         async with (
-            _temporary_servers(Path(directory), server_count, manifest.limits, accounts) as log_in,
+            _temporary_servers(Path(directory), server_count, manifest.limits, account_configs) as log_in,
             log_in(user=_SYSTEM_ACCOUNT) as system,
         ):
             reported = system.nats.connected_server_version
             version = (reported.major or 0, reported.minor or 0)
             version_text = f"{reported.major}.{reported.minor}.{reported.patch}"
-            if any(needs_new_server(saved, version) for saved in streams.values()):
+            if any(needs_new_server(saved, version) for saved in stream_by_account.values()):
                 raise InputError(
                     f"the backup needs nats-server 2.15 or later for the restore test; found {version_text}"
                 )
@@ -129,13 +135,15 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
                     async with log_in(user=account) as client:
                         await client.read(ACCOUNT_INFO, object, patience=_START_SECONDS)  # waits for JetStream
                         loader = Loader(client.for_new_streams(), backup, version, advance)
-                        loaded = await _test_stream(loader, streams[account], account, Servers(system, server_count))
+                        loaded = await _test_stream(
+                            loader, stream_by_account[account], account, Servers(system, server_count)
+                        )
                         passed.append(loaded)
                 except FAILURES as error:
-                    failed[streams[account].key] = str(error)
+                    failed[stream_by_account[account].key] = str(error)
 
-            small = [account for account, saved in streams.items() if saved.bytes <= _SMALL_STREAM_BYTES]
-            large = [account for account, saved in streams.items() if saved.bytes > _SMALL_STREAM_BYTES]
+            small = [account for account, saved in stream_by_account.items() if saved.bytes <= _SMALL_STREAM_BYTES]
+            large = [account for account, saved in stream_by_account.items() if saved.bytes > _SMALL_STREAM_BYTES]
             await for_each(test_account, small, at_once=8)
             await for_each(test_account, large, at_once=1)
 
@@ -146,7 +154,7 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
         consumers=sum(len(loaded.saved.consumers) for loaded in passed),
         failed=failed,
         notes=sorted(_stream_notes(manifest, passed)),
-        not_tested=list(_untested_aspects(manifest, version_text, accounts.values())),
+        not_tested=list(_untested_aspects(manifest, version_text, account_configs.values())),
         gaps=known_gaps | {loaded.saved.key: loaded.gap for loaded in passed if loaded.gap},
     )
 
@@ -158,14 +166,19 @@ def _required_replicas(saved: SavedStream) -> int:
 
 def _stream_notes(manifest: Manifest, streams: Iterable[Loaded]) -> Iterator[str]:
     """Yield the notes on loaded streams, each prefixed with ``ACCOUNT/STREAM``."""
-    names = account_names(manifest)
+    names_by_account = account_names(manifest)
     for loaded in streams:
         for note in loaded.notes:
-            yield f"{names[loaded.saved.account]}/{loaded.saved.name}: {note}."
+            yield f"{names_by_account[loaded.saved.account]}/{loaded.saved.name}: {note}."
 
 
-def _untested_aspects(manifest: Manifest, tested_version: str, accounts: Iterable[dict[str, object]]) -> Iterator[str]:
-    """Yield the aspects of a real restore that the test does not cover. ``accounts`` are those of its servers."""
+def _untested_aspects(
+    manifest: Manifest, tested_version: str, account_configs: Iterable[dict[str, object]]
+) -> Iterator[str]:
+    """Yield the aspects of a real restore that the test does not cover.
+
+    ``account_configs`` are the settings of the accounts on the temporary servers.
+    """
     yield "replicas, placement, and the room for all streams together"
     other_versions = {node.version for node in manifest.nodes} - {tested_version, ""}
     if other_versions:
@@ -174,12 +187,16 @@ def _untested_aspects(manifest: Manifest, tested_version: str, accounts: Iterabl
         yield "the servers' limits, which this backup lacks"
     if not any(node.files for node in manifest.nodes):
         yield "jetstream.limits, because no nats.config was read"
-    if any("limits" not in account for account in accounts):
+    if any("limits" not in account for account in account_configs):
         yield "the limits of accounts without a saved JWT"
 
 
 def _account_config(limits: dict[str, Any], saved: SavedStream) -> dict[str, object]:
-    """Return a server's settings for an account that has the ``limits`` of a JWT, in the tier of a stream."""
+    """Translate the ``limits`` of an account JWT to the account settings of a test server, for one saved stream.
+
+    A JWT can have a tier of limits for each replica count, such as ``R3``. Use the stream's tier, else the first tier,
+    else the limits without tiers.
+    """
     if not limits:
         return {"jetstream": True}
     tiers = limits.get("tiered_limits") or {}
@@ -211,7 +228,10 @@ def _require_space(folder: Path, streams: Sequence[SavedStream]) -> None:
 
 
 async def _test_stream(loader: Loader, saved: SavedStream, account: str, servers: Servers) -> Loaded:
-    """Restore one stream, compare its replicas with the backup, open it, and delete it. Raises one of ``FAILURES``."""
+    """Restore one stream, compare its replicas with the backup, apply its final configuration, and delete it.
+
+    ``account`` is its account on the temporary ``servers``. Raises one of ``FAILURES``.
+    """
     # the temporary servers have no tags
     saved = replace(saved, config={key: value for key, value in saved.config.items() if key != "placement"})
     delete_stream = partial(loader.client.delete_stream, saved.name)
@@ -220,6 +240,7 @@ async def _test_stream(loader: Loader, saved: SavedStream, account: str, servers
         ledger = Ledger(loader.client, servers)
         differences = await ledger.compare(Record(account, (loaded.expected,)), {})
         for difference in differences:
+            # FULL only means that a limit is reached, not that data differs
             if difference.kind is not Kind.FULL:
                 raise InputError(difference.text)
         await loader.client.update_stream(loaded.config)
@@ -234,7 +255,8 @@ async def _temporary_servers(
 ) -> AsyncIterator[Callable[..., AbstractAsyncContextManager[JetStream]]]:
     """Run servers that only this process can log in to, and kill them on exit. Raises ``InputError``.
 
-    Yields a function that logs in as a ``user``. Each account has one user, with the name of the account.
+    The servers get the ``limits`` of the saved cluster, and the settings in ``accounts``, by account name. Yields a
+    function that logs in as a ``user``. Each account has one user, with the name of the account.
     """
     password = secrets.token_hex(16)
     accounts_with_users = {}

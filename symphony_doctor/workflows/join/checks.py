@@ -37,6 +37,7 @@ class _PlannedFiles(DelegatingFiles):
     def __init__(self, files: FileSystem, planned: Mapping[str, bytes]) -> None:
         super().__init__(files)
         self._planned = planned
+        """the future content of each changed file, by its path"""
         # the parents of planned files count as existing, because the node's directory may not exist yet
         self._directories: set[str] = set()
         for path in planned:
@@ -67,13 +68,17 @@ class _PlannedHosts(NodeHosts):
     def __init__(self, nodes: Iterable[PlannedNode], environment: Mapping[str, str]) -> None:
         super().__init__(environment)
         self._planned_files = {node.shell.place.place: dict(node.changes()) for node in nodes}
+        """by the path or URL of a node's directory: the future content of each changed file, by its path"""
 
     def files(self, node: NodeDirectory) -> FileSystem:
         return _PlannedFiles(super().files(node), self._planned_files.get(node.place, {}))
 
 
 async def check_plan(plan: JoinPlan, session: ChangeSession, *, stops: bool) -> None:
-    """Raise ``InputError`` if the planned files have new errors. If it ``stops`` nodes, also ``check_stops``."""
+    """Raise ``InputError`` if a join has a new node that the user did not name, or its files would have new errors.
+
+    ``stops`` means that the join stops nodes. Then ``check_stops`` must pass too.
+    """
     for node in plan.nodes:
         # replace the identity and the data only of nodes that the user has specified
         if node.shell.place.is_presumed and not node.is_member:
@@ -105,7 +110,11 @@ def _new_errors(before: Report, after: Report) -> list[str]:
 async def check_stops(
     nodes: Sequence[PlannedNode], session: ChangeSession, *, grows: bool, planned: Cluster | None = None
 ) -> None:
-    """Raise ``InputError`` if a node could not come back, or if another cluster needs it for its quorum."""
+    """Raise ``InputError`` if a node that a join stops could not start again, or another cluster's quorum needs it.
+
+    ``grows`` means that the join extends a working cluster. ``planned`` is the cluster that the new files describe, if
+    the caller has read it already.
+    """
     if planned is None:
         planned = await _cluster_from_files(nodes, session, is_planned=True)
     # the members of a cluster that grows keep running

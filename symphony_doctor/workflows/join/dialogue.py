@@ -24,7 +24,10 @@ MAX_LOSSES_SHOWN = 20
 
 
 def confirm_losses(losses: Sequence[NamedLoss], context: JoinContext) -> None:
-    """Ask once for each name whose loss no option confirms, and record the affected streams. Raises ``Declined``."""
+    """Let the operator type the name of each stream or node that loses data, unless ``--yes-destructive`` has it.
+
+    Then add the streams to the confirmed losses in the join record. Raises ``Declined`` if a name is not confirmed.
+    """
     session = context.session
     texts_by_name = by_key((loss.name, loss.text) for loss in losses if loss.name not in session.options.confirmed)
     declined_names = []
@@ -34,6 +37,7 @@ def confirm_losses(losses: Sequence[NamedLoss], context: JoinContext) -> None:
     if declined_names:
         context.tell(confirmation_advice(declined_names))
         raise Declined("Nothing was changed")
+    # a loss without an account is that of a node
     stream_keys = dict.fromkeys(loss.key for loss in losses if loss.account)
     context.record.confirmed += tuple(stream_keys)
 
@@ -45,12 +49,16 @@ def confirmation_advice(names: Iterable[str]) -> str:
 
 
 async def report_result(context: JoinContext, steps: Join) -> int:
-    """Print the result of a join and the cluster's health. Return the exit status; raise ``JoinFailed`` for losses."""
+    """Print the result of a join and the cluster's health. Return the exit status; raise ``JoinFailed`` for losses.
+
+    The status is 1 if a check finds an error, a stream has too few replicas, or a stream that only a replaced node had
+    is not restored.
+    """
     record = context.record
     context.tell("\n")
     under_replicated = steps.replication.limited
-    for reason, names in under_replicated.items():
-        print_paragraph(context, f"Too few replicas for {first_few(names, 3)}: {reason}.")
+    for reason, stream_names in under_replicated.items():
+        print_paragraph(context, f"Too few replicas for {first_few(stream_names, 3)}: {reason}.")
     require_no_losses(context, "join")
     for paragraph in _summary_paragraphs(context, steps.replication.compared):
         print_paragraph(context, paragraph)
@@ -99,7 +107,10 @@ def require_no_losses(context: JoinContext, operation: str) -> None:
 
 
 def _summary_paragraphs(context: JoinContext, compared: Collection[tuple[str, str]]) -> Iterable[str]:
-    """Yield the summary of a join: the ``compared`` streams, the confirmed losses, and the copy of the storage."""
+    """Yield the summary of a join: the ``compared`` streams, the confirmed losses, and the copy of the storage.
+
+    ``compared`` has the account and the name of each stream whose replicas were verified.
+    """
     record = context.record
     streams = [stream for stream in record.streams if stream.key in compared and stream.key not in record.confirmed]
     message_count = sum(stream.messages for stream in streams)
@@ -113,6 +124,7 @@ def _summary_paragraphs(context: JoinContext, compared: Collection[tuple[str, st
         f"They had {message_count:,} messages and {consumer_count} consumers before."
     )
 
+    # the streams that only replaced nodes had are in `result_lines`
     reported_separately = {stream.key for stream in record.lost_streams}
     confirmed_losses = [key for key in record.confirmed if key not in reported_separately]
     if confirmed_losses:

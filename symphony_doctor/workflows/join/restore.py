@@ -75,7 +75,7 @@ async def _attach_newest_backups(streams: Sequence[LostStream], directories: Ite
 
 
 def restore_lines(streams: Iterable[LostStream]) -> Iterator[str]:
-    """Yield the lines of a plan on each lost stream."""
+    """Yield the lines of a plan on each stream that only a replaced node had."""
     for stream in streams:
         if stream.backup:
             yield from wrapped(f"{stream.name} is restored from {stream.backup}. Later writes to it are lost.")
@@ -84,7 +84,10 @@ def restore_lines(streams: Iterable[LostStream]) -> Iterator[str]:
 
 
 async def restore_streams(context: JoinContext) -> None:
-    """Restore the lost streams that have a backup, and record each success. A failure does not stop the join."""
+    """Restore from backups the streams that only replaced nodes had, and record each success.
+
+    Streams without a backup are skipped. A failure does not stop the join.
+    """
     record = context.record
     for index, stream in enumerate(record.lost_streams):
         if stream.backup and not stream.is_restored:
@@ -99,7 +102,10 @@ async def restore_streams(context: JoinContext) -> None:
 
 
 async def _is_empty(context: JoinContext, lost: LostStream) -> bool:
-    """Wait until a node serves a lost stream again, and tell whether it has no messages. True after a timeout."""
+    """Wait until another node leads a stream that was lost with its node, and tell whether it has no messages.
+
+    Clients may have written to it since. A stream that gets no leader in time counts as empty.
+    """
     async with context.system() as system:
         async for _ in poll(_ASSIGNMENT_SECONDS, 0.5):
             for stream in await context.streams(system):
@@ -108,17 +114,18 @@ async def _is_empty(context: JoinContext, lost: LostStream) -> bool:
     return True
 
 
-async def _restore(stream: LostStream, outer: ChangeSession, *, is_empty: bool) -> bool:
+async def _restore(stream: LostStream, join_session: ChangeSession, *, is_empty: bool) -> bool:
     """Restore a lost stream from its backup, and return true on success. Newer messages are never replaced.
 
-    A bucket gets only its missing keys if clients have written to it since, or if its full restore fails.
+    ``is_empty`` means that the stream has no messages in the cluster. A bucket gets only its missing keys if clients
+    have written to it since, or if its full restore fails.
     """
     backup = read_backup(Path(stream.backup))
     selection = Selection((stream.account,), (stream.name,))
-    session = outer.at(outer.request)
+    session = join_session.at(join_session.request)
     # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
-    session.options = replace(outer.options, yes=True, confirmed=frozenset(), typed=_restore_arguments(stream))
-    session.dialogue = replace(outer.dialogue, yes=True)
+    session.options = replace(join_session.options, yes=True, confirmed=frozenset(), typed=_restore_arguments(stream))
+    session.dialogue = replace(join_session.dialogue, yes=True)
     is_bucket = any(saved.key == stream.key and saved.is_bucket for saved in backup.manifest.streams)
     if is_empty or not is_bucket:
         status = await backup_restore.restore(backup, selection, session)

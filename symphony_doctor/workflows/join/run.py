@@ -104,17 +104,21 @@ async def join(request: JoinRequest, session: ChangeSession) -> int:
 
 
 async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
-    """Make a cluster of nodes that keeps the data of the first one, as a confirmed step of `fix`."""
+    """Make a cluster of nodes that keeps the data of the first one, as a confirmed step of `fix`.
+
+    The first node is the primary. If it is down, or must restart to load a signing key for the system account, stop the
+    others and start it alone first. Return a sentence on the result. Raises ``RepairFailed`` or ``RepairUncertain``.
+    """
     fix_session = change.session
     primary, *others = shells
-    # the identities differ, and the cluster gets that of the first node
+    # the nodes have different operators and accounts, and the cluster gets those of the primary
     primary_nodes = tuple(node for node in fix_session.cluster.nodes if node.name == primary.name)
     primary_only = replace(fix_session.cluster, nodes=primary_nodes)
     credentials = fix_session.request.credentials
     if credentials is None and not fix_session.options.system_key:
         credentials = await system_user(fix_session.access, primary_only)
     session = _join_session_within_fix(fix_session, credentials)
-    # the confirmed plan of `fix` has named these nodes
+    # a join refuses new nodes that it only presumes, but the confirmed plan of `fix` has named these
     named_shells = tuple(replace(shell, place=replace(shell.place, is_presumed=False)) for shell in shells)
     restarts_for_key = credentials is None and _should_restart_for_key(primary_only, fix_session)
     is_primary_up = any(node.is_up for node in primary_nodes)
@@ -170,7 +174,10 @@ def _repeats_completed_join(record: JoinRecord, request: JoinRequest) -> bool:
 
 
 async def _are_up(request: JoinRequest, session: ChangeSession) -> bool:
-    """Tell whether all nodes respond. Otherwise, a machine with the same address may be lost again."""
+    """Tell whether all nodes of a join respond.
+
+    If not, a repeated ``--replace`` is a new replacement: the new machine may have been lost too.
+    """
     nodes = await read_nodes(request.shells, request.addresses)
     endpoints = await asyncio.gather(*(find_endpoint(node.client, session.request) for node in nodes))
     return not any(isinstance(endpoint, Missing) for endpoint in endpoints)
@@ -178,17 +185,18 @@ async def _are_up(request: JoinRequest, session: ChangeSession) -> bool:
 
 async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile, session: ChangeSession) -> int:
     """Plan a new join, and run as much of it as the mode allows. ``last`` is the record of the previous join."""
-    mark = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
+    join_id = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
     is_offline = request.mode is Mode.CONFIG_ONLY and session.request.credentials is None
     replaced = () if is_offline else request.replaced
-    plan = await plan_join(request.shells, request.addresses, session, replaced, mark)
-    record = _new_record(request, plan, mark, last)
+    plan = await plan_join(request.shells, request.addresses, session, replaced, join_id)
+    record = _new_record(request, plan, join_id, last)
     propose_keys(session)
     if plan.held or plan.limited:
         # an earlier confirmation does not cover streams that are set aside or that get too few replicas
         session.is_confirmed = False
     context = JoinContext(plan.nodes, record, file, session)
-    context.tell("\n".join((*plan_lines(plan, mark), *keys_lines(session, plan.accounts))))
+    context.tell("\n".join((*plan_lines(plan, join_id), *keys_lines(session, plan.accounts))))
+    # a plan has no `state` of the primary's server if it was made from the files alone
     stops_nodes = plan.state is not None and request.mode is not Mode.CONFIG_ONLY and not plan.is_complete
     await check_plan(plan, session, stops=stops_nodes)
     if plan.replacement is not None and stops_nodes:
@@ -196,11 +204,12 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
 
     async def verify_plan() -> None:
         """Plan again, and record the newest state of the streams. Raises ``Outdated`` if the plan differs."""
-        new_plan = await plan_join(request.shells, request.addresses, session, replaced, mark)
+        new_plan = await plan_join(request.shells, request.addresses, session, replaced, join_id)
         if difference := plan.difference(new_plan):
             raise Outdated(difference)
         record.streams = new_plan.streams
         record.server_version = new_plan.state.version if new_plan.state else ""
+        # the mirrors in memory that need no backup, because their origins refill them
         record.refilled = tuple(stream.key for stream in new_plan.streams if stream.refills)
 
     if request.mode is Mode.DRY_RUN:
@@ -219,11 +228,12 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
     return await _confirm_and_join(plan, context, verify_plan, is_replacement=bool(replaced))
 
 
-def _new_record(request: JoinRequest, plan: JoinPlan, mark: str, last: JoinRecord | None) -> JoinRecord:
+def _new_record(request: JoinRequest, plan: JoinPlan, join_id: str, last: JoinRecord | None) -> JoinRecord:
     """Return the record of a planned join. It takes over the temporary keys that the ``last`` join has left."""
     return JoinRecord(
-        mark=mark,
+        mark=join_id,
         places=request.places,
+        # the first phase of every join; with --config-only, also the last
         phase=Phase.CONFIGURED_ONLY,
         grows=plan.grows,
         streams=plan.streams,
@@ -238,17 +248,20 @@ def _new_record(request: JoinRequest, plan: JoinPlan, mark: str, last: JoinRecor
 async def _confirm_and_join(
     plan: JoinPlan, context: JoinContext, verify_plan: Callable[[], Awaitable[None]], *, is_replacement: bool
 ) -> int:
-    """Get all confirmations, lock the nodes, check again that they may stop, and join them. Return the exit status."""
+    """Get all confirmations, lock the nodes, check again that they may stop, and join them. Return the exit status.
+
+    ``verify_plan`` runs under the locks, and raises if the plan is outdated. ``is_replacement`` means ``--replace``.
+    """
     if await _lacks_options(plan, context):
         raise Declined("Nothing was changed")
     confirm_losses(plan.losses, context)
     async with context.change(APPLY, verify_plan), context.all_directories():
         check_stops_again = partial(check_stops, plan.nodes, context.session, grows=plan.grows)
         if is_replacement:
-            # a replacement does not wait for the logins to the accounts
+            # a replacement skips the test of the logins
             await check_stops_again()
         else:
-            # the logins can take minutes, so the check comes after them
+            # test the login to each account; that can take minutes, so the stops are checked afterwards
             await context.enter_accounts(check_stops_again)
         context.complete(Phase.RECORDED)
         return await _carry_out(context)
@@ -258,6 +271,7 @@ async def _prepare_replacement(request: JoinRequest, replacement: Replacement, c
     """Record the replaced hosts and the backups of the lost streams, and print which streams will be restored."""
     record = context.record
     record.former_hosts = replacement.former_hosts
+    # in a cluster that still works (`grows`), a replacement can be undone until a new node starts
     record.is_unstarted = record.grows
     if replacement.lost_streams:
         directories = (*request.backups, *saved_directories(context.session))
@@ -268,7 +282,8 @@ async def _prepare_replacement(request: JoinRequest, replacement: Replacement, c
 async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
     """Tell whether a join lacks access or confirmations, and print the options that supply them.
 
-    If a replacement cannot ask a person, print one command with all of them.
+    For an unattended ``--replace``, print one command with all missing options. Otherwise, only check the access to the
+    accounts with streams.
     """
     session = context.session
     options = session.options
@@ -285,6 +300,7 @@ async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
         if missing_options:
             context.tell(offer(session, missing_options, without="--dry-run", purpose="apply this plan"))
             return True
+    # without a user of the system account, the accounts cannot be checked yet
     if session.request.credentials is None:
         return False
     return await _is_blocked(context)
@@ -327,6 +343,7 @@ async def _verify_resumed_join(context: JoinContext) -> None:
     """Check the NATS versions and the stops again, if the steps that need them are ahead. Raises ``InputError``."""
     record = context.record
     session = context.session
+    # the version matters only while the files of a new cluster are still to be written
     if not record.grows and Join(context).is_before_start:
         record.server_version = await require_tested(context.nodes, session.request, record.server_version)
         if not record.server_version:
@@ -357,7 +374,10 @@ async def _recorded_context(
 
 
 async def _finish_already_joined(context: JoinContext, *, removes_keys: bool) -> None:
-    """Report that nothing is left to join, and remove the keys that the last join has left."""
+    """Report that nothing is left to join.
+
+    With ``removes_keys``, also remove the temporary signing keys that the last join has left.
+    """
     done = "These nodes are one cluster already, and all streams have their replicas."
     if not removes_keys or not await has_leftover_keys(context):
         context.tell(f"{done} Nothing was changed.")
@@ -371,6 +391,7 @@ async def _finish_already_joined(context: JoinContext, *, removes_keys: bool) ->
 async def _is_blocked(context: JoinContext) -> bool:
     """Tell whether the doctor cannot log in to some accounts with streams. If so, print them with advice."""
     async with context.system() as system:
+        # by account, the reason why no login is possible
         blocked = await context.blocked_accounts(system, context.record.streams)
     if not blocked:
         return False
@@ -408,6 +429,7 @@ async def _write_config_only(context: JoinContext) -> None:
     context.save()
     await Join(context).write_files()
     context.tell("\n")
+    # the primary is not yet in a working cluster, and has streams on its disk
     if not context.record.grows and await on_disk(context.primary):
         print_paragraph(
             context,

@@ -40,9 +40,10 @@ class Survey(Struct, frozen=True):
 
 
 async def survey(shells: Sequence[NodeShell], session: ChangeSession) -> Survey:
-    """Read the files of each node, the primary first. Each is read alone: they are not one cluster yet.
+    """Read the files of each node, and make a user of the system account from the seeds of the first, the primary.
 
-    A shell without a service gets that of its node's unit.
+    Each node is read alone, because they are not one cluster yet. The returned shells have the working directory of
+    their node, and a command that controls its service.
     """
     # the plan connects to the primary before any diagnosis, so any tunnels must be opened here
     are_all_remote = all(shell.place.host is not None for shell in shells)
@@ -101,7 +102,10 @@ def has_unfinished_key(session: ChangeSession) -> bool:
 
 
 async def system_user_of(primary: NodeShell, session: ChangeSession) -> Credentials:
-    """Return a user of the primary's system account, which gets its key first if needed. Raises ``RepairRefused``."""
+    """Return a user of the primary's system account. Raises ``RepairRefused``.
+
+    If no seed can sign such a user, first add a signing key to that account. Its confirmation covers the join too.
+    """
     primary_session = _session_for_primary(primary, session)
     propose_keys(primary_session)
     cluster = await primary_session.observe()
@@ -117,7 +121,7 @@ async def system_user_of(primary: NodeShell, session: ChangeSession) -> Credenti
 
 
 async def require_key_plan(primary: NodeShell, session: ChangeSession) -> None:
-    """Raise ``UsageError`` if ``system_user_of`` would refuse to add the key."""
+    """Raise ``UsageError`` if the doctor could not add a signing key to the primary's system account."""
     primary_session = _session_for_primary(primary, session)
     cluster = await primary_session.observe()
     plan = plan_key(cluster, primary_session.access, primary_session.shells)
@@ -126,10 +130,11 @@ async def require_key_plan(primary: NodeShell, session: ChangeSession) -> None:
 
 
 async def start_with_key(primary: NodeShell, session: ChangeSession) -> None:
-    """Start a primary whose peers are down. Its system account gets the key with that start, if needed."""
+    """Start a primary whose peers are down. Without access to its system account, add a signing key at that start."""
     primary_session = _session_for_primary(primary, session)
     cluster = await primary_session.observe()
     needs_key = lacks_system_account(cluster, primary_session.access)
+    # the key needs no extra restart, and the other nodes get it through the join
     plan = KeyPlan(primary.name, is_extra=False, lines=(), spreads=False)
     async with primary_session.change(question="") as change:
         around_start = adding_key(change, plan) if needs_key else nullcontext()
@@ -140,6 +145,7 @@ async def start_with_key(primary: NodeShell, session: ChangeSession) -> None:
 def _session_for_primary(primary: NodeShell, session: ChangeSession) -> ChangeSession:
     """Return a session that reads only the primary's directory, uses its service command, and runs no checks."""
     primary_session = session.at(replace(session.request, directories=(primary.place,), servers=()))
+    # the empty name sets the default command for all nodes
     primary_session.options = replace(session.options, services={"": primary.filled(primary.service)})
     primary_session.checks = ()
     return primary_session

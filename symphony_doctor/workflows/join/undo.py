@@ -39,6 +39,7 @@ async def confirm_and_undo(context: JoinContext) -> None:
     if not is_config_only:
         losses = await _plan_undo(context)
     context.tell("\n".join(loss_lines(losses)))
+    # in the `REVERSIBLE` phases, no stream is on another node, so none must be moved back
     if record.phase in REVERSIBLE:
         question = f"Restore the old configuration of {len(context.nodes)} nodes?"
     else:
@@ -68,6 +69,7 @@ async def undo_after_failure(context: JoinContext) -> str:
     if was_cluster_before:
         return resume_advice(record)
     try:
+        # true if the other nodes have no data that the primary lacks; they are stopped then
         if await stop_unused_nodes(context):
             context.tell("The join failed. Restoring the old configuration")
             await _restore_files(context, restarts=True)
@@ -79,7 +81,12 @@ async def undo_after_failure(context: JoinContext) -> str:
 
 
 def is_irreversible(record: JoinRecord) -> bool:
-    """Tell whether a join can no longer be undone."""
+    """Tell whether a join can no longer be undone.
+
+    The join of a standalone primary can always be undone. A join to an existing cluster cannot, once new nodes may have
+    streams: outside the ``REVERSIBLE`` phases. A replacement of lost nodes becomes final earlier: when a new node
+    starts, or as soon as one could start if it ``inherits`` a lost node's name and the primary's data.
+    """
     is_configured_replacement = bool(record.replaced) and record.phase is Phase.CONFIGURED
     if is_configured_replacement and record.version >= _REPLACEMENT_RECORD_VERSION:
         # a cluster that has lost a peer depends on a new node from that node's first start
@@ -94,6 +101,7 @@ def is_irreversible(record: JoinRecord) -> bool:
 
 def why_irreversible(record: JoinRecord, primary: str) -> str:
     """Return why a join can no longer be undone, and the next step."""
+    # `inherits`: the cluster had lost its quorum, and the new nodes took the names of the lost ones
     if record.inherits:
         return (
             f"cannot undo this join: without the new nodes, {primary} has no quorum, and the lost nodes cannot return. "
@@ -112,10 +120,15 @@ def resume_advice(record: JoinRecord) -> str:
 
 
 async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
-    """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``."""
+    """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``.
+
+    Only an undo that makes the primary standalone again can lose data, and not once it is ``WITHDRAWN``, when just the
+    files remain to be restored. Also point the session at the nodes that have data.
+    """
     session = context.session
     record = context.record
     if record.is_unstarted:
+        # a replacement that has started no new node, according to its record
         await _require_unstarted(context)
         return []
     moves_streams = record.phase not in REVERSIBLE
@@ -125,6 +138,7 @@ async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
         nodes_with_data = [node for node in context.nodes if moves_streams or node.is_member]
         session.request = request_for(session.request, nodes_with_data)
         cluster = await session.observe()
+        # the mirrors in memory that need no backup, because their origins refill them
         record.refilled = refilled(cluster)
     if moves_streams:
         # any other undo only restores the server's own files, and must work after an untested version was refused
@@ -138,7 +152,9 @@ async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
 async def _needs_system_account(context: JoinContext) -> bool:
     """Tell whether an undo must log in: to change a cluster, to restore streams in memory, or to remove keys."""
     record = context.record
+    # other nodes have streams, or the join extended a cluster, or the first state of a new cluster is written
     has_cluster = record.phase not in REVERSIBLE or record.grows or record.phase is Phase.PREPARED
+    # `is_held`: the join has frozen streams in memory, or has not restored them yet
     if has_cluster or record.is_held:
         return True
     return await has_leftover_keys(context)
@@ -165,10 +181,12 @@ async def _apply_undo(context: JoinContext, *, is_config_only: bool) -> None:
     if record.phase is Phase.COMPLETE:
         record.lost.clear()  # the join has reported its losses
     if record.is_unstarted:
+        # this replacement has started no new node, so none is a peer or has data to move
         new_nodes = [node for node in context.others if not node.is_member]
         await context.stop([] if is_config_only else new_nodes)
     elif not is_config_only:
         await _remove_new_nodes(context)
+    # a primary whose cluster the join only extended (`grows`) keeps running
     restarts_primary = not is_config_only and not record.grows
     await _restore_files(context, restarts=restarts_primary)
 
@@ -176,10 +194,12 @@ async def _apply_undo(context: JoinContext, *, is_config_only: bool) -> None:
 async def _remove_new_nodes(context: JoinContext) -> None:
     """Stop the nodes that the join has added. In a new cluster, first move their data to the primary if needed."""
     if context.record.grows:
+        # the join extended a cluster, so the new nodes must leave its meta group too
         await release(context)
         return
     are_stopped = await stop_unused_nodes(context)
     if not are_stopped:
+        # the other nodes may have data: complete the cluster, so that the streams can move to the primary
         await Join(context).connect()
         await withdraw(context)
 
@@ -194,7 +214,8 @@ async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
     if restarts:
         await stop_clustered_primary(context)
         if record.phase is Phase.WITHDRAWN:
-            # the current streams have moved to the primary, and their old directories must not replace them
+            # The current streams have moved to the primary. The backups of their old directories (`is_sealed`) must not
+            # replace them.
             record.kept[:] = [backup for backup in record.kept if not backup.is_sealed]
         # from here on the files of a cluster are incomplete, so only an undo may continue
         context.complete(Phase.WITHDRAWN)
@@ -206,6 +227,7 @@ async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
     if restarts:
         await context.start((context.primary,))
         if context.session.request.credentials is not None:
+            # restore the streams in memory, compare all streams, and remove temporary signing keys
             await leave(context)
     record.kept.clear()
     context.complete(Phase.COMPLETE)
