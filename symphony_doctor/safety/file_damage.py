@@ -53,7 +53,7 @@ def is_empty(setting: Setting) -> bool:
 
 
 def is_unusable(evidence: Seen[NatsConfig] | Seen[SymphonyConfig] | Missing) -> bool:
-    """Tell whether a configuration file is known to be absent, empty or unparsable (``State.UNREADABLE``).
+    """Tell whether a configuration file is known to be absent, empty or unreadable, as with a syntax error.
 
     A file that the doctor merely cannot reach, or has no permission for, does not count.
     """

@@ -54,7 +54,7 @@ def first_problem(node: Node, config: NatsConfig) -> ConfigProblem | None:
 def cannot_start(node: Node) -> bool:
     """Return whether a server refuses to start with the configuration of its node.
 
-    The causes are an absent or unparsable nats.config, a refused setting, a missing certificate file, and clustered
+    The causes are an absent or unreadable nats.config, a refused setting, a missing certificate file, and clustered
     JetStream without a server name.
     """
     if isinstance(node.nats_config, Missing):
